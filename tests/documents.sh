@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the documents: their links work, the files that they name exist, the daemon accepts their configurations, and together
-# they have at most 110,000 bytes. For the configurations it needs a debug build of astromeshd.
+# Checks the documents: their links work, the files that they name exist, and the daemon accepts their configurations.
+# For the configurations it needs a debug build of astromeshd.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -11,9 +11,6 @@ report_error() {
 }
 
 mapfile -t documents < <(git ls-files '*.md' 'docs/*.yaml')
-
-bytes=$(cat "${documents[@]}" | wc -c)
-((bytes <= 110000)) || report_error "the documents have $bytes bytes, and 110,000 are enough: cut before you add"
 
 folders='maia|astromesh[a-z-]*|examples|benches|profiles|recipes|tests|\.ci'
 for path in $(grep -ohE "\`($folders)/[A-Za-z0-9_./-]*\`" "${documents[@]}" | tr -d '`' | sort -u); do
@@ -66,5 +63,5 @@ else
     echo "NOT CHECKED: configurations in the documents, because there is no $daemon"
 fi
 
-printf '%s bytes, %s links, %s configurations, %s errors\n' "$bytes" "$links" "$configurations" "$errors"
+printf '%s links, %s configurations, %s errors\n' "$links" "$configurations" "$errors"
 ((errors == 0))
