@@ -77,10 +77,13 @@ class Home:
 
 @case
 def the_readme_is_enough(home):
-    """Types the commands of its first box, each on the machine that the comment names."""
+    """Types the commands of its row on sharing models, each on the machine that the row names. docs/HOME.md begins with the same."""
     readme = (HERE.parent.parent / "README.md").read_text()
-    box = re.search(r"```sh\n(.*?)```", readme, re.DOTALL)[1]
-    build, begin, join, ask, *_ = [line.split(" #")[0].strip() for line in box.splitlines()]
+    row = re.search(r"^\| \*\*share models\*\*.*", readme, re.MULTILINE)[0]
+    build, begin, join, ask = re.findall(r"`(.*?)`", row)
+    page = (HERE.parent.parent / "docs" / "HOME.md").read_text()
+    box = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]
+    assert [line.split(" #")[0].strip() for line in box.splitlines()][:4] == [build, begin, join, ask], box
     assert build == "cargo build -p astromeshd -p astromeshctl && cd target/debug", build
     home.serve_models("mac", *OLLAMA)
     _, found = home.type("mac", begin, r"--join (\S+)\s")
