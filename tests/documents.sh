@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the documents: their links work, the files that they name exist, and the daemon accepts their configurations.
-# For the configurations it needs a debug build of astromeshd.
+# Checks the documents: their links work, the files that they name exist, their tables of variables and examples are complete, and
+# the daemon accepts their configurations. For the configurations it needs a debug build of astromeshd.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -35,6 +35,17 @@ for document in "${documents[@]}"; do
             report_error "$document: $target has no heading for #${link#*#}"
         fi
     done < <(grep -oE '\]\([^)]+\)' "$document" | sed -E 's/^\]\((.*)\)$/\1/' | grep -vE '^[a-z]+:' || true)
+done
+
+# The table of variables has each one that the daemon knows. ASTROMESH_ETC is only for the tests of the entrypoint.
+variables=$(sed -n '/^pub(super) const ROLE/,/^const OF_LIBRARIES/p' astromesh-core/src/settings/layers.rs | grep -oE 'ASTROMESH_[A-Z_]+' | sort -u)
+table=$(sed -n '/^## Variables/,/^## Ports/p' docs/CONTAINERS.md)
+for variable in $variables; do
+    [[ $variable == ASTROMESH_ETC || $table == *"\`$variable\`"* ]] || report_error "docs/CONTAINERS.md: the variables lack $variable"
+done
+
+for example in examples/*.rs; do
+    grep -qF "](../$example)" docs/EXAMPLES.md || report_error "docs/EXAMPLES.md: the examples lack $example"
 done
 
 folder=$(mktemp -d)

@@ -1,62 +1,183 @@
 #!/usr/bin/env bash
-# Follows the guide in its order, in an empty folder: starts the nodes without a configuration file, then adds the agent and asks it.
-# Needs debug builds of both programs. The ports of the guide are replaced by free ones.
+# Runs the commands of docs/MAIA_GUIDE.md and docs/EXAMPLES.md, as they are extracted from the pages. Each test has an empty folder,
+# and free ports replace those of the pages. Needs the debug builds of `cargo test --workspace --no-run`, and compiles nothing.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-guide=$PWD/docs/MAIA_GUIDE.md
-export PATH=$PWD/target/debug:$PATH
+source recipes/container/suite/runner.sh
+source recipes/container/suite/blocks.sh
+root=$PWD
 unset "${!ASTROMESH_@}"
 
-folder=$(mktemp -d)
-cd "$folder"
+scratch=$(mktemp -d)
+trap 'rm -r "$scratch"' EXIT
+used_blocks=$scratch/used
+touch "$used_blocks"
+
+# Stands in for `cargo build` and `cargo run`, with the programs that are already built.
+mkdir "$scratch/bin"
+cat >"$scratch/bin/cargo" <<'END'
+#!/usr/bin/env bash
+command=$1
+shift
+[[ $1 != -q ]] || shift
+case $1 in
+    --bin) program=target/debug/$2 ;;
+    --example) program=target/debug/examples/$2 ;;
+esac
+shift 2
+[[ ${1:-} != -- ]] || shift
+case $command in
+    build) test -x "$program" ;;
+    run) exec "$program" "$@" ;;
+    *) exit 2 ;;
+esac
+END
+chmod +x "$scratch/bin/cargo"
+export PATH=$scratch/bin:$root/target/debug:$PATH
+
+# in_empty_folder TEST: runs a test with its own folder and ports, and stops the programs that it leaves running.
+in_empty_folder() {
+    cd "$(mktemp -d -p "$scratch")"
+    export HOME=$PWD
+    ln -s "$root/target" target
+    mapfile -t free < <(python3 -c '
+import socket
+sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(5)]
+print(*(s.getsockname()[1] for s in sockets), sep="\n")')
+    ports="s/\b8000\b/${free[0]}/g; s/\b8001\b/${free[1]}/g; s/\b8002\b/${free[2]}/g; s/\b8003\b/${free[3]}/g; s/\b9000\b/${free[4]}/g"
+    trap stop EXIT
+    "$1"
+}
+
 stop() {
     mapfile -t children < <(jobs -p)
     kill "${children[@]}" 2>/dev/null || true
     wait
-    rm -r "$folder"
-}
-trap stop EXIT
-
-mapfile -t free < <(python3 -c '
-import socket
-sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(4)]
-print(*(s.getsockname()[1] for s in sockets), sep="\n")')
-ports="s/\b8000\b/${free[0]}/g; s/\b8001\b/${free[1]}/g; s/\b8002\b/${free[2]}/g; s/\b9000\b/${free[3]}/g"
-export ASTROMESH_URL=http://127.0.0.1:${free[0]}
-
-# block LANGUAGE TEXT: prints the first block of the guide in this language that contains this text.
-block() {
-    awk -v start="\`\`\`$1" -v text="$2" '
-        $0 == start { inside = 1; block = ""; next }
-        /^```/ { if (inside && index(block, text)) { printf "%s", block; exit } inside = 0 }
-        inside { block = block $0 "\n" }' "$guide" | sed "$ports" | grep .
+    # run_test shows this only if the test has failed.
+    [[ ! -e log ]] || cat log
 }
 
-fail() {
-    printf '%s\n' "$1" >&2
-    cat log >&2
-    exit 1
+# extract LANGUAGE TEXT: prints a block of the page, with the free ports.
+extract() {
+    block "$@" | sed "$ports"
 }
 
-block sh 'ASTROMESH_ROLE=worker' >start.sh
-block sh 'hello, mesh' >echo.sh
-block yaml 'kind: Agent' >agent.yaml
-block python 'ThreadingHTTPServer' >server.py
-block sh 'astromeshctl run coder' >ask.sh
+# expect FILE TEXT...: fails unless the file contains all texts.
+expect() {
+    local text
+    for text in "${@:2}"; do
+        grep -qF -- "$text" "$1" || fail "expected: $text"$'\n'"in: $(cat "$1")"
+    done
+}
 
-# shellcheck source=/dev/null
-source start.sh &>log || fail 'the nodes do not start'
-bash echo.sh &>answer || fail "$(cat answer)"
-grep -q '"answer":"hello, mesh"' answer || fail "$(cat answer)"
+# Starts the nodes without a configuration file, then adds the agent and asks it.
+the_guide_works_in_its_order() {
+    export ASTROMESH_URL=http://127.0.0.1:${free[0]}
+    extract sh 'ASTROMESH_ROLE=worker' >start.sh
+    extract sh 'hello, mesh' >echo.sh
+    extract yaml 'kind: Agent' >agent.yaml
+    extract python 'ThreadingHTTPServer' >server.py
+    extract sh 'astromeshctl run coder' >ask.sh
 
-# The first line names the file.
-file=$(sed -n '1s/^# //p' agent.yaml)
-mkdir "$(dirname "$file")"
-cp agent.yaml "$file"
-python3 server.py &>server.log &
-deadline=$((SECONDS + 30))
-until bash ask.sh &>answer && grep -qx 'You asked: write a haiku' answer; do
-    ((SECONDS < deadline)) || fail "the agent of the guide does not answer: $(cat answer)"
-    sleep 0.1
+    # shellcheck source=/dev/null
+    source start.sh &>log || fail 'the nodes do not start'
+    bash echo.sh &>answer || fail "$(cat answer)"
+    expect answer '"answer":"hello, mesh"'
+
+    # The first line names the file.
+    local file deadline=$((SECONDS + 30))
+    file=$(sed -n '1s/^# //p' agent.yaml)
+    mkdir "$(dirname "$file")"
+    cp agent.yaml "$file"
+    python3 server.py &>server.log &
+    until bash ask.sh &>answer && grep -qx 'You asked: write a haiku' answer; do
+        ((SECONDS < deadline)) || fail "the agent of the guide does not answer: $(cat answer)"
+        sleep 0.1
+    done
+}
+
+the_local_cluster_answers() {
+    local start
+    start=$(extract sh 'cargo run --example local_cluster')
+    bash -c "exec $start -- --port ${free[0]}" &>log &
+    within 60 grep -q 'Running until Ctrl-C' log
+    extract sh 'hello, mesh' >ask.sh
+    bash -e ask.sh &>answer || fail "$(cat answer)"
+    expect answer inference-2 'x-astromesh-routed-to: worker-' '"answer":"hello, mesh"'
+}
+
+# With the shorter timeouts that the page offers.
+a_killed_leader_is_replaced() {
+    extract yaml 'failure_timeout' >runtime.yaml
+    extract sh 'for port in' >start.sh
+    # shellcheck source=/dev/null
+    source start.sh &>log
+    within 30 the_greatest_id_leads
+    local leader successor
+    leader=$(leader_at "${free[1]}")
+    extract sh 'kill -9' | sed -E "s/[0-9]+\$/${leader#pid-}/" >kill.sh
+    local lines
+    lines=$(wc -l <log)
+    bash -e kill.sh
+    within 30 both_name_a_leader_after_line "$lines"
+    tail -n "+$((lines + 1))" log >after
+    expect after "$leader is suspect after" 'no heartbeat, and no answer to probes' "$leader is dead after"
+    successor=$(sed -n 's/.*the leader is //p' after | sort -u)
+    [[ $successor =~ ^pid-[0-9]+$ && $successor != "$leader" ]] || fail "after $leader, the leader is: $successor"
+}
+
+# leader_at PORT: prints the name of the leader, as this node sees it.
+leader_at() {
+    astromeshctl --url "http://127.0.0.1:$1" mesh status | sed -nE 's/^Leader +([^,]+),.*/\1/p'
+}
+
+# Whether the election has settled: no node will replace the leader any more.
+the_greatest_id_leads() {
+    local port
+    for port in "${free[@]:1:3}"; do
+        curl -sf "http://127.0.0.1:$port/v1/mesh/state" | python3 -c '
+import json, sys
+state = json.load(sys.stdin)
+ids = [node["node_id"] for node in state["nodes"]]
+sys.exit(len(ids) != 3 or state["leader_id"] != max(ids))' || return
+    done
+}
+
+both_name_a_leader_after_line() {
+    (($(tail -n "+$(($1 + 1))" log | grep -c 'the leader is') >= 2))
+}
+
+# The page shows the output of an earlier run with this seed.
+the_simulator_replays_the_seed_of_the_page() {
+    local shown
+    extract sh '--nodes 200' >simulate.sh
+    bash -e simulate.sh >output
+    block text '200 nodes' >shown
+    mapfile -t shown <shown
+    expect output "${shown[@]}"
+}
+
+the_simulator_partitions_a_mesh() {
+    extract sh '--partition' >simulate.sh
+    bash -e simulate.sh >output
+    expect output '3 killed, 17 left' 'separated for 20s'
+}
+
+# The change is not compiled: the test checks that it fits the source, and runs the command with the unchanged agent.
+the_first_change_fits_the_source() {
+    block diff 'echo.rs' | git -C "$root" apply --check
+    local start
+    start=$(extract sh '--for 1s')
+    bash -c "$start --port ${free[0]}" &>log
+    expect log '"hello 1" was answered by worker-'
+}
+
+page=$root/docs/MAIA_GUIDE.md
+run_test 'guide the_guide_works_in_its_order' in_empty_folder the_guide_works_in_its_order
+
+page=$root/docs/EXAMPLES.md
+for each in the_local_cluster_answers a_killed_leader_is_replaced the_simulator_replays_the_seed_of_the_page \
+    the_simulator_partitions_a_mesh the_first_change_fits_the_source every_command_block_is_tested; do
+    run_test "examples $each" in_empty_folder "$each"
 done
-echo 'the guide works in its order'
+conclude

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests of the image and the recipes with Docker.
 #
-#   recipes/container/test.sh [image|entrypoint|compose|single-node|mesh-3node|mesh-gpu|dev-full|trouble]...
+#   recipes/container/test.sh [image|entrypoint|compose|single-node|mesh-3node|mesh-gpu|dev-full|trouble|page]...
 #
 # runs the named parts, or all, and exits with 1 if a test failed. It builds an image with offline.sh, unless ASTROMESH_IMAGE
 # names an existing one. All projects, containers and images have unique names and free ports, and are removed at the end.
@@ -19,9 +19,11 @@ source "$here/suite/faults.sh"
 source "$here/suite/mesh-gpu.sh"
 source "$here/suite/dev-full.sh"
 source "$here/suite/trouble.sh"
+source "$here/suite/blocks.sh"
+source "$here/suite/page.sh"
 
 parts=("$@")
-((${#parts[@]} > 0)) || parts=(image entrypoint compose single-node mesh-3node mesh-gpu dev-full trouble)
+((${#parts[@]} > 0)) || parts=(image entrypoint compose single-node mesh-3node mesh-gpu dev-full trouble page)
 
 for part in "${parts[@]}"; do
     declare -F "${part//-/_}_part" >/dev/null || {

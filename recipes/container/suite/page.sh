@@ -1,0 +1,150 @@
+# Runs the commands of docs/CONTAINERS.md, as they are extracted from the page. Sourced by test.sh.
+#
+# The commands run in a temporary folder with a copy of the recipes. Only the names, the image and the published addresses are
+# replaced, by those of this run.
+
+page_part() {
+    open mesh-3node
+    gateway=$project-gateway
+    page=$recipes/../docs/CONTAINERS.md
+    page_folder=$(mktemp -d)
+    used_blocks=$page_folder/used
+    touch "$used_blocks"
+    cp -r "$recipes" "$page_folder/recipes"
+    published=127.0.0.1:$(free_port)
+    page_network=$mark-page
+    docker network create --label "test=$mark" "$page_network" >/dev/null
+    local each
+    for each in the_quick_start_works the_generated_file_is_shown the_commands_work scaling_gives_four_workers \
+        down_removes_the_mesh a_client_needs_a_token_with_a_key a_custom_configuration_starts_a_full_node \
+        nodes_join_through_published_ports static_peers_share_requests a_lonely_node_shows_the_listed_symptoms \
+        every_command_block_is_tested; do
+        run_test "page $each" "$each"
+    done
+    close
+    rm -rf "$page_folder"
+}
+
+# expect_of_block TEXT PART...: runs the block of commands that contains this text. Fails unless all of them succeed, and their
+# output contains all parts. $replacements may have further commands for sed.
+expect_of_block() {
+    local commands output as_root='sudo '
+    ((EUID != 0)) || as_root=''
+    commands=$(block sh "$1" | sed -E "${replacements:-}
+        s#docker compose#${compose_program[*]} -p $project#
+        s#docker run#& --label test=$mark --network $page_network#
+        s#astromesh-(gateway|worker)#$project-\\1#
+        s#(--name|exec) my-#\\1 $mark-my-#
+        s#astromesh:latest#$image#
+        s#(localhost|127\\.0\\.0\\.1):8000#$published#
+        s#sudo #$as_root#")
+    output=$(cd "$page_folder" && ASTROMESH_PUBLISH=$published bash -eo pipefail -c "$commands" 2>&1) ||
+        fail "these commands failed: $commands"$'\n'"$output"
+    expect "$output" "${@:2}"
+}
+
+the_quick_start_works() {
+    expect_of_block /v1/mesh/state '3 nodes: 3 alive' '"status":"alive"' '"name":"worker"' '"name":"inference"'
+    expect_of_block 'hello, mesh' 'x-astromesh-routed-to: worker' '"answer":"hello, mesh"'
+}
+
+the_generated_file_is_shown() {
+    expect_of_block 'cat /etc/astromesh' 'from /etc/astromesh/profiles/mesh-worker.yaml' 'node_name: worker'
+}
+
+the_commands_work() {
+    expect_of_block 'mesh leave' $'\nLeader ' '* leader' 'joined, at http://' 'worker ran it' 'has left the mesh' 'is in the mesh'
+    within 15 state_lists 3
+    expect_of_block 'docker logs' '[entrypoint] Made' 'Here      worker'
+}
+
+scaling_gives_four_workers() {
+    expect_of_block --scale '6 nodes: 6 alive'
+    equal "$(ctl "$gateway" mesh nodes | grep -c 'api,agents,')" 4 'number of workers'
+}
+
+down_removes_the_mesh() {
+    expect_of_block 'yml down'
+    equal "$(docker ps --all --quiet --filter "label=com.docker.compose.project=$project")" '' 'containers left'
+}
+
+a_client_needs_a_token_with_a_key() {
+    expect_of_block 'key new' '3 nodes: 3 alive' '"answer":"hello, key"'
+    equal "$(curl -s -o /dev/null -w '%{http_code}' "http://$published/v1/agents/echo/run" -d '{"query":"hello"}')" 401 \
+        'status without a token'
+    expect_of_block 'yml down'
+}
+
+a_custom_configuration_starts_a_full_node() {
+    block yaml my-node >"$page_folder/runtime.yaml"
+    chmod a+r "$page_folder/runtime.yaml"
+    expect_of_block AUTO_CONFIG=false 'Here      my-node (role full'
+    expect "$(ctl "$mark-my-node" mesh nodes)" 'api,agents,inference,memory,tools,channels,rag,observability'
+    discard "$mark-my-node"
+}
+
+# Two ports at the address of this host in the network of the test stand for the two hosts.
+nodes_join_through_published_ports() {
+    local host first second replacements
+    host=$(docker network inspect --format '{{(index .IPAM.Config 0).Gateway}}' "$page_network")
+    first=$host:$(free_port) second=$host:$(free_port)
+    replacements="s#10\\.0\\.0\\.1:8000#$first#; s#10\\.0\\.0\\.2:8000#$second#"
+    expect_of_block ASTROMESH_ADVERTISE '2 nodes: 2 alive' "http://$second"
+    within 15 curl -sf "http://$first/v1/agents/echo/run" -d '{"query":"hello"}'
+    discard "$mark-my-gateway"
+    discard "$mark-my-worker"
+}
+
+static_peers_share_requests() {
+    local network=$page_network peers=() each
+    for each in worker-1 worker-2; do
+        start_as "$each" "$image"
+        peers+=("$id")
+    done
+    block yaml peers: >"$page_folder/peers.yaml"
+    chmod a+r "$page_folder/peers.yaml"
+    start_as gateway -v "$page_folder/peers.yaml:/etc/astromesh/runtime.yaml:ro" "$image"
+    for each in worker-1 worker-2; do
+        within 15 prints "$each ran it" ctl "$id" run echo hello
+    done
+    docker rm --force "$id" "${peers[@]}" >/dev/null
+}
+
+# prints TEXT COMMAND...: whether the output of the command contains the text.
+prints() {
+    [[ $("${@:2}" 2>&1) == *"$1"* ]]
+}
+
+# The symptoms of "My node is alone". The part `trouble` has a seed that cannot be reached.
+a_lonely_node_shows_the_listed_symptoms() {
+    local network=$page_network name symptom key
+    local -A containers
+    key=$(docker run --rm "$image" astromeshctl key new)
+    start_in_mesh seed --env ASTROMESH_ROLE=gateway --env ASTROMESH_SEEDS=
+    start_in_mesh off --env ASTROMESH_MESH_ENABLED=false
+    start_in_mesh seed-is-off --env ASTROMESH_SEEDS=http://off:8000
+    start_in_mesh other-name --env ASTROMESH_MESH_NAME=other
+    start_in_mesh with-key --env "ASTROMESH_KEY=$key"
+    start_in_mesh without-key --env ASTROMESH_SEEDS=http://with-key:8000
+    start_in_mesh wrong-port --env ASTROMESH_ADVERTISE=http://wrong-port:8001
+    while read -r name symptom; do
+        grep -qF "\`$symptom\`" "$page" || fail "the page does not list: $symptom"
+        within 40 prints "$symptom" ctl "${containers[$name]}" mesh status
+    done <<'END'
+off the mesh is off
+seed-is-off Mesh not enabled on this node
+other-name it belongs to the mesh default, and this node to
+with-key it has no key, and this node has
+without-key this mesh has a key
+wrong-port ! no other node reaches this one
+seed joined, but this node cannot reach it
+END
+    docker rm --force "${containers[@]}" >/dev/null
+}
+
+# start_in_mesh NAME ARGUMENT...: starts a worker with the seed `seed`, unless the arguments say otherwise. Adds it to $containers.
+start_in_mesh() {
+    start_as "$1" --env ASTROMESH_ROLE=worker --env ASTROMESH_MESH_ENABLED=true --env ASTROMESH_SEEDS=http://seed:8000 \
+        "${@:2}" "$image"
+    containers[$1]=$id
+}
