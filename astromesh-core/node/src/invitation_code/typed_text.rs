@@ -33,7 +33,7 @@ impl TypedText {
 }
 
 /// Whether this is `--join`. Programs on phones make one long dash of two short ones.
-pub(crate) fn is_join_flag(word: &str) -> bool {
+pub fn is_join_flag(word: &str) -> bool {
     word.contains(is_dash) && word.trim_matches(|c: char| !c.is_alphanumeric()) == "join"
 }
 

@@ -11,7 +11,7 @@
 
 mod typed_text;
 
-pub(crate) use typed_text::is_join_flag;
+pub use typed_text::is_join_flag;
 
 use maia::{Host, Invalid, Url};
 use ring::rand::{SecureRandom, SystemRandom};

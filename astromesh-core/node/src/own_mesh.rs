@@ -3,7 +3,6 @@
 
 use crate::invitation_code::Code;
 use crate::join_request;
-use crate::options::Start;
 use crate::own_folder::OwnFolder;
 pub use crate::own_folder::is_own;
 use astromesh_core::settings::{Environment, Flags, MeshKey, Origin, Settings};
@@ -13,6 +12,15 @@ use maia::Url;
 use maia::key::{Key, Keys};
 use std::collections::BTreeSet;
 use std::io;
+
+/// How a node starts where nothing is configured.
+#[derive(Clone, Debug)]
+pub enum Start {
+    /// Other machines can join with a code.
+    Invite,
+    /// It joins the machine that shows this code.
+    Join(Code),
+}
 
 /// What a node that starts or joins is to say.
 #[derive(Clone, Debug, PartialEq, Eq)]
