@@ -1,8 +1,8 @@
 //! Replaces the key of the mesh on this node, if the node keeps it itself.
 
+use crate::api::call::{Answer, Call, conflict};
 use crate::app::App;
-use crate::call::{Answer, Call, conflict};
-use crate::leave_and_join::{self, DRAIN_TIMEOUT};
+use crate::joining::leave_and_join::{self, DRAIN_TIMEOUT};
 use astromesh_core::api::KeyChange;
 use astromesh_core::http::response::json;
 use astromesh_mesh::OwnFolder;

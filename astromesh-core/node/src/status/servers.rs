@@ -1,8 +1,8 @@
 //! `GET /v1/mesh/servers`: the agents and model servers of the nodes, and how they are.
 
+use crate::api::call::{Answer, Call};
 use crate::app::App;
-use crate::call::{Answer, Call};
-use crate::recent_load;
+use crate::status::recent_load;
 use astromesh_core::api::{MeshStatus, ModelServer, NodeServers, ServerList, Withheld};
 use astromesh_core::http::response::json;
 use astromesh_core::mesh_summary::by_number;

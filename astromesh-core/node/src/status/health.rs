@@ -1,9 +1,9 @@
 //! The state of this node: liveness for supervisors, readiness for load balancers, and the status for operators.
 
+use crate::api::batches;
+use crate::api::call::{Answer, Call};
 use crate::app::App;
-use crate::batches;
-use crate::call::{Answer, Call};
-use crate::servers::{self, LIST_TIMEOUT};
+use crate::status::servers::{self, LIST_TIMEOUT};
 use astromesh_core::api::{
     CLIENT_HEADER, Condition, HealthReport, MeshStatus, NodeStatus, PeerStatus, Readiness,
     RequestStatus, SeedStatus, SystemStatus, single_copies,

@@ -4,8 +4,9 @@
 //! each event, and can run agents. The template escapes all texts. If it did not, the browser would still run none of them:
 //! the policy names its one script by the hash.
 
-use crate::call::{Answer, Call};
-use crate::{batches, health, recent_load, servers, usage};
+use crate::api::batches;
+use crate::api::call::{Answer, Call};
+use crate::status::{health, recent_load, servers, usage};
 use askama::Template;
 use askama::filters::{Escaper, Html};
 use astromesh_core::api::{
@@ -40,8 +41,8 @@ const EVENTS: usize = 20;
 /// How long the page waits for the lists of other nodes. Slow ones are in the next response.
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
-const STYLE: &str = include_str!("../templates/page.css");
-const SCRIPT: &str = include_str!("../templates/page.js");
+const STYLE: &str = include_str!("../../templates/page.css");
+const SCRIPT: &str = include_str!("../../templates/page.js");
 
 /// What a browser allows the page.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {

@@ -1,7 +1,7 @@
 //! The span and the log line of a request that runs an agent or a model.
 
+use crate::api::routes::Route;
 use crate::app::App;
-use crate::routes::Route;
 use astromesh_core::api::{ATTEMPTS_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_server::ClientAddr;

@@ -1,11 +1,12 @@
 //! The table of routes: which requests this node answers, and by which function.
 
+use crate::administration::{deletion, key_change, maintenance, remove_machine};
+use crate::api::call::{Answer, Call};
+use crate::api::{batches, gossip, models};
 use crate::app::App;
-use crate::call::{Answer, Call};
-use crate::{
-    administration, batches, begin_mesh, deletion, events, health, invitation, key_change,
-    mesh_api, metrics, models_api, page, remove_machine, servers, sleep, usage,
-};
+use crate::joining::{begin_mesh, invitation};
+use crate::power::sleep;
+use crate::status::{events, health, metrics, page, servers, usage};
 use astromesh_agents::channels::is_signed;
 use astromesh_agents::{SESSION_PATH, agent_name};
 use astromesh_copies::LAYERS_PATH;
@@ -127,17 +128,17 @@ static ROUTES: [Route; 71] = {
         anyone("/readyz", READ, to!(health::ready)),
         anyone("/v1/health", READ, to!(health::health)),
         state("/v1/system/status", to!(health::status)),
-        member("/v1/system/log-level", to!(administration::set_log_level)),
+        member("/v1/system/log-level", to!(maintenance::set_log_level)),
         state("/metrics", to!(metrics::answer)).with(Service::Observability),
         route("/v1/mesh/events", "GET", STATE, to!(events::stream)),
         state("/v1/mesh/history", to!(events::history)),
         state(SERVERS_PATH, to!(servers::answer)),
         member(LISTS_PATH, to!(servers::pass_on)),
         state("/v1/mesh/usage", to!(usage::answer)),
-        member("/v1/mesh/drain", to!(administration::drain)),
+        member("/v1/mesh/drain", to!(maintenance::drain)),
         member("/v1/mesh/sleep", to!(sleep::answer)),
         member(WAKE_PATH, to!(sleep::wake)),
-        member("/v1/mesh/forget", to!(administration::remove_member)),
+        member("/v1/mesh/forget", to!(maintenance::remove_member)),
         member("/v1/mesh/remove", to!(remove_machine::answer)),
         member("/v1/mesh/key", to!(key_change::answer)),
         member("/v1/mesh/code", to!(invitation::new_code)),
@@ -149,15 +150,15 @@ static ROUTES: [Route; 71] = {
             Access::Invited,
             to!(invitation::admit),
         ),
-        member(SESSION_PATH, to!(mesh_api::answer_session)),
+        member(SESSION_PATH, to!(gossip::answer_session)),
         member(deletion::PATH, to!(deletion::answer)),
-        route("/v1/mesh/state", "GET", STATE, to!(mesh_api::answer)),
+        route("/v1/mesh/state", "GET", STATE, to!(gossip::answer)),
         // The protocol defines the calls between nodes and their methods.
         route(
             "/v1/mesh/{call}",
             "GET, POST",
             Access::Member,
-            to!(mesh_api::answer),
+            to!(gossip::answer),
         ),
     ]
 };
@@ -263,7 +264,7 @@ async fn model_api(call: Call<'_>) -> Answer {
         may_run_agents: call.may_run_agents && origin == RequestOrigin::Client,
         waits: true,
     };
-    models_api::answer(call.app, sender, call.request).await
+    models::answer(call.app, sender, call.request).await
 }
 
 async fn manage_models(call: Call<'_>) -> Answer {

@@ -1,8 +1,8 @@
 //! Lists of prompts: OpenAI's files and batches, and what nodes exchange of them.
 
+use crate::api::call::{Answer, Call};
+use crate::api::models;
 use crate::app::App;
-use crate::call::{Answer, Call};
-use crate::models_api;
 use astromesh_batches::{BackgroundRun, Batches, RunRequest};
 use astromesh_core::api::BatchStatus;
 use astromesh_core::client_name::ClientName;
@@ -74,7 +74,7 @@ pub(crate) fn runner(app: &Arc<App>) -> RunRequest {
                 // The list has time until somebody needs the machine.
                 waits: false,
             };
-            let answer = models_api::answer(&app, sender, request).await;
+            let answer = models::answer(&app, sender, request).await;
             answer.unwrap_or_else(|refusal| refusal)
         })
     })

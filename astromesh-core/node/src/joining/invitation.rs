@@ -1,11 +1,11 @@
 //! Adds machines by a [`Code`]: one node shows it, and the next machine gets the key and the addresses of the mesh for it.
 
 use crate::Daemon;
+use crate::administration::key_change::KeyStore;
+use crate::api::call::{Answer, Call, conflict, parse};
 use crate::app::App;
-use crate::call::{Answer, Call, conflict, parse};
-use crate::health;
-use crate::key_change::KeyStore;
-use crate::servers::{self, LIST_TIMEOUT};
+use crate::status::health;
+use crate::status::servers::{self, LIST_TIMEOUT};
 use astromesh_core::api::{JoinAnswer, JoinCode, JoinCodeRequest, JoinRequest};
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{error_response, json};

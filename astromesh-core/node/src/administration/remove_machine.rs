@@ -4,9 +4,9 @@
 //! The removed machine may be in the hands of a thief, and can pose as any member. So the new key is sent only to machines that prove their
 //! identity, and no machine can ask for it.
 
+use crate::administration::key_change::KeyStore;
+use crate::api::call::{Answer, Call, conflict};
 use crate::app::App;
-use crate::call::{Answer, Call, conflict};
-use crate::key_change::KeyStore;
 use astromesh_core::api::{KeyChange, RemainingMachine, Removal, RemovalRequest};
 use astromesh_core::http::response::{json, mesh_off};
 use astromesh_core::http::{CallError, Client};

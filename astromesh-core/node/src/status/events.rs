@@ -1,7 +1,7 @@
 //! The events of the mesh: `GET /v1/mesh/events` as a stream, and `GET /v1/mesh/history` as a list.
 
-use crate::call::{Answer, Call};
-use crate::health;
+use crate::api::call::{Answer, Call};
+use crate::status::health;
 use astromesh_core::api::CLIENT_HEADER;
 use astromesh_core::http::response::{error_response, event_stream, json, mesh_off, unavailable};
 use astromesh_mesh::events::{MAX_READERS, unix_seconds};

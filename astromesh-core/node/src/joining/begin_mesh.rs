@@ -2,8 +2,8 @@
 //! member, also if it is a service or in a container.
 
 use crate::Daemon;
+use crate::api::call::{Answer, Call, conflict};
 use crate::app::App;
-use crate::call::{Answer, Call, conflict};
 use astromesh_core::api::{BeginAnswer, BeginRequest};
 use astromesh_core::http::response::json;
 use astromesh_core::settings::{Flags, MeshSettings};

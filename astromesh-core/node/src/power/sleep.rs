@@ -1,9 +1,9 @@
 //! This machine falls asleep and wakes up. A program on it says so before and afterwards.
 
+use crate::api::call::{Answer, Call};
 use crate::app::App;
-use crate::call::{Answer, Call};
-use crate::leave_and_join::{QUIET, finish_requests};
-use crate::suspend::suspend;
+use crate::joining::leave_and_join::{QUIET, finish_requests};
+use crate::power::suspend::suspend;
 use astromesh_core::api::{SleepAnswer, SleepRequest, WakeRequest};
 use astromesh_core::http::response::{Response, error_response, json, mesh_off};
 use astromesh_mesh::{Membership, wake_on_lan};

@@ -1,7 +1,7 @@
 //! `GET /v1/mesh/usage`: who has used how much of the models.
 
+use crate::api::call::{Answer, Call};
 use crate::app::App;
-use crate::call::{Answer, Call};
 use astromesh_core::api::{HOPS_HEADER, NodeUsage, UsageList};
 use astromesh_core::http::response::{error_response, json};
 use astromesh_core::mesh_summary::by_number;

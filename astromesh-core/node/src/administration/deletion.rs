@@ -1,9 +1,9 @@
 //! Deletes what all nodes keep about a client, or one session. A node that is off learns it when it is back: each node publishes a hash of
 //! its [`Tombstones`](astromesh_core::tombstones::Tombstones), and asks for those of a node with another one.
 
+use crate::api::call::{Answer, Call, parse};
 use crate::app::App;
-use crate::call::{Answer, Call, parse};
-use crate::usage;
+use crate::status::usage;
 use astromesh_agents::agent_name;
 use astromesh_core::api::{
     DataToDelete, DeletionReceipt, DeletionRequest, HOPS_HEADER, NodeDeletion,

@@ -1,8 +1,8 @@
 //! Lets this machine sleep if nobody uses it. On Linux, systemd's `logind` knows whether a person does, and can suspend the machine.
 
 use crate::app::App;
-use crate::sleep::{fall_asleep, has_slept, wake_up};
-use crate::suspend::{run, suspend};
+use crate::power::sleep::{fall_asleep, has_slept, wake_up};
+use crate::power::suspend::{run, suspend};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use sysinfo::System;

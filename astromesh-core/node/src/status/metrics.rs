@@ -1,9 +1,9 @@
 //! `GET /metrics`: the metrics that are counted during operation, and those that are read when the request arrives.
 
+use crate::api::call::{Answer, Call};
 use crate::app::App;
-use crate::call::{Answer, Call};
-use crate::health::{VERSION, is_ready, outcomes};
-use crate::servers;
+use crate::status::health::{VERSION, is_ready, outcomes};
+use crate::status::servers;
 use astromesh_core::api::model_copies;
 use astromesh_core::http::full;
 use astromesh_core::http::response::Response;

@@ -1,9 +1,9 @@
 //! The routes for messages between nodes, `/v1/mesh/…`. Each request is passed to the protocol library, which makes the
 //! response.
 
+use crate::api::call::{Answer, Call, refuse_proxied};
 use crate::app::App;
-use crate::call::{Answer, Call, refuse_proxied};
-use crate::leave_and_join;
+use crate::joining::leave_and_join;
 use astromesh_core::http::body_limit::Longest;
 use astromesh_core::http::response::{
     Response, json, mesh_off, not_found, unavailable, wrong_method,

@@ -1,0 +1,133 @@
+//! Calls that change this node. Only administrators may send them: members if there is a key, otherwise programs on its machine.
+
+use crate::api::call::{Answer, Call};
+use crate::joining::leave_and_join;
+use crate::power::free_machine::free_machine;
+use astromesh_core::api::{DrainRequest, Drained, ForgetRequest, Forgotten, LogLevel};
+use astromesh_core::http::response::{Response, error_response, json, mesh_off, unavailable};
+use astromesh_mesh::Membership;
+use astromesh_telemetry::logging;
+use hyper::StatusCode;
+use maia::view::{Member, Status};
+use maia::{Command, Invalid, NodeId};
+use std::time::Duration;
+
+/// `POST /v1/mesh/drain`: the node stays a member and accepts no requests, or accepts them again.
+pub(crate) async fn drain(call: Call<'_>) -> Answer {
+    let app = call.app;
+    let mesh = app.mesh.as_ref().ok_or_else(mesh_off)?;
+    let DrainRequest {
+        node_id,
+        drain,
+        reason,
+        now,
+    } = call.read_order().await?;
+    if node_id != "self" && node_id != app.router.node.id.as_str() {
+        let view = mesh.view();
+        let member = node_id.parse().ok().and_then(|id| view.member(&id));
+        let name = member.map_or(node_id.as_str(), |member| member.name().as_str());
+        let detail = format!(
+            "{name} is another node: to change it from here, the mesh needs a key (ASTROMESH_KEY); run astromeshctl mesh drain or undrain on its own machine"
+        );
+        return Err(error_response(StatusCode::FORBIDDEN, detail));
+    }
+    leave_and_join::set_drained(app, mesh, drain.then_some(&*reason)).await?;
+    if drain && now {
+        free_machine(app, &reason).await;
+    }
+    let drained = Drained {
+        name: app.name().to_owned(),
+        drain,
+        active_requests: app.router.local_load.from_here(),
+    };
+    Ok(json(StatusCode::OK, &drained))
+}
+
+/// `POST /v1/system/log-level`
+pub(crate) async fn set_log_level(call: Call<'_>) -> Answer {
+    let LogLevel { level, .. } = call.read_order().await?;
+    let previous = logging::set_levels(&level).map_err(wrong)?;
+    log::info!("the log level is {level} now; it was {previous}");
+    let previous = Some(previous);
+    Ok(json(StatusCode::OK, &LogLevel { level, previous }))
+}
+
+/// `POST /v1/mesh/forget`: removes a dead member from the member list of this node, before `forget_after` has passed. Every node
+/// has a list of its own.
+pub(crate) async fn remove_member(call: Call<'_>) -> Answer {
+    let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
+    let ForgetRequest { node_id } = call.read_order().await?;
+    let id = &NodeId::new(&node_id).map_err(wrong)?;
+    let Some(member) = find(mesh, id) else {
+        let detail = format!("node_id: there is no member {id} here");
+        return Err(error_response(StatusCode::NOT_FOUND, detail));
+    };
+    if member.status != Status::Dead {
+        return Err(not_dead(&member));
+    }
+    mesh.node.tell(Command::Forget(id.clone()));
+    if !mesh.wait_for_commands().await {
+        return Err(unavailable("this node is stopping", Duration::from_secs(1)));
+    }
+    if let Some(member) = find(mesh, id) {
+        // A heartbeat arrived before the command.
+        return Err(not_dead(&member));
+    }
+    let name = member.name().to_string();
+    log::info!("{name} ({id}) was removed from the member list on request");
+    Ok(json(StatusCode::OK, &Forgotten { node_id, name }))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes a value")]
+fn wrong(invalid: Invalid) -> Response {
+    error_response(StatusCode::BAD_REQUEST, invalid.to_string())
+}
+
+/// Returns the member `id`. Unverified nodes are not members.
+fn find(mesh: &Membership, id: &NodeId) -> Option<Member> {
+    let view = mesh.view();
+    let member = view.member(id).cloned();
+    member.filter(|member| member.confirmed || member.is_local)
+}
+
+fn not_dead(member: &Member) -> Response {
+    let (name, status, url) = (member.name(), member.status, member.url());
+    let detail = format!(
+        "{name} is {status}, but only dead members can be removed; to take it out of the mesh, run astromeshctl mesh leave --url {url} on its machine"
+    );
+    error_response(StatusCode::CONFLICT, detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Daemon;
+    use astromesh_core::http::full;
+    use astromesh_server::ClientAddr;
+    use hyper::{Method, Request};
+    use std::net::SocketAddr;
+
+    #[tokio::test]
+    async fn another_host_is_refused_before_it_is_read() {
+        let daemon = Daemon::alone().await;
+        let local: SocketAddr = "10.0.0.1:8000".parse().expect("an address");
+        for (peer, status) in [
+            ("10.0.0.9:4711", StatusCode::FORBIDDEN),
+            ("10.0.0.1:4711", StatusCode::BAD_REQUEST),
+            ("127.0.0.1:4711", StatusCode::BAD_REQUEST),
+        ] {
+            let peer = peer.parse().expect("an address");
+            let mut request = Request::new(full("rubbish"));
+            *request.method_mut() = Method::POST;
+            let call = Call {
+                app: &daemon.app,
+                client: &ClientAddr::new(peer, local),
+                may_run_agents: true,
+                name: String::new(),
+                request,
+            };
+            let refusal = remove_member(call).await.expect_err("it is refused");
+            assert_eq!(refusal.status(), status, "{peer}");
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! What operators and other nodes can observe: health, metrics, events, servers, usage and the web page.
+
+pub(crate) mod events;
+pub(crate) mod health;
+pub(crate) mod metrics;
+pub(crate) mod page;
+pub(crate) mod recent_load;
+pub(crate) mod servers;
+pub(crate) mod usage;
