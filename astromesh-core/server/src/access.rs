@@ -29,8 +29,9 @@ pub enum Access {
     Client(Scope),
     /// Any client token: a path where there is nothing.
     AnyClient,
-    /// The key: a call between nodes, or administration.
-    Member,
+    /// The key of the mesh: a call between nodes, or administration. If the mesh has no key, this admits every private
+    /// address, and the handler must check whether the caller is a member or an administrator.
+    MeshKey,
     /// A code, with which a machine gets the key.
     Invited,
 }
@@ -201,8 +202,8 @@ impl AccessRules {
         };
         let is_trusted = self.trusts_local && is_here;
         match (needed, self.check_token(&keys, scope, caller.headers)) {
-            (Access::Member | Access::Invited, Ok(token)) => Err(Denied::NotAMember(token.name)),
-            (Access::Member | Access::Invited, Err(_)) => Err(Denied::NoKey),
+            (Access::MeshKey | Access::Invited, Ok(token)) => Err(Denied::NotAMember(token.name)),
+            (Access::MeshKey | Access::Invited, Err(_)) => Err(Denied::NoKey),
             (_, Err(_)) if self.is_open || is_trusted => Ok(None),
             (_, checked) => checked.map(Some),
         }

@@ -57,7 +57,7 @@ fn a_token_allows_only_the_requests_of_its_scopes() {
         ("health", None, Access::Anyone, Ok(())),
         ("none", None, RUN, Err(401)),
         ("none", None, Access::AnyClient, Err(401)),
-        ("none", None, Access::Member, Err(401)),
+        ("none", None, Access::MeshKey, Err(401)),
         (
             "other key",
             Some(bearer(&token(&others, "ci"))),
@@ -77,7 +77,7 @@ fn a_token_allows_only_the_requests_of_its_scopes() {
             Access::Client(Scope::Read),
             Err(403),
         ),
-        ("mesh", Some(bearer(&ci)), Access::Member, Err(403)),
+        ("mesh", Some(bearer(&ci)), Access::MeshKey, Err(403)),
     ] {
         let sent = sent.map(|(name, value)| headers(&[(name, &value)]));
         let sent = sent.unwrap_or_default();
@@ -107,9 +107,9 @@ fn clients_of_an_open_node_need_no_token_but_nodes_need_the_key() {
         rules.check(needed, caller).is_ok()
     };
     assert!(check(&with_key, RUN, false));
-    assert!(!check(&with_key, Access::Member, false));
-    assert!(check(&with_key, Access::Member, true));
-    assert!(check(&without_key, Access::Member, false));
+    assert!(!check(&with_key, Access::MeshKey, false));
+    assert!(check(&with_key, Access::MeshKey, true));
+    assert!(check(&without_key, Access::MeshKey, false));
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn programs_on_this_machine_can_be_trusted() {
         (RUN, &[][..], true, true),
         (RUN, &[], false, false),
         (RUN, &page, true, false),
-        (Access::Member, &[], true, false),
+        (Access::MeshKey, &[], true, false),
         (Access::Invited, &[], true, false),
     ] {
         let headers = headers(fields);
@@ -243,7 +243,7 @@ fn a_code_permits_one_call() {
         ..caller("10.0.0.9", &none)
     };
     assert!(rules.check(Access::Invited, caller).is_ok());
-    for needed in [RUN, Access::AnyClient, Access::Member] {
+    for needed in [RUN, Access::AnyClient, Access::MeshKey] {
         assert!(rules.check(needed, caller).is_err(), "{needed:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Deletes what all nodes keep about a client, or one session. A node that is off learns it when it is back: each node publishes a hash of
 //! its [`Tombstones`](astromesh_core::tombstones::Tombstones), and asks for those of a node with another one.
 
-use crate::api::call::{Answer, Call, parse};
+use crate::api::call::{Call, HandlerResult, parse};
 use crate::app::App;
 use crate::status::usage;
 use astromesh_agents::agent_name;
@@ -13,7 +13,7 @@ use astromesh_core::mesh_summary::{by_number, count};
 use astromesh_core::session_owner::SessionOwner;
 use astromesh_core::tombstones::Tombstones;
 use astromesh_mesh::Membership;
-use astromesh_router::{AskedNodes, NO_ANSWER, question};
+use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
 use astromesh_telemetry::usage::MAX_DAYS;
 use hyper::StatusCode;
 use maia::view::{Member, Status};
@@ -43,12 +43,12 @@ const MAX_BYTES: usize = 4 * 1_024 * 1_024;
 const NOT_IN_MESH: &str = "is not in the mesh";
 
 /// `POST /v1/mesh/deletion`: an administrator has data deleted on all nodes, and another node on this one.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn delete_data(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let receipt = if call.headers().contains_key(HOPS_HEADER) {
-        delete_for_node(app, parse(&call.read_of_member().await?)?).await
+        delete_for_node(app, parse(&call.read_from_member().await?)?).await
     } else {
-        let wanted: DeletionRequest = call.read_order().await?;
+        let wanted: DeletionRequest = call.read_from_administrator().await?;
         let missing = || {
             let detail = "expected a client: {\"client\":\"NAME\"}";
             error_response(StatusCode::BAD_REQUEST, detail)
@@ -59,7 +59,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Answer {
 }
 
 /// `DELETE /v1/agents/{name}/sessions/{id}`: a client deletes one of its own sessions.
-pub(crate) async fn delete_session(call: Call<'_>) -> Answer {
+pub(crate) async fn delete_session(call: Call<'_>) -> HandlerResult {
     let (agent, id) = call.name.split_once("/sessions/").unwrap_or_default();
     let (Some(agent), Ok(id)) = (agent_name(agent), percent_decode_str(id).decode_utf8()) else {
         let detail = "the path has no name of an agent, or no session in UTF-8";
@@ -125,7 +125,7 @@ async fn ask(
     nodes: AskedNodes<'_>,
     wanted: &DeletionRequest,
 ) -> Vec<(String, Result<DeletionReceipt, &'static str>)> {
-    let request = question(PATH, wanted);
+    let request = json_post(PATH, wanted);
     let answers = app.router.ask_nodes(nodes, &request, MAX_BYTES, TIMEOUT);
     answers.await
 }

@@ -1,6 +1,6 @@
 //! Replaces the key of the mesh on this node, if the node keeps it itself.
 
-use crate::api::call::{Answer, Call, conflict};
+use crate::api::call::{Call, HandlerResult, conflict};
 use crate::app::App;
 use crate::joining::leave_and_join::{self, DRAIN_TIMEOUT};
 use astromesh_core::api::KeyChange;
@@ -20,9 +20,9 @@ use tokio::time::sleep;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// `POST /v1/mesh/key`: another member replaces the key.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn change_keys(call: Call<'_>) -> HandlerResult {
     let app = call.app;
-    apply(app, &call.read().await?).map_err(conflict)?;
+    apply(app, &call.read_from_administrator().await?).map_err(conflict)?;
     Ok(json(StatusCode::OK, &serde_json::json!({ "status": "ok" })))
 }
 

@@ -1,6 +1,6 @@
 //! Calls that change this node. Only administrators may send them: members if there is a key, otherwise programs on its machine.
 
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::joining::leave_and_join;
 use crate::power::free_machine::free_machine;
 use astromesh_core::api::{DrainRequest, Drained, ForgetRequest, Forgotten, LogLevel};
@@ -13,7 +13,7 @@ use maia::{Command, Invalid, NodeId};
 use std::time::Duration;
 
 /// `POST /v1/mesh/drain`: the node stays a member and accepts no requests, or accepts them again.
-pub(crate) async fn drain(call: Call<'_>) -> Answer {
+pub(crate) async fn drain(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let mesh = app.mesh.as_ref().ok_or_else(mesh_off)?;
     let DrainRequest {
@@ -21,7 +21,7 @@ pub(crate) async fn drain(call: Call<'_>) -> Answer {
         drain,
         reason,
         now,
-    } = call.read_order().await?;
+    } = call.read_from_administrator().await?;
     if node_id != "self" && node_id != app.router.node.id.as_str() {
         let view = mesh.view();
         let member = node_id.parse().ok().and_then(|id| view.member(&id));
@@ -44,8 +44,8 @@ pub(crate) async fn drain(call: Call<'_>) -> Answer {
 }
 
 /// `POST /v1/system/log-level`
-pub(crate) async fn set_log_level(call: Call<'_>) -> Answer {
-    let LogLevel { level, .. } = call.read_order().await?;
+pub(crate) async fn set_log_level(call: Call<'_>) -> HandlerResult {
+    let LogLevel { level, .. } = call.read_from_administrator().await?;
     let previous = logging::set_levels(&level).map_err(wrong)?;
     log::info!("the log level is {level} now; it was {previous}");
     let previous = Some(previous);
@@ -54,9 +54,9 @@ pub(crate) async fn set_log_level(call: Call<'_>) -> Answer {
 
 /// `POST /v1/mesh/forget`: removes a dead member from the member list of this node, before `forget_after` has passed. Every node
 /// has a list of its own.
-pub(crate) async fn remove_member(call: Call<'_>) -> Answer {
+pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
     let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
-    let ForgetRequest { node_id } = call.read_order().await?;
+    let ForgetRequest { node_id } = call.read_from_administrator().await?;
     let id = &NodeId::new(&node_id).map_err(wrong)?;
     let Some(member) = find(mesh, id) else {
         let detail = format!("node_id: there is no member {id} here");

@@ -5,7 +5,7 @@
 //! identity, and no machine can ask for it.
 
 use crate::administration::key_change::KeyStore;
-use crate::api::call::{Answer, Call, conflict};
+use crate::api::call::{Call, HandlerResult, conflict};
 use crate::app::App;
 use astromesh_core::api::{KeyChange, RemainingMachine, Removal, RemovalRequest};
 use astromesh_core::http::response::{json, mesh_off};
@@ -30,10 +30,10 @@ struct Lost {
     machines: Vec<String>,
 }
 
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn remove_machine(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let mesh = app.mesh.as_ref().ok_or_else(mesh_off)?;
-    let removal = remove(app, mesh, &call.read_order().await?).await;
+    let removal = remove(app, mesh, &call.read_from_administrator().await?).await;
     Ok(json(StatusCode::OK, &removal.map_err(conflict)?))
 }
 

@@ -1,6 +1,6 @@
 //! Lists of prompts: OpenAI's files and batches, and what nodes exchange of them.
 
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::api::models;
 use crate::app::App;
 use astromesh_batches::{BackgroundRun, Batches, RunRequest};
@@ -71,10 +71,9 @@ pub(crate) fn runner(app: &Arc<App>) -> RunRequest {
                 address: Some(HeaderValue::from_static("127.0.0.1")),
                 is_local: false,
                 may_run_agents: false,
-                // The list has time until somebody needs the machine.
-                waits: false,
+                may_wake: false,
             };
-            let answer = models::answer(&app, sender, request).await;
+            let answer = models::serve(&app, sender, request).await;
             answer.unwrap_or_else(|refusal| refusal)
         })
     })
@@ -92,7 +91,7 @@ pub(crate) async fn begin_run(app: &Arc<App>, agent: &Label, request: Request<By
 }
 
 /// Answers `/v1/files` and `/v1/batches`, and what is below.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn files_and_batches(call: Call<'_>) -> HandlerResult {
     let missing = || common_error(StatusCode::SERVICE_UNAVAILABLE, NO_FOLDER);
     let batches = call.app.batches.as_ref().ok_or_else(missing)?;
     Ok(batches.answer(call.request, runner(call.app)).await)
@@ -107,9 +106,9 @@ pub(crate) async fn running(app: &App) -> Vec<BatchStatus> {
 }
 
 /// Answers another node.
-pub(crate) async fn answer_node(call: Call<'_>) -> Answer {
+pub(crate) async fn receive_from_member(call: Call<'_>) -> HandlerResult {
     let batches = call.app.batches.as_ref();
-    let body = call.read_of_member().await?;
+    let body = call.read_from_member().await?;
     let missing = || common_error(StatusCode::NOT_FOUND, "this node has no batches");
     Ok(batches.ok_or_else(missing)?.answer_node(body).await)
 }

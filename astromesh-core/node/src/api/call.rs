@@ -1,9 +1,9 @@
-//! A request with what its function needs, and how its body is read.
+//! [`Call`]: a request with what its handler needs, and the ways to read its body.
 
 use crate::app::App;
 use astromesh_core::http::Body;
 use astromesh_core::http::body_limit::Longest;
-pub(crate) use astromesh_core::http::response::Answer;
+pub(crate) use astromesh_core::http::response::HandlerResult;
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_server::{ClientAddr, proxy_header};
 use hyper::body::Bytes;
@@ -11,7 +11,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-/// A request on its way to the function of its route.
+/// A request on its way to the handler of its route. The errors of its methods are the responses for the client.
 pub(crate) struct Call<'a> {
     pub(crate) app: &'a Arc<App>,
     pub(crate) client: &'a ClientAddr,
@@ -27,12 +27,12 @@ impl Call<'_> {
         self.request.headers()
     }
 
-    /// Reads the body of a call that changes this node. Only administrators may send it: members if there is a key, otherwise programs on
-    /// its machine.
+    /// Reads the body of a call that changes this node. Only administrators may send it: callers with the key if the mesh has
+    /// one, otherwise programs on this machine.
     ///
     /// # Errors
-    /// The response, if the client may not send it, or the body is not a `T`.
-    pub(crate) async fn read_order<T: DeserializeOwned>(self) -> Result<T, Response> {
+    /// 403 for any other caller, and those of [`read`](Self::read).
+    pub(crate) async fn read_from_administrator<T: DeserializeOwned>(self) -> Result<T, Response> {
         refuse_proxied(self.headers())?;
         if !self.app.is_administrator(self.client, self.headers()) {
             let detail = "only programs on the machine of this node may change it, or with the key of the mesh, if it has one: run astromeshctl there";
@@ -41,59 +41,50 @@ impl Call<'_> {
         self.read().await
     }
 
-    /// Reads the body of a short request.
+    /// Reads the body of a call that only other members may send.
     ///
     /// # Errors
-    /// The response, if the body is not a `T`.
-    pub(crate) async fn read<T: DeserializeOwned>(self) -> Result<T, Response> {
-        let limits = &self.app.settings.limits;
-        let longest = Longest {
-            bytes: limits.body_bytes,
-            limit: "body_bytes",
-        };
-        let body = self.request.into_body();
-        parse(
-            &self
-                .app
-                .router
-                .bodies
-                .read(body, longest, limits.body_timeout)
-                .await?,
-        )
-    }
-
-    /// Reads what another member sends to this node.
-    ///
-    /// # Errors
-    /// The response, if the client is no member, or the body is too long.
-    pub(crate) async fn read_of_member(self) -> Result<Bytes, Response> {
+    /// 403 for any other caller, and 413 or 408 if the body is too long or too slow.
+    pub(crate) async fn read_from_member(self) -> Result<Bytes, Response> {
         self.check_member()?;
-        let limits = &self.app.settings.limits;
         let longest = Longest {
-            bytes: limits.gossip_body_bytes,
+            bytes: self.app.settings.limits.gossip_body_bytes,
             limit: "gossip_body_bytes",
         };
-        let body = self.request.into_body();
-        self.app
-            .router
-            .bodies
-            .read(body, longest, limits.body_timeout)
-            .await
+        self.read_bytes(longest).await
     }
 
-    /// Checks that another member sends the request, and that it is for this node. Without a key, the id and the address in the member list
-    /// identify it.
+    /// Reads a short JSON body, whoever has sent it.
     ///
     /// # Errors
-    /// The response.
+    /// 400 if the body is not a `T`, and 413 or 408 if it is too long or too slow.
+    pub(crate) async fn read<T: DeserializeOwned>(self) -> Result<T, Response> {
+        let longest = Longest {
+            bytes: self.app.settings.limits.body_bytes,
+            limit: "body_bytes",
+        };
+        parse(&self.read_bytes(longest).await?)
+    }
+
+    /// Checks that another member sends the request. Without a key, its id and its address in the member list identify it.
+    ///
+    /// # Errors
+    /// 403 for any other caller.
     pub(crate) fn check_member(&self) -> Result<(), Response> {
-        let (app, headers) = (self.app, self.headers());
-        if !self.client.is_verified() && !app.router.is_forwarded(headers, self.client.ip()) {
-            app.server.rejections.counters.count("access");
-            let detail = "only members of the mesh may read and write sessions";
-            return Err(error_response(StatusCode::FORBIDDEN, detail));
+        let (app, client) = (self.app, self.client);
+        if client.is_verified() || app.router.is_forwarded(self.headers(), client.ip()) {
+            return Ok(());
         }
-        app.router.check_recipient(headers)
+        app.server.rejections.counters.count("access");
+        let path = self.request.uri().path();
+        let detail = format!("only other members of the mesh may call {path}");
+        Err(error_response(StatusCode::FORBIDDEN, detail))
+    }
+
+    async fn read_bytes(self, longest: Longest) -> Result<Bytes, Response> {
+        let (bodies, limits) = (&self.app.router.bodies, &self.app.settings.limits);
+        let body = self.request.into_body();
+        bodies.read(body, longest, limits.body_timeout).await
     }
 }
 

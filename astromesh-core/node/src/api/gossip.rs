@@ -1,7 +1,7 @@
 //! The routes for messages between nodes, `/v1/mesh/…`. Each request is passed to the protocol library, which makes the
 //! response.
 
-use crate::api::call::{Answer, Call, refuse_proxied};
+use crate::api::call::{Call, HandlerResult, refuse_proxied};
 use crate::app::App;
 use crate::joining::leave_and_join;
 use astromesh_core::http::body_limit::Longest;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Responds to a request below `/v1/mesh/`.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn receive(call: Call<'_>) -> HandlerResult {
     let (app, client, request) = (call.app, call.client, call.request);
     let path = request.uri().path();
     let endpoint = Endpoint::at(path).ok_or_else(|| not_found(path))?;
@@ -59,12 +59,6 @@ pub(crate) async fn answer(call: Call<'_>) -> Answer {
     Ok(answer)
 }
 
-/// Responds to a member that asks for turns of a session, or sends some.
-pub(crate) async fn answer_session(call: Call<'_>) -> Answer {
-    call.check_member()?;
-    call.app.agents.answer_session(call.request).await
-}
-
 /// Responds to a request on a node with a mesh.
 async fn enabled(
     app: &Arc<App>,
@@ -72,7 +66,7 @@ async fn enabled(
     client: &ClientAddr,
     endpoint: Endpoint,
     request: Request<Body>,
-) -> Answer {
+) -> HandlerResult {
     let is_local = client.is_local(request.headers());
     let is_administrator = app.is_administrator(client, request.headers());
     let (head, body) = request.into_parts();

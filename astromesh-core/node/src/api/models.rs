@@ -1,12 +1,12 @@
 //! The APIs for models. Chat programs know nothing else, so they find the agents among them: `agent/NAME`.
 
+use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_batches::is_background;
 use astromesh_core::api::ModelList;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
-use astromesh_core::http::response::Answer;
 use astromesh_core::model_api::ModelApi;
 use astromesh_models::{ApiFormat, ModelCall, ModelsRequest, Sender};
 use astromesh_router::RequestOrigin;
@@ -16,15 +16,46 @@ use std::sync::Arc;
 /// What the names of agents begin with.
 const PREFIX: &str = "agent/";
 
-/// Answers a request for models.
-pub(crate) async fn answer(app: &Arc<App>, sender: Sender, request: Request<Body>) -> Answer {
+/// Handles a call of a model API, or a request for the list of models.
+pub(crate) async fn infer(call: Call<'_>) -> HandlerResult {
+    let origin = call.app.router.origin(call.headers());
+    let sender = Sender {
+        origin,
+        address: Some(call.client.header_value.clone()),
+        is_local: !origin.is_node() && call.client.is_local(call.headers()),
+        may_run_agents: call.may_run_agents && origin == RequestOrigin::Client,
+        may_wake: true,
+    };
+    serve(call.app, sender, call.request).await
+}
+
+/// Handles the calls by which Ollama's clients pull, copy, create and delete models.
+pub(crate) async fn manage(call: Call<'_>) -> HandlerResult {
+    let is_local = call.client.is_local(call.headers());
+    call.app.copies.manage(is_local, call.request).await
+}
+
+/// Sends a model to the member that asks for it.
+pub(crate) async fn layers(call: Call<'_>) -> HandlerResult {
+    let is_member = call.client.is_verified();
+    call.app.copies.answer_layers(is_member, call.request).await
+}
+
+/// `/v2/{path}`: the registry that model servers push to and pull from during a transfer.
+pub(crate) async fn registry(call: Call<'_>) -> HandlerResult {
+    let copies = &call.app.copies;
+    Ok(copies.answer_registry(&call.name, call.request).await)
+}
+
+/// Reads a request of `sender`, and has a model or an agent respond.
+pub(crate) async fn serve(app: &Arc<App>, sender: Sender, request: Request<Body>) -> HandlerResult {
     let call = match app.models.read(sender, request).await? {
         ModelsRequest::List(wanted) => {
             let mut list = app.models.list(&wanted).await;
             if wanted.is_for_people() && wanted.sender.may_run_agents {
                 add_agents(app, &mut list);
             }
-            return Ok(wanted.answer(&list));
+            return Ok(wanted.response(&list));
         }
         ModelsRequest::Call(call) => *call,
     };
@@ -44,7 +75,7 @@ pub(crate) async fn answer(app: &Arc<App>, sender: Sender, request: Request<Body
         return Ok(response);
     }
     let Some(agent) = agent_of(&call) else {
-        return Ok(call.answer().await);
+        return Ok(call.respond().await);
     };
     if !call.sender.may_run_agents {
         let model = &call.request.model;

@@ -1,20 +1,20 @@
-//! The table of routes: which requests this node answers, and by which function.
+//! The table of routes: which requests this node answers, and with which handler.
 
 use crate::administration::{deletion, key_change, maintenance, remove_machine};
-use crate::api::call::{Answer, Call};
-use crate::api::{batches, gossip, models};
+use crate::api::call::{Call, HandlerResult};
+use crate::api::{agents, batches, gossip, models};
 use crate::app::App;
 use crate::joining::{begin_mesh, invitation};
 use crate::power::sleep;
 use crate::status::{events, health, metrics, page, servers, usage};
+use astromesh_agents::SESSION_PATH;
 use astromesh_agents::channels::is_signed;
-use astromesh_agents::{SESSION_PATH, agent_name};
 use astromesh_copies::LAYERS_PATH;
 use astromesh_core::http::Body;
-use astromesh_core::http::response::{Response, common_error, json, not_found, wrong_method};
+use astromesh_core::http::response::{Response, common_error, not_found, wrong_method};
 use astromesh_core::settings::Service;
-use astromesh_models::{ApiFormat, Sender};
-use astromesh_router::{LISTS_PATH, RequestOrigin, SERVERS_PATH, WAKE_PATH};
+use astromesh_models::ApiFormat;
+use astromesh_router::{LISTS_PATH, SERVERS_PATH, WAKE_PATH};
 use astromesh_server::ClientAddr;
 use astromesh_server::access::Access;
 use astromesh_telemetry::metrics::RouteLabel as Label;
@@ -35,7 +35,7 @@ pub(crate) struct Route {
     /// What callers need if the mesh has a key.
     access: Access,
     kind: Kind,
-    function: Function,
+    handler: Handler,
 }
 
 /// What is special about the requests of a route.
@@ -53,15 +53,17 @@ enum Kind {
     Manage,
     /// They are for OpenAI's files and batches.
     Batches,
+    /// They are messages of the protocol, which checks their mesh and their recipient itself.
+    Gossip,
 }
 
 /// Answers a request. Without the box, each request would need room for the largest future.
-type Function = for<'a> fn(Call<'a>) -> Pin<Box<dyn Future<Output = Answer> + Send + 'a>>;
+type Handler = for<'a> fn(Call<'a>) -> Pin<Box<dyn Future<Output = HandlerResult> + Send + 'a>>;
 
-/// A function in a row.
+/// Makes a [`Handler`] of an `async fn`.
 macro_rules! to {
-    ($function:path) => {
-        |call| Box::pin($function(call))
+    ($handler:path) => {
+        |call| Box::pin($handler(call))
     };
 }
 
@@ -73,15 +75,15 @@ static ROUTES: [Route; 71] = {
     const MODELS: Access = Access::Client(Scope::Models);
     const STATE: Access = Access::Client(Scope::Read);
     [
-        agents("/v1/agents/{name}/run", "POST", to!(run_agent)),
+        agents("/v1/agents/{name}/run", "POST", to!(agents::run)),
         agents(
             "/v1/agents/{name}/sessions/{id}",
             "DELETE",
             to!(deletion::delete_session),
         ),
-        agents("/v1/agents/{name}", READ, to!(agent)),
-        agents("/v1/agents", READ, to!(list_agents)),
-        agents("/mcp", "POST", to!(mcp)),
+        agents("/v1/agents/{name}", READ, to!(agents::describe)),
+        agents("/v1/agents", READ, to!(agents::list)),
+        agents("/mcp", "POST", to!(agents::mcp)),
         model("/v1/chat/completions", "POST"),
         model("/v1/responses", "POST"),
         model("/v1/completions", "POST"),
@@ -111,8 +113,12 @@ static ROUTES: [Route; 71] = {
         manage("/api/create", "POST"),
         manage("/api/blobs/{digest}", "HEAD, POST"),
         // A model server asks, and knows the secret name of a transfer.
-        anyone("/v2/{path}", "GET, HEAD, PATCH, PUT, POST", to!(registry)),
-        member(LAYERS_PATH, to!(layers)),
+        anyone(
+            "/v2/{path}",
+            "GET, HEAD, PATCH, PUT, POST",
+            to!(models::registry),
+        ),
+        keyed(LAYERS_PATH, to!(models::layers)),
         model("/v1/models", READ),
         model("/v1/models/{model}", READ),
         batches("/v1/files", FILES, MODELS),
@@ -121,28 +127,28 @@ static ROUTES: [Route; 71] = {
         batches("/v1/runs/{id}", FILES, RUN),
         batches("/v1/batches", FILES, MODELS),
         batches("/v1/batches/{id}", FILES, MODELS),
-        member(astromesh_batches::PATH, to!(batches::answer_node)),
-        agents("/v1/channels/{name}", "GET, POST", to!(channel)).of(Kind::Channel),
-        state("/", to!(page::answer)).with(Service::Api),
+        keyed(astromesh_batches::PATH, to!(batches::receive_from_member)),
+        agents("/v1/channels/{name}", "GET, POST", to!(agents::channel)).of(Kind::Channel),
+        state("/", to!(page::show)).with(Service::Api),
         anyone("/healthz", READ, to!(health::health)),
         anyone("/readyz", READ, to!(health::ready)),
         anyone("/v1/health", READ, to!(health::health)),
         state("/v1/system/status", to!(health::status)),
-        member("/v1/system/log-level", to!(maintenance::set_log_level)),
-        state("/metrics", to!(metrics::answer)).with(Service::Observability),
+        keyed("/v1/system/log-level", to!(maintenance::set_log_level)),
+        state("/metrics", to!(metrics::scrape)).with(Service::Observability),
         route("/v1/mesh/events", "GET", STATE, to!(events::stream)),
         state("/v1/mesh/history", to!(events::history)),
-        state(SERVERS_PATH, to!(servers::answer)),
-        member(LISTS_PATH, to!(servers::pass_on)),
-        state("/v1/mesh/usage", to!(usage::answer)),
-        member("/v1/mesh/drain", to!(maintenance::drain)),
-        member("/v1/mesh/sleep", to!(sleep::answer)),
-        member(WAKE_PATH, to!(sleep::wake)),
-        member("/v1/mesh/forget", to!(maintenance::remove_member)),
-        member("/v1/mesh/remove", to!(remove_machine::answer)),
-        member("/v1/mesh/key", to!(key_change::answer)),
-        member("/v1/mesh/code", to!(invitation::new_code)),
-        member("/v1/mesh/begin", to!(begin_mesh::answer)),
+        state(SERVERS_PATH, to!(servers::list)),
+        keyed(LISTS_PATH, to!(servers::pass_on)),
+        state("/v1/mesh/usage", to!(usage::report)),
+        keyed("/v1/mesh/drain", to!(maintenance::drain)),
+        keyed("/v1/mesh/sleep", to!(sleep::set_sleep)),
+        keyed(WAKE_PATH, to!(sleep::wake)),
+        keyed("/v1/mesh/forget", to!(maintenance::remove_member)),
+        keyed("/v1/mesh/remove", to!(remove_machine::remove_machine)),
+        keyed("/v1/mesh/key", to!(key_change::change_keys)),
+        keyed("/v1/mesh/code", to!(invitation::new_code)),
+        keyed("/v1/mesh/begin", to!(begin_mesh::create_or_join)),
         anyone("/v1/mesh/spake2", "POST", to!(invitation::exchange)),
         route(
             "/v1/mesh/invitation",
@@ -150,40 +156,47 @@ static ROUTES: [Route; 71] = {
             Access::Invited,
             to!(invitation::admit),
         ),
-        member(SESSION_PATH, to!(gossip::answer_session)),
-        member(deletion::PATH, to!(deletion::answer)),
-        route("/v1/mesh/state", "GET", STATE, to!(gossip::answer)),
+        keyed(SESSION_PATH, to!(agents::replicate_session)),
+        keyed(deletion::PATH, to!(deletion::delete_data)),
+        route("/v1/mesh/state", "GET", STATE, to!(gossip::receive)).of(Kind::Gossip),
         // The protocol defines the calls between nodes and their methods.
         route(
             "/v1/mesh/{call}",
             "GET, POST",
-            Access::Member,
-            to!(gossip::answer),
-        ),
+            Access::MeshKey,
+            to!(gossip::receive),
+        )
+        .of(Kind::Gossip),
     ]
 };
 
 /// A route for programs that observe the mesh.
-const fn state(path: &'static str, function: Function) -> Route {
-    route(path, "GET, HEAD", Access::Client(Scope::Read), function)
+const fn state(path: &'static str, handler: Handler) -> Route {
+    route(path, "GET, HEAD", Access::Client(Scope::Read), handler)
 }
 
-/// A route for other nodes and for administrators.
-const fn member(path: &'static str, function: Function) -> Route {
-    route(path, "POST", Access::Member, function)
+/// A route for other nodes and for administrators. In a mesh without a key, every private address reaches its handler, which
+/// therefore checks the caller with [`Call::read_from_administrator`] or [`Call::read_from_member`].
+const fn keyed(path: &'static str, handler: Handler) -> Route {
+    route(path, "POST", Access::MeshKey, handler)
 }
 
-const fn anyone(path: &'static str, methods: &'static str, function: Function) -> Route {
-    route(path, methods, Access::Anyone, function)
+const fn anyone(path: &'static str, methods: &'static str, handler: Handler) -> Route {
+    route(path, methods, Access::Anyone, handler)
 }
 
-const fn agents(path: &'static str, methods: &'static str, function: Function) -> Route {
-    let route = route(path, methods, Access::Client(Scope::Run), function);
+const fn agents(path: &'static str, methods: &'static str, handler: Handler) -> Route {
+    let route = route(path, methods, Access::Client(Scope::Run), handler);
     route.with(Service::Api).of(Kind::Run)
 }
 
 const fn model(path: &'static str, methods: &'static str) -> Route {
-    let route = route(path, methods, Access::Client(Scope::Models), to!(model_api));
+    let route = route(
+        path,
+        methods,
+        Access::Client(Scope::Models),
+        to!(models::infer),
+    );
     route.with(Service::Api).of(Kind::Model)
 }
 
@@ -192,13 +205,13 @@ const fn manage(path: &'static str, methods: &'static str) -> Route {
         path,
         methods,
         Access::Client(Scope::Manage),
-        to!(manage_models),
+        to!(models::manage),
     );
     route.with(Service::Api).of(Kind::Manage)
 }
 
 const fn batches(path: &'static str, methods: &'static str, access: Access) -> Route {
-    let route = route(path, methods, access, to!(batches::answer));
+    let route = route(path, methods, access, to!(batches::files_and_batches));
     route.with(Service::Api).of(Kind::Batches)
 }
 
@@ -206,7 +219,7 @@ const fn route(
     path: &'static str,
     methods: &'static str,
     access: Access,
-    function: Function,
+    handler: Handler,
 ) -> Route {
     Route {
         path,
@@ -214,72 +227,8 @@ const fn route(
         service: None,
         access,
         kind: Kind::Plain,
-        function,
+        handler,
     }
-}
-
-async fn run_agent(call: Call<'_>) -> Answer {
-    let (app, request) = (call.app, call.request);
-    let missing = || not_found(request.uri().path());
-    let agent = agent_name(&call.name).ok_or_else(missing)?;
-    let (client, origin) = (
-        &call.client.header_value,
-        app.router.origin(request.headers()),
-    );
-    let run = app
-        .agents
-        .answer_run(client, origin, agent.clone(), request);
-    Ok(match run.await {
-        Ok(response) => response,
-        Err(run) => Box::pin(batches::begin_run(app, &agent, run)).await,
-    })
-}
-
-async fn agent(call: Call<'_>) -> Answer {
-    Ok(call.app.agents.answer_one(&call.name, call.headers()).await)
-}
-
-async fn list_agents(call: Call<'_>) -> Answer {
-    let list = call.app.agents.list(call.headers()).await;
-    Ok(json(StatusCode::OK, &list))
-}
-
-async fn mcp(call: Call<'_>) -> Answer {
-    let client = &call.client.header_value;
-    call.app.agents.answer_mcp(client, call.request).await
-}
-
-async fn channel(call: Call<'_>) -> Answer {
-    let agents = &call.app.agents;
-    let answer = agents.answer_channel(call.client, &call.name, call.request);
-    Ok(answer.await)
-}
-
-async fn model_api(call: Call<'_>) -> Answer {
-    let origin = call.app.router.origin(call.headers());
-    let sender = Sender {
-        origin,
-        address: Some(call.client.header_value.clone()),
-        is_local: !origin.is_node() && call.client.is_local(call.headers()),
-        may_run_agents: call.may_run_agents && origin == RequestOrigin::Client,
-        waits: true,
-    };
-    models::answer(call.app, sender, call.request).await
-}
-
-async fn manage_models(call: Call<'_>) -> Answer {
-    let is_local = call.client.is_local(call.headers());
-    call.app.copies.answer(is_local, call.request).await
-}
-
-async fn layers(call: Call<'_>) -> Answer {
-    let is_member = call.client.is_verified();
-    call.app.copies.answer_layers(is_member, call.request).await
-}
-
-async fn registry(call: Call<'_>) -> Answer {
-    let copies = &call.app.copies;
-    Ok(copies.answer_registry(&call.name, call.request).await)
 }
 
 impl Route {
@@ -365,8 +314,8 @@ impl Route {
         (!is_missing).then_some(parameter)
     }
 
-    /// Answers a request.
-    pub(crate) async fn answer(
+    /// Checks the recipient, the service and the method of a request, and calls the handler.
+    pub(crate) async fn dispatch(
         &self,
         app: &Arc<App>,
         client: &ClientAddr,
@@ -377,14 +326,14 @@ impl Route {
             mesh.wait_until_current().await;
         }
         let (path, headers) = (request.uri().path(), request.headers());
-        if let Some(service) = self.service {
-            if let Err(response) = app.router.check_recipient(headers) {
-                return response;
-            }
-            let is_for_clients = self.kind != Kind::Model;
-            if is_for_clients && !app.has(service) && !app.router.origin(headers).is_node() {
-                return not_found(path);
-            }
+        if self.kind != Kind::Gossip
+            && let Err(response) = app.router.check_recipient(headers)
+        {
+            return response;
+        }
+        let lacks_service = self.service.is_some_and(|service| !app.has(service));
+        if lacks_service && self.kind != Kind::Model && !app.router.origin(headers).is_node() {
+            return not_found(path);
         }
         if self.kind != Kind::Model
             && let Some(error) = wrong_method(request.method(), self.methods)
@@ -399,9 +348,7 @@ impl Route {
             name,
             request,
         };
-        (self.function)(call)
-            .await
-            .unwrap_or_else(|refusal| refusal)
+        (self.handler)(call).await.unwrap_or_else(|refusal| refusal)
     }
 }
 
@@ -409,6 +356,7 @@ impl Route {
 mod tests {
     use super::*;
     use crate::Daemon;
+    use astromesh_core::http::full;
     use maia::key::{Key, Keys};
     use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -439,6 +387,25 @@ mod tests {
             let route = Route::find(path);
             let found = route.and_then(|route| Some((route.path, route.parameter(path)?)));
             assert_eq!(found, expected, "{path}");
+        }
+    }
+
+    /// Without a key, `Access::MeshKey` admits each private address, so a handler that forgets its own check would obey strangers.
+    #[tokio::test]
+    async fn without_a_key_another_host_can_change_nothing() {
+        // The first only reads what `/v1/mesh/servers` shows too. The second is the protocol, which anybody may join without a key.
+        const OPEN: [&str; 2] = [LISTS_PATH, "/v1/mesh/{call}"];
+        let daemon = Daemon::alone().await;
+        let address = |text: &str| text.parse().expect("an address");
+        let stranger = ClientAddr::new(address("10.0.0.9:4711"), address("10.0.0.1:8000"));
+        let keyed = ROUTES
+            .iter()
+            .filter(|route| route.access == Access::MeshKey);
+        for route in keyed.filter(|route| !OPEN.contains(&route.path)) {
+            let request = Request::post(route.path).body(full("{}"));
+            let request = request.expect("a valid path");
+            let response = route.dispatch(&daemon.app, &stranger, true, request).await;
+            assert_eq!(response.status(), StatusCode::FORBIDDEN, "{}", route.path);
         }
     }
 
@@ -497,7 +464,7 @@ mod tests {
                     continue;
                 }
                 Access::Client(scope) => Some(scope),
-                Access::AnyClient | Access::Member | Access::Invited => None,
+                Access::AnyClient | Access::MeshKey | Access::Invited => None,
             };
             let others = ALL.into_iter().filter(|scope| Some(*scope) != needed);
             for (caller, token, expected) in [

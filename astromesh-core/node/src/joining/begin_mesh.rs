@@ -2,7 +2,7 @@
 //! member, also if it is a service or in a container.
 
 use crate::Daemon;
-use crate::api::call::{Answer, Call, conflict};
+use crate::api::call::{Call, HandlerResult, conflict};
 use crate::app::App;
 use astromesh_core::api::{BeginAnswer, BeginRequest};
 use astromesh_core::http::response::json;
@@ -12,9 +12,9 @@ use astromesh_mesh::{OwnFolder, is_own};
 use hyper::StatusCode;
 
 /// For programs on the machine of the node.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn create_or_join(call: Call<'_>) -> HandlerResult {
     let app = call.app;
-    let BeginRequest { code } = call.read_order().await?;
+    let BeginRequest { code } = call.read_from_administrator().await?;
     let answer = begin(app, code.as_deref()).await.map_err(conflict)?;
     // The response is in flight, and the node finishes it first.
     app.restart.notify_one();

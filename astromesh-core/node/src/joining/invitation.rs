@@ -2,7 +2,7 @@
 
 use crate::Daemon;
 use crate::administration::key_change::KeyStore;
-use crate::api::call::{Answer, Call, conflict, parse};
+use crate::api::call::{Call, HandlerResult, conflict, parse};
 use crate::app::App;
 use crate::status::health;
 use crate::status::servers::{self, LIST_TIMEOUT};
@@ -96,15 +96,15 @@ impl App {
 }
 
 /// `POST /v1/mesh/code`, for administrators: a new code.
-pub(crate) async fn new_code(call: Call<'_>) -> Answer {
+pub(crate) async fn new_code(call: Call<'_>) -> HandlerResult {
     let app = call.app;
-    let JoinCodeRequest { old } = call.read_order().await?;
+    let JoinCodeRequest { old } = call.read_from_administrator().await?;
     let code = app.invite(old).await.map_err(conflict)?;
     Ok(json(StatusCode::OK, &code))
 }
 
 /// `POST /v1/mesh/spake2`, for anyone: a machine that has a code and this node agree on a temporary key.
-pub(crate) async fn exchange(call: Call<'_>) -> Answer {
+pub(crate) async fn exchange(call: Call<'_>) -> HandlerResult {
     let (app, address) = (call.app, call.client.ip());
     let unknown = || {
         let rejections = &app.server.rejections;
@@ -138,7 +138,7 @@ pub(crate) async fn exchange(call: Call<'_>) -> Answer {
 }
 
 /// `POST /v1/mesh/invitation`: a machine that has a code gets the key.
-pub(crate) async fn admit(call: Call<'_>) -> Answer {
+pub(crate) async fn admit(call: Call<'_>) -> HandlerResult {
     let (app, address) = (call.app, call.client.ip());
     let (Some(mesh), Some(tls)) = (&app.mesh, &app.router.node.tls) else {
         return Err(conflict("this node has no mesh with a key".to_owned()));

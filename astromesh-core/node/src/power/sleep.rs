@@ -1,6 +1,6 @@
 //! This machine falls asleep and wakes up. A program on it says so before and afterwards.
 
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::joining::leave_and_join::{QUIET, finish_requests};
 use crate::power::suspend::suspend;
@@ -34,10 +34,10 @@ const MAX_PAUSE: u32 = 600;
 static PAUSES: Semaphore = Semaphore::const_new(16);
 
 /// `POST /v1/mesh/sleep`
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn set_sleep(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let mesh = app.mesh.as_ref().ok_or_else(mesh_off)?;
-    let wanted: SleepRequest = call.read_order().await?;
+    let wanted: SleepRequest = call.read_from_administrator().await?;
     match wanted.asleep {
         true => fall_asleep(app, mesh).await,
         false => wake_up(app, mesh).await,
@@ -60,9 +60,9 @@ fn impossible(reason: impl Into<String>) -> Response {
 }
 
 /// `POST /v1/mesh/wake`: wakes another machine, and answers when its node is back.
-pub(crate) async fn wake(call: Call<'_>) -> Answer {
+pub(crate) async fn wake(call: Call<'_>) -> HandlerResult {
     let app = call.app;
-    let wanted: WakeRequest = call.read_order().await?;
+    let wanted: WakeRequest = call.read_from_administrator().await?;
     let name = wanted.who.unwrap_or_default();
     if let Some(cards) = wanted.cards {
         let busy = |_| impossible("this node is about to wake other machines: try again later");

@@ -1,6 +1,6 @@
 //! The events of the mesh: `GET /v1/mesh/events` as a stream, and `GET /v1/mesh/history` as a list.
 
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::status::health;
 use astromesh_core::api::CLIENT_HEADER;
 use astromesh_core::http::response::{error_response, event_stream, json, mesh_off, unavailable};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::TryAcquireError;
 
 /// Responds to `GET /v1/mesh/events`.
-pub(crate) async fn stream(call: Call<'_>) -> Answer {
+pub(crate) async fn stream(call: Call<'_>) -> HandlerResult {
     let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
     let (this, of) = (Arc::clone(call.app), Arc::clone(mesh));
     let status = move || health::mesh_status(&this, &of);
@@ -30,7 +30,7 @@ pub(crate) async fn stream(call: Call<'_>) -> Answer {
 }
 
 /// `GET /v1/mesh/history?since=SECONDS`: the events of that time, or all that are kept.
-pub(crate) async fn history(call: Call<'_>) -> Answer {
+pub(crate) async fn history(call: Call<'_>) -> HandlerResult {
     let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
     let query = call.request.uri().query().unwrap_or_default();
     let seconds = match query.strip_prefix("since=").map(str::parse::<f64>) {

@@ -1,7 +1,7 @@
 //! The state of this node: liveness for supervisors, readiness for load balancers, and the status for operators.
 
 use crate::api::batches;
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::status::servers::{self, LIST_TIMEOUT};
 use astromesh_core::api::{
@@ -28,7 +28,7 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 const ALONE_AFTER: Duration = Duration::from_secs(5);
 
 /// `GET /healthz`
-pub(crate) async fn health(call: Call<'_>) -> Answer {
+pub(crate) async fn health(call: Call<'_>) -> HandlerResult {
     let health = HealthReport {
         status: "healthy".to_owned(),
         version: VERSION.to_owned(),
@@ -43,7 +43,7 @@ pub(crate) fn is_ready(app: &App) -> bool {
 }
 
 /// `GET /readyz`
-pub(crate) async fn ready(call: Call<'_>) -> Answer {
+pub(crate) async fn ready(call: Call<'_>) -> HandlerResult {
     // Our own programs ask, too.
     if !call.headers().contains_key(CLIENT_HEADER) {
         call.app.router.lifecycle.record_check();
@@ -167,7 +167,7 @@ fn joining(seeds: &[SeedStatus]) -> String {
 }
 
 /// `GET /v1/system/status`, with `?recent` also the requests in flight in the last ten minutes.
-pub(crate) async fn status(call: Call<'_>) -> Answer {
+pub(crate) async fn status(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let providers = app
         .models

@@ -1,6 +1,6 @@
 //! `GET /metrics`: the metrics that are counted during operation, and those that are read when the request arrives.
 
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::status::health::{VERSION, is_ready, outcomes};
 use crate::status::servers;
@@ -19,7 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const MAX_MODELS: usize = 128;
 
 /// Responds to the request.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn scrape(call: Call<'_>) -> HandlerResult {
     let mut text = String::new();
     let written = prometheus_text::encode(&mut text, &read(call.app));
     written.expect("writing to a string never fails");

@@ -5,7 +5,7 @@
 //! the policy names its one script by the hash.
 
 use crate::api::batches;
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::status::{health, recent_load, servers, usage};
 use askama::Template;
 use askama::filters::{Escaper, Html};
@@ -136,7 +136,7 @@ fn many_nodes(agent: &AgentStatus) -> Option<String> {
 }
 
 /// Answers the request.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn show(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let providers = app
         .models

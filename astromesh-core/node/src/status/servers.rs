@@ -1,6 +1,6 @@
 //! `GET /v1/mesh/servers`: the agents and model servers of the nodes, and how they are.
 
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::status::recent_load;
 use astromesh_core::api::{MeshStatus, ModelServer, NodeServers, ServerList, Withheld};
@@ -26,7 +26,7 @@ const STARTING: Duration = Duration::from_secs(3);
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Answers another node with the servers of this one, and everybody else with those of all.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn list(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let is_node = call.headers().contains_key(NODE_ID_HEADER);
     let is_local = !is_node && call.client.is_local(call.headers());
@@ -41,7 +41,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Answer {
 }
 
 /// Answers another node with the lists that this one has of third ones.
-pub(crate) async fn pass_on(call: Call<'_>) -> Answer {
+pub(crate) async fn pass_on(call: Call<'_>) -> HandlerResult {
     let router = &call.app.router;
     let wanted = call.read().await?;
     let lists = router.inventory.pass_on(&router.node.id, &wanted);

@@ -1,6 +1,6 @@
 //! `GET /v1/mesh/usage`: who has used how much of the models.
 
-use crate::api::call::{Answer, Call};
+use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::{HOPS_HEADER, NodeUsage, UsageList};
 use astromesh_core::http::response::{error_response, json};
@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_BYTES: usize = 16 * 1_024 * 1_024;
 
 /// Answers another node with what was used on this one, and everybody else with that of all.
-pub(crate) async fn answer(call: Call<'_>) -> Answer {
+pub(crate) async fn report(call: Call<'_>) -> HandlerResult {
     let query = call.request.uri().query().unwrap_or("days=1");
     let days = query
         .strip_prefix("days=")
