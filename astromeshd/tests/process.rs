@@ -386,6 +386,32 @@ fn sighup_makes_a_service_reload_its_settings() {
 }
 
 #[test]
+fn released_log_filters_select_the_same_lines() {
+    for filter in ["error,astromeshd=info", "error,astromeshd::reload=info"] {
+        let (_folder, path) = config(VALID);
+        let port = free_port();
+        let arguments = ["--config", &path, "--port", &port, "--log-level", filter];
+        let (mut child, mut lines) = log_of(&mut astromeshd(&arguments));
+        let address = format!("127.0.0.1:{port}");
+        let (sender, receiver) = std::sync::mpsc::channel();
+        std::thread::spawn(move || sender.send(lines.find(|line| line.contains("revoked"))));
+        // The second filter hides the line that says when the node has read its file, so the file changes until it is noticed.
+        let line = (0..120).find_map(|round| {
+            if std::net::TcpStream::connect(&address).is_ok() && round % 6 == 5 {
+                let api = format!("host: 127.0.0.1, revoked: [app{round}]");
+                std::fs::write(&path, VALID.replace("host: 127.0.0.1", &api)).unwrap();
+            }
+            let line = receiver.recv_timeout(std::time::Duration::from_millis(500));
+            line.ok().flatten()
+        });
+        child.kill().unwrap();
+        child.wait().unwrap();
+        let line = line.unwrap_or_else(|| panic!("{filter} shows no reload"));
+        assert!(line.contains(" astromeshd::reload: "), "{line}");
+    }
+}
+
+#[test]
 fn changes_of_the_file_that_need_a_restart_are_logged_once() {
     let (_folder, path) = config(VALID);
     let (mut child, mut lines) = log_of(&mut astromeshd(&[

@@ -24,6 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::deletion";
+
 /// The path at which nodes delete data, and tell each other what was deleted.
 pub(crate) const PATH: &str = "/v1/mesh/deletion";
 
@@ -160,6 +163,7 @@ async fn delete_here(app: &App, wanted: DeletionRequest) -> NodeDeletion {
     let NodeDeletion { sessions, runs, .. } = deletion;
     if batches > 0 {
         log::info!(
+            target: LOG,
             "deleted on request: {} of prompts",
             count(batches as u64, "list")
         );
@@ -167,6 +171,7 @@ async fn delete_here(app: &App, wanted: DeletionRequest) -> NodeDeletion {
     if sessions + runs + requests > 0 {
         // The log does not name whose they were.
         log::info!(
+            target: LOG,
             "deleted on request: {}, the logs of {}, and the usage of {}",
             count(sessions, "session"),
             count(runs, "run"),

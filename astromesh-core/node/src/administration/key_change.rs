@@ -16,6 +16,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::key_change";
+
 /// How often the node looks whether another one has found its key to be revoked.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -68,7 +71,7 @@ impl<'a> KeyStore<'a> {
         if let Some(mesh) = &self.app.mesh {
             mesh.announce_keys(keys);
         }
-        log::info!("this node has the keys {} now", keys.id_list());
+        log::info!(target: LOG, "this node has the keys {} now", keys.id_list());
         Ok(())
     }
 
@@ -76,7 +79,7 @@ impl<'a> KeyStore<'a> {
     pub(crate) fn revoke(&self, revoked: &Keys) -> Result<(), String> {
         let all = self.folder.revoke(revoked).map_err(not_written)?;
         self.tls.set_revoked(&all);
-        log::info!("revoked: {}", revoked.id_list());
+        log::info!(target: LOG, "revoked: {}", revoked.id_list());
         let keys = self.tls.keys();
         let is_valid = |key: &&Key| !all.iter().any(|revoked| revoked.id() == key.id());
         let valid: Vec<Key> = keys.iter().filter(is_valid).cloned().collect();
@@ -84,7 +87,7 @@ impl<'a> KeyStore<'a> {
             Some(valid) if valid.ids().eq(keys.ids()) => Ok(()),
             Some(valid) => self.replace(&valid),
             None => {
-                log::warn!("the key of this node is revoked: it is in no mesh any more");
+                log::warn!(target: LOG, "the key of this node is revoked: it is in no mesh any more");
                 self.app.has_lost_mesh.store(true, Ordering::Relaxed);
                 self.app.restart.notify_one();
                 Ok(())
@@ -110,6 +113,7 @@ pub(crate) async fn watch(app: Arc<App>) {
         };
         if let Err(reason) = KeyStore::of(&app).and_then(|store| store.revoke(&found)) {
             log::error!(
+                target: LOG,
                 "the key of this node is revoked, because a machine was removed from the mesh: replace it and restart the node ({reason})"
             );
             leave_and_join::leave(&app, DRAIN_TIMEOUT).await;

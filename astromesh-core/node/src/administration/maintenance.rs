@@ -12,6 +12,9 @@ use maia::view::{Member, Status};
 use maia::{Command, Invalid, NodeId};
 use std::time::Duration;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::administration";
+
 /// `POST /v1/mesh/drain`: the node stays a member and accepts no requests, or accepts them again.
 pub(crate) async fn drain(call: Call<'_>) -> HandlerResult {
     let app = call.app;
@@ -47,7 +50,7 @@ pub(crate) async fn drain(call: Call<'_>) -> HandlerResult {
 pub(crate) async fn set_log_level(call: Call<'_>) -> HandlerResult {
     let LogLevel { level, .. } = call.read_from_administrator().await?;
     let previous = logging::set_levels(&level).map_err(wrong)?;
-    log::info!("the log level is {level} now; it was {previous}");
+    log::info!(target: LOG, "the log level is {level} now; it was {previous}");
     let previous = Some(previous);
     Ok(json(StatusCode::OK, &LogLevel { level, previous }))
 }
@@ -74,7 +77,7 @@ pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
         return Err(not_dead(&member));
     }
     let name = member.name().to_string();
-    log::info!("{name} ({id}) was removed from the member list on request");
+    log::info!(target: LOG, "{name} ({id}) was removed from the member list on request");
     Ok(json(StatusCode::OK, &Forgotten { node_id, name }))
 }
 

@@ -17,6 +17,9 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::reload";
+
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The keys whose changes need no restart, and the sections.
@@ -80,12 +83,12 @@ pub(crate) async fn watch(app: Arc<App>, agents: Option<Folder>) {
         (files, news) = match look.await {
             Ok(looked) => looked,
             Err(error) => {
-                log::error!("files are no longer read again; restart the node: {error}");
+                log::error!(target: LOG, "files are no longer read again; restart the node: {error}");
                 return;
             }
         };
         if let Some(error) = &news.error {
-            log::warn!("the settings stay as they are: {}", chain(error));
+            log::warn!(target: LOG, "the settings stay as they are: {}", chain(error));
         }
         if news.error.is_some() || news.settings.is_some() {
             app.router
@@ -117,23 +120,23 @@ fn apply(app: &App, before: &Settings, settings: &Settings) {
     if *providers != before.providers {
         app.models.replace_providers(providers);
         let names = list(providers.iter().map(|provider| provider.name.as_str()));
-        log::info!("{origin}: the model providers are now: {names}");
+        log::info!(target: LOG, "{origin}: the model providers are now: {names}");
     }
     if *revoked != before.api.revoked {
         app.access.revoke(revoked.clone());
         let names = list(revoked.iter().map(String::as_str));
-        log::info!("{origin}: the revoked clients are now: {names}");
+        log::info!(target: LOG, "{origin}: the revoked clients are now: {names}");
     }
     let levels = settings.log.levels();
     if levels != before.log.levels() {
         match logging::set_levels(&levels) {
-            Ok(_) => log::info!("{origin}: the log level is now {levels}"),
-            Err(error) => log::warn!("{origin}: the log level stays: {error}"),
+            Ok(_) => log::info!(target: LOG, "{origin}: the log level is now {levels}"),
+            Err(error) => log::warn!(target: LOG, "{origin}: the log level stays: {error}"),
         }
     }
     if settings.certificate != before.certificate {
         app.server.set_certificate(settings.certificate.as_ref());
-        log::info!("{origin}: new connections get another certificate");
+        log::info!(target: LOG, "{origin}: new connections get another certificate");
     }
     app.copies.permit(settings.models);
     app.agents.channels.replace(&settings.channels);
@@ -146,12 +149,12 @@ fn apply(app: &App, before: &Settings, settings: &Settings) {
     let waiting = app.needs_restart.swap(Arc::new(keys.clone()));
     if !keys.is_empty() && keys != *waiting {
         let keys = keys.join(", ");
-        log::info!("{origin}: these changes take effect after a restart: {keys}");
+        log::info!(target: LOG, "{origin}: these changes take effect after a restart: {keys}");
     }
     let known = app.warnings.swap(Arc::new(settings.warnings.clone()));
     for warning in &settings.warnings {
         if !known.contains(warning) {
-            log::warn!("{warning}");
+            log::warn!(target: LOG, "{warning}");
         }
     }
 }
@@ -190,7 +193,7 @@ impl KeyFile {
             None => self.applied = ids,
             Some(reason) if problem != self.problem => {
                 let current = tls.keys().id_list();
-                log::warn!("the key of this node stays {current}: {reason}");
+                log::warn!(target: LOG, "the key of this node stays {current}: {reason}");
             }
             Some(_) => {}
         }
@@ -213,14 +216,14 @@ fn replace_key(app: &App, tls: &Tls, keys: &Keys) -> Result<(), String> {
         }
         if !without.is_empty() {
             let names = without.join(", ");
-            log::warn!("these nodes have none of the keys {ids}, and are lost: {names}");
+            log::warn!(target: LOG, "these nodes have none of the keys {ids}, and are lost: {names}");
         }
     }
     tls.set_keys(keys);
     if let Some(mesh) = &app.mesh {
         mesh.announce_keys(keys);
     }
-    log::info!("this node has the keys {ids} now");
+    log::info!(target: LOG, "this node has the keys {ids} now");
     Ok(())
 }
 

@@ -20,6 +20,9 @@ use maia::view::{Member, View};
 use serde::de::IgnoredAny;
 use std::time::Duration;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::remove_machine";
+
 /// How long another machine may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -79,6 +82,7 @@ async fn remove(app: &App, mesh: &Membership, wanted: &RemovalRequest) -> Result
     replace_key(&store, tls, &able).await?;
     mesh.machines.forget(&lost.machines);
     log::warn!(
+        target: LOG,
         "{} was removed from the mesh, which has another key now",
         lost.name
     );

@@ -20,6 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::batches";
+
 const NO_FOLDER: &str = "this node has no folder in which it could keep batches: set HOME or STATE_DIRECTORY, and see its log";
 
 /// Opens the lists of this machine. `None` if it has no folder for them.
@@ -35,7 +38,7 @@ pub(crate) async fn open(models: &Arc<Models>) -> Option<Arc<Batches>> {
         match Batches::open(&folder, keeper, Arc::clone(&models)) {
             Ok(batches) => Some(Arc::new(batches)),
             Err(error) => {
-                log::warn!("this node has no batches: {}: {error}", folder.display());
+                log::warn!(target: LOG, "this node has no batches: {}: {error}", folder.display());
                 None
             }
         }

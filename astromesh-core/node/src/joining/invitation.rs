@@ -25,6 +25,9 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::invitation";
+
 /// The most bytes of a message for a temporary key. Anyone may send one.
 const MESSAGE_BYTES: usize = 1_024;
 
@@ -130,6 +133,7 @@ pub(crate) async fn exchange(call: Call<'_>) -> HandlerResult {
     } = exchanged.ok_or_else(unknown)?;
     if is_last {
         log::warn!(
+            target: LOG,
             "a code has ended before its time, because it was used or tried ten times. For a new one: astromeshctl mesh invite"
         );
     }
@@ -152,7 +156,7 @@ pub(crate) async fn admit(call: Call<'_>) -> HandlerResult {
     };
     let JoinRequest { node } = call.read().await?;
     let node = one_line(&node);
-    log::info!("{node} at {address} gets the key of this mesh, by a code");
+    log::info!(target: LOG, "{node} at {address} gets the key of this mesh, by a code");
     let view = mesh.view();
     let members = view.members.iter();
     let members = members.filter(|member| member.is_local || is_alive(member));

@@ -11,6 +11,9 @@ use std::time::Duration;
 use sysinfo::System;
 use tokio::time::sleep;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::machine";
+
 /// How often the node looks at the machines in the mesh.
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -66,7 +69,7 @@ fn has_copy(view: &View) -> bool {
 }
 
 fn replace_identity(settings: &Settings, mesh: &Membership, tls: &Tls) {
-    log::info!("another machine has a copy of this one's identity: this one gets another");
+    log::info!(target: LOG, "another machine has a copy of this one's identity: this one gets another");
     OwnFolder::remove_machine_key(settings);
     mesh.announce_machine(OwnFolder::identify(settings, tls));
 }

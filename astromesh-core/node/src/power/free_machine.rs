@@ -5,6 +5,9 @@ use astromesh_models::HaltCause;
 use std::time::Duration;
 use tokio::time::timeout;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::free_machine";
+
 /// How long the model servers may take to free their memory.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -14,14 +17,16 @@ pub(crate) async fn free_machine(app: &App, reason: &str) {
         "" => format!("the machine of {} is in use", app.name()),
         reason => format!("the machine of {} is in use: {reason}", app.name()),
     };
-    log::info!("{reason}");
+    log::info!(target: LOG, "{reason}");
     app.models.halt.begin(HaltCause::Use, reason);
     match timeout(TIMEOUT, app.copies.free_memory()).await {
         Ok(failures) => {
             for reason in failures {
-                log::warn!("models may still be in memory: {reason}");
+                log::warn!(target: LOG, "models may still be in memory: {reason}");
             }
         }
-        Err(_) => log::warn!("models may still be in memory: their server has not answered"),
+        Err(_) => {
+            log::warn!(target: LOG, "models may still be in memory: their server has not answered");
+        }
     }
 }

@@ -15,6 +15,9 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::sleep";
+
 /// The system waits for so long until the requests in flight have gone elsewhere.
 const HANDOVER: Duration = Duration::from_secs(3);
 
@@ -98,7 +101,7 @@ pub(crate) async fn fall_asleep(app: &App, mesh: &Membership) {
     mesh.announce_sleep();
     lifecycle.enter(Phase::Draining);
     mesh.wait_for_commands().await;
-    log::info!("this machine is about to sleep: other nodes go on with its answers");
+    log::info!(target: LOG, "this machine is about to sleep: other nodes go on with its answers");
     let reason = format!("the machine of {} is about to sleep", app.name());
     app.models.halt.begin(HaltCause::Sleep, reason);
     finish_requests(app, QUIET, HANDOVER).await;
@@ -111,7 +114,7 @@ pub(crate) async fn wake_up(app: &App, mesh: &Membership) {
     if !mesh.has_announced_sleep() {
         return;
     }
-    log::info!("this machine is awake");
+    log::info!(target: LOG, "this machine is awake");
     if mesh.announce_awake() {
         app.router.lifecycle.enter(Phase::Running);
     }

@@ -8,6 +8,9 @@ use std::time::{Duration, Instant, SystemTime};
 use sysinfo::System;
 use tokio::time::sleep;
 
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::sleep_after";
+
 /// How often the node checks whether somebody uses the machine.
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -44,7 +47,7 @@ pub(crate) async fn watch(app: Arc<App>) {
         }
         let suspended = match run(LOGIND).await.map(|text| unused_for(&text)) {
             Ok(Some(time)) if time >= limit => {
-                log::info!("nobody has used this machine for {} s", limit.as_secs());
+                log::info!(target: LOG, "nobody has used this machine for {} s", limit.as_secs());
                 fall_asleep(&app, mesh).await;
                 sleep(GOSSIP).await;
                 if !mesh.has_awake_neighbour() {
@@ -58,7 +61,7 @@ pub(crate) async fn watch(app: Arc<App>) {
             Err(reason) => Err(reason),
         };
         if let Err(reason) = suspended {
-            log::warn!("spec.mesh.sleep_after has no effect: {reason}");
+            log::warn!(target: LOG, "spec.mesh.sleep_after has no effect: {reason}");
             wake_up(&app, mesh).await;
         }
         last_use = Instant::now();
