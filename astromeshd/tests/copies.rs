@@ -1,6 +1,8 @@
 //! Tests how models come to machines, with stand-ins for Ollama.
 
-use crate::support::{QUICK, client, eventually, get, post, settings_with, wait_for_members};
+use crate::support::{
+    QUICK, client, eventually, get, post, settings_with, start_node, wait_for_members,
+};
 use astromesh_core::api::{PullProgress, ServerList};
 use astromesh_core::http::Answer;
 use astromesh_core::json_lines::JsonLines;
@@ -9,10 +11,12 @@ use hyper::Method;
 use lab::{Ollama, OllamaLibrary, PATIENCE, within};
 use maia::key::Key;
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const MB: u64 = 1_000_000;
@@ -522,6 +526,55 @@ async fn a_machine_that_has_just_joined_can_be_named() {
     let seen = desk.pull(&json!({"model": "fox", "on": ["laptop"]})).await;
     assert!(is_success(&seen), "{seen:?}");
     assert_eq!(ollama.models(), ["fox:latest"]);
+    relay.abort();
+}
+
+/// Relays one request for each connection: a pull to the second address, and everything else to the first.
+async fn divert_pulls(listener: TcpListener, usual: SocketAddr, for_pulls: SocketAddr) {
+    let mut connections = JoinSet::new();
+    loop {
+        let mut client = BufReader::new(listener.accept().await.unwrap().0);
+        connections.spawn(async move {
+            let mut line = String::new();
+            client.read_line(&mut line).await?;
+            let is_pull = line.starts_with("POST /api/pull ");
+            let mut server = TcpStream::connect(if is_pull { for_pulls } else { usual }).await?;
+            let head = format!("{line}connection: close\r\n");
+            server.write_all(head.as_bytes()).await?;
+            copy_bidirectional(&mut client, &mut server).await
+        });
+    }
+}
+
+#[tokio::test]
+async fn a_pull_is_not_obeyed_by_another_machine_at_the_address() {
+    let library = library();
+    let desk = Machine::start("desk", &library, "", "", &[]).await;
+    let other = Machine::start("other", &library, "", "", &[&desk]).await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let ollama = Ollama::start(&library).await;
+    let spec = format!(
+        "providers: [{{name: ollama, type: ollama, base_url: '{}'}}]\nmesh: {{enabled: true, {QUICK}, seeds: [{}], advertise: 'http://{}'}}",
+        ollama.url(),
+        desk.node.url(),
+        relay.local_addr().unwrap()
+    );
+    let laptop = start_node("laptop", &spec).await;
+    let relay = tokio::spawn(divert_pulls(relay, laptop.address(), other.node.address()));
+    wait_for_members(&[&desk.node, &other.node, &laptop]).await;
+    within(PATIENCE, "desk knows all servers", async || {
+        let nodes = servers(&desk.node).await.nodes;
+        nodes.len() == 3 && nodes.iter().all(|node| node.storage.is_some())
+    })
+    .await;
+
+    let seen = desk.pull(&json!({"model": "fox", "on": ["laptop"]})).await;
+    assert!(other.ollama.models().is_empty(), "{seen:?}");
+    let (reason, _) = refusal(&seen);
+    assert!(
+        reason.contains("the node at this address is now"),
+        "{reason}"
+    );
     relay.abort();
 }
 

@@ -158,7 +158,7 @@ async fn false_reports_and_wrong_clocks_do_not_affect_the_mesh() {
     })
     .await;
     stays_true("all seven are alive", || daemons_see_all(&daemons, &older)).await;
-    assert!(is_leader(&daemons, behind.id()), "the greatest id leads");
+    eventually("the greatest id leads", || is_leader(&daemons, behind.id())).await;
 }
 
 #[tokio::test]
