@@ -1,35 +1,33 @@
-//! The program: reads the command line and the settings, starts the log, and runs the node until a signal stops it.
+//! The program `astromeshd`, a shell around the library `maia`.
+//!
+//! It reads the command line, has `figment` load the settings from a profile, a file and the variables ([`Settings::load`]),
+//! and runs a [`Daemon`] until a signal stops it. `astromesh-core/node/src/daemon.rs` connects `maia` to `hyper`.
 
 use astromesh_core::arguments::Parsed;
 use astromesh_core::http::chain;
-use astromesh_core::settings::{Environment, Origin, Service, Settings};
-use astromesh_core::text::printable;
+use astromesh_core::settings::{Environment, Settings};
+use astromesh_node::Daemon;
 use astromesh_telemetry::logging;
 use astromeshd::options::Options;
-use astromeshd::{Daemon, StartError, check};
+use exit::{ExitError, FAILED, MISCONFIGURED};
 use first_minute::FirstMinute;
 use mimalloc::MiMalloc;
-use std::error::Error;
+use report::{print, print_check};
 use std::future::pending;
-use std::io::{self, ErrorKind, Write};
 #[cfg(feature = "ctl")]
 use std::path::Path;
-use std::process::{ExitCode, exit};
+use std::process::{self, ExitCode};
 use system::Signals;
 
+mod exit;
 mod first_minute;
+mod report;
 mod system;
 
 /// A request needs some thirty allocations, most of them short-lived. With this allocator a forwarded request takes a sixth fewer
 /// instructions.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
-
-/// The exit code if the port is taken, the output cannot be written, or the program has a fault.
-const FAILED: u8 = 1;
-
-/// The exit code if the configuration or the command line is wrong.
-const MISCONFIGURED: u8 = 2;
 
 fn main() -> ExitCode {
     #[cfg(feature = "ctl")]
@@ -133,67 +131,6 @@ enum End {
     Restart,
 }
 
-/// Why the process ends, and its exit code.
-struct ExitError {
-    message: String,
-    code: u8,
-}
-
-impl ExitError {
-    fn new(error: &(dyn Error + 'static), code: u8) -> Self {
-        let message = chain(error);
-        Self { message, code }
-    }
-
-    fn configuration(error: impl Error + 'static) -> Self {
-        Self::new(&error, MISCONFIGURED)
-    }
-
-    #[expect(clippy::needless_pass_by_value, reason = "map_err passes a value")]
-    fn start(error: StartError) -> Self {
-        let code = match error.is_configuration() {
-            true => MISCONFIGURED,
-            false => FAILED,
-        };
-        Self::new(&error, code)
-    }
-
-    fn other(error: impl Error + 'static) -> Self {
-        Self::new(&error, FAILED)
-    }
-}
-
-/// Prints the result of `--check`.
-fn print_check(settings: &Settings) -> Result<(), ExitError> {
-    let found = check(settings).map_err(ExitError::start)?;
-    for warning in settings.warnings.iter().chain(&found.withheld) {
-        logging::print(&format!("astromeshd: warning: {warning}"));
-    }
-    let mesh = match &settings.mesh {
-        Some(mesh) if mesh.seeds.is_empty() => "the mesh is on, without seeds".to_owned(),
-        Some(mesh) => format!("the mesh is on, with {} seed(s)", mesh.seeds.len()),
-        None => format!("the mesh is off, with {} peer(s)", settings.peers.len()),
-    };
-    let agents = match found.agents.as_slice() {
-        [] => "none".to_owned(),
-        names => names.join(", "),
-    };
-    let providers = settings.providers.iter();
-    let providers: Vec<&str> = providers.map(|provider| provider.name.as_str()).collect();
-    let models = match providers.as_slice() {
-        [] => String::new(),
-        names => format!("; models of: {}", names.join(", ")),
-    };
-    let clients = match settings.rejects_public_clients() {
-        true => "; without a key, clients with public addresses are rejected",
-        false => "",
-    };
-    print(&format!(
-        "{} is valid: node {}, role {}, on {}:{}; {mesh}; agents: {agents}{models}{clients}",
-        settings.origin, settings.node_name, settings.role, settings.api.host, settings.api.port
-    ))
-}
-
 /// Runs the node until a signal stops it, or it has to start again. `reload` is called for a SIGHUP that does not.
 async fn run(
     settings: Settings,
@@ -209,33 +146,10 @@ async fn run(
     for warning in &settings.warnings {
         log::warn!("{warning}");
     }
-    let rejects_public_clients = settings.rejects_public_clients();
-    let shares_ollama = rejects_public_clients
-        && settings.origin == Origin::BuiltIn("full".to_owned())
-        && settings.environment.get("OLLAMA_HOST").is_some();
-    let has_page = settings.services.contains(&Service::Api);
-    let daemon = Daemon::start(settings).await.map_err(ExitError::start)?;
-    log::info!(
-        "{} listens on {}, reached at {}{}",
-        daemon.name(),
-        daemon.address(),
-        daemon.url(),
-        if has_page {
-            "; a web page there shows the mesh"
-        } else {
-            ""
-        }
-    );
-    if shares_ollama {
-        log::warn!(
-            "everybody in your network can use the models of OLLAMA_HOST through this node: to share them only with your own machines, start it with --invite"
-        );
-    }
-    if rejects_public_clients {
-        log::info!(
-            "without a key, this node rejects callers with public addresses: set ASTROMESH_KEY, or ASTROMESH_OPEN=true if something in front authenticates"
-        );
-    }
+    let daemon = Daemon::start(settings.clone())
+        .await
+        .map_err(ExitError::start)?;
+    report::log_start(&daemon, &settings);
     system::tell_ready(&format!("listens on {}", daemon.address()));
     let describing = async {
         if let Some(first_minute) = first_minute {
@@ -260,20 +174,8 @@ async fn run(
             log::warn!("{name} again: stopping at once");
             logging::flush();
             // Dropping the runtime would wait for blocking tasks.
-            exit(i32::from(FAILED));
+            process::exit(i32::from(FAILED));
         }
     }
     Ok(End::Stopped)
-}
-
-/// Prints to stdout. A reader that has closed the pipe, such as `head`, has read enough.
-fn print(text: &str) -> Result<(), ExitError> {
-    let mut stdout = io::stdout();
-    match writeln!(stdout, "{}", printable(text)).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(ExitError {
-            message: format!("cannot write the output: {error}"),
-            code: FAILED,
-        }),
-        _ => Ok(()),
-    }
 }
