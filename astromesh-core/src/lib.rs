@@ -23,6 +23,7 @@ pub mod model_servers;
 pub mod secret_filter;
 pub mod session_id;
 pub mod session_owner;
+pub mod spreadsheet;
 pub mod sse;
 pub mod text;
 pub mod tombstones;

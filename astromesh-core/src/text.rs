@@ -18,6 +18,16 @@ pub fn one_line(text: &str) -> String {
     escape(text, |_| false)
 }
 
+/// Escapes text for use within a line, and cuts it after 300 characters.
+pub fn excerpt(text: &str) -> String {
+    const LONGEST: usize = 300;
+    let text = text.trim();
+    match text.char_indices().nth(LONGEST) {
+        Some((end, _)) => format!("{}…", one_line(&text[..end])),
+        None => one_line(text),
+    }
+}
+
 fn escape(text: &str, is_kept: impl Fn(char) -> bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
@@ -44,6 +54,12 @@ fn is_mark(c: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_excerpt_is_bounded() {
+        assert_eq!(excerpt(" short\n"), "short");
+        assert_eq!(excerpt(&"ä".repeat(1_000)).chars().count(), 301);
+    }
 
     #[test]
     fn text_cannot_control_a_terminal() {

@@ -5,13 +5,12 @@ use crate::command::RunOptions;
 use crate::conversation::Conversation;
 use crate::daemon::{DaemonAnswer, DaemonClient, StreamAnswer};
 use crate::exit::{CommandError, CommandOutput};
-use crate::explanation;
 use crate::member_views::{self, MemberView};
-use crate::model_answer;
 use crate::overview::style;
 use crate::system::{END_OF_INPUT, terminal_width};
 use crate::table::{self, Column, TableRow};
-use crate::text::{excerpt, list, one_line, printable, styled};
+use crate::text::{list, styled};
+use crate::{explanation, model_answer};
 use anstyle::Style;
 use astromesh_core::agent::FILE_SUFFIX;
 use astromesh_core::api::{
@@ -19,6 +18,7 @@ use astromesh_core::api::{
     RunRequest, UnavailableAgent, Withheld,
 };
 use astromesh_core::mesh_summary::{by_number, count};
+use astromesh_core::text::{excerpt, one_line, printable};
 use astromesh_core::text_file;
 use maia::Url;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};

@@ -2,9 +2,10 @@
 
 use crate::daemon::{EventStream, error_in};
 use crate::exit::{CommandError, Exit};
-use crate::text::{one_line, printable, styled};
+use crate::text::styled;
 use anstyle::Style;
 use astromesh_core::api::RunAnswer;
+use astromesh_core::text::{one_line, printable};
 use serde::Deserialize;
 use serde_json::Value;
 use std::io::{self, IsTerminal, Write};

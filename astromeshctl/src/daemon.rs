@@ -1,10 +1,10 @@
 //! Requests to a daemon. Errors become a [`CommandError`] that says what to do.
 
 use crate::exit::{CommandError, Exit};
-use crate::text::{excerpt, one_line};
 use astromesh_core::api::{CLIENT_HEADER, EXPLAIN_HEADER, ServerList, SystemStatus};
 use astromesh_core::http::{Answer, Body, CallError, Client, Stream, empty, full};
 use astromesh_core::sse::{Parser, SseEvent};
+use astromesh_core::text::{excerpt, one_line};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
 use maia::Url;

@@ -4,9 +4,9 @@ use crate::command::MeshDrainOptions;
 use crate::daemon::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT};
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::forget::find_member;
-use crate::text::one_line;
 use astromesh_core::api::{DrainRequest, Drained};
 use astromesh_core::mesh_summary::{count, shell_word};
+use astromesh_core::text::one_line;
 use maia::Url;
 use tokio::time::sleep;
 

@@ -2,7 +2,7 @@
 
 use crate::exit::{CommandOutput, Exit};
 use crate::settings::CtlEnvironment;
-use crate::text::printable;
+use astromesh_core::text::printable;
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 

@@ -1,10 +1,10 @@
 //! `run --explain`: the nodes that could run a request, and why one of them was chosen.
 
 use crate::table::{self, Column, TableRow};
-use crate::text::one_line;
 use anstream::adapter::strip_str;
 use anstyle::Style;
 use astromesh_core::api::{ChoiceReason, EXPLAIN_HEADER};
+use astromesh_core::text::one_line;
 use http::HeaderMap;
 use percent_encoding::percent_decode;
 

@@ -2,8 +2,8 @@
 
 use crate::daemon::{DaemonClient, Seen};
 use crate::exit::{CommandError, CommandOutput};
-use crate::text::one_line;
 use astromesh_core::api::{ForgetRequest, Forgotten, MemberStatus};
+use astromesh_core::text::one_line;
 use std::fmt::Write;
 
 /// Removes the member with the name or id `who`.

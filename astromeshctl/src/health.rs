@@ -3,8 +3,8 @@
 
 use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput, Exit};
-use crate::text::one_line;
 use astromesh_core::api::{HealthReport, Readiness};
+use astromesh_core::text::one_line;
 use serde::Serialize;
 
 /// The output of `healthcheck --json`.

@@ -3,9 +3,10 @@
 use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::settings::CtlEnvironment;
-use crate::text::{list, one_line};
+use crate::text::list;
 use astromesh_core::api::{JoinCode, JoinCodeRequest, MemberStatus};
 use astromesh_core::mesh_summary::shell_word;
+use astromesh_core::text::one_line;
 use maia::Url;
 use std::io::{self, IsTerminal};
 

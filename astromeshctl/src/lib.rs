@@ -28,7 +28,6 @@ mod answer_stream;
 mod batch;
 mod command;
 mod conversation;
-mod csv;
 mod daemon;
 mod deletion;
 mod doctor;
@@ -61,17 +60,17 @@ mod usage;
 mod watch;
 mod yield_machine;
 
-pub use entry_point::main;
-
 use crate::command::{AgentsCommand, CommandLine, CtlCommand};
 use crate::conversation::Conversation;
 use crate::daemon::{Credentials, DaemonClient};
 use crate::exit::{CommandError, CommandOutput};
 use crate::settings::CtlEnvironment;
-use crate::text::printable;
 use astromesh_core::arguments::Parsed;
 use astromesh_core::http::chain;
+use astromesh_core::text::printable;
 use std::ffi::OsString;
+
+pub use entry_point::main;
 
 /// Runs the command in `arguments`, which do not include the program's name.
 pub async fn run(

@@ -2,8 +2,8 @@
 
 use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
-use crate::text::one_line;
 use astromesh_core::api::LogLevel;
+use astromesh_core::text::one_line;
 
 /// Sets the levels, in the format of `astromeshd --log-level`.
 ///

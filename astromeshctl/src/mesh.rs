@@ -1,14 +1,14 @@
 //! The commands `mesh status`, `nodes`, `leave` and `join`. The other commands of `mesh` have files of their own.
 
-use crate::command::{MeshCommand, MeshNodesOptions, MeshStatusOptions as Wanted};
+use crate::command::{MeshCommand, MeshNodesOptions, MeshStatusOptions};
 use crate::daemon::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, Seen};
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::settings::CtlEnvironment;
 use crate::system::terminal_width;
-use crate::text::one_line;
 use crate::{drain, forget, invite, member_views, nodes, overview, remove, sleep, top, watch};
 use astromesh_core::api::MeshStatus;
 use astromesh_core::mesh_summary::{count, is_alone, left_hint};
+use astromesh_core::text::one_line;
 use maia::wire::Endpoint;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -49,7 +49,7 @@ pub(crate) async fn run(
 }
 
 async fn status(
-    wanted: Wanted,
+    wanted: MeshStatusOptions,
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {

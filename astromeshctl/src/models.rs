@@ -4,10 +4,11 @@ use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::overview::style;
 use crate::table::{self, Column, TableRow};
-use crate::text::{excerpt, list, one_line, styled};
+use crate::text::{list, styled};
 use anstyle::Style;
 use astromesh_core::api::{NodeServers, ServerList, ServerOfModel, single_copies, size};
 use astromesh_core::mesh_summary;
+use astromesh_core::text::{excerpt, one_line};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shows all models.

@@ -2,12 +2,13 @@
 
 use crate::overview::{style, warnings};
 use crate::table::{self, Column, TableRow};
-use crate::text::{list, one_line, styled};
+use crate::text::{list, styled};
 use anstyle::Style;
 use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus, NodeServers, NodeStatus};
 use astromesh_core::mesh_summary::{
     age, count, departures, has_load, has_machine_load, order, shown_status, status_age,
 };
+use astromesh_core::text::one_line;
 
 const COLUMNS: [Column; 9] = [
     Column::left("  NAME"),

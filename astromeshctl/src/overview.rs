@@ -1,9 +1,10 @@
 //! The output of `mesh status`: a summary, then a line for each problem.
 
-use crate::text::{one_line, styled};
+use crate::text::styled;
 use anstyle::{AnsiColor, Style};
 use astromesh_core::api::{LeaderStatus, MemberStatus, MeshStatus, NodeStatus, SystemStatus};
 use astromesh_core::mesh_summary::{Problem, Severity, age, count, has_load, problems, tally};
+use astromesh_core::text::one_line;
 
 /// Formats the mesh as `node` sees it.
 pub(crate) fn render(status: &SystemStatus, mesh: &MeshStatus) -> String {

@@ -3,9 +3,10 @@
 use crate::command::PullOptions;
 use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput, Exit};
-use crate::text::{confirm, excerpt, one_line};
+use crate::text::confirm;
 use astromesh_core::api::{PullProgress, PullRequest, size};
 use astromesh_core::json_lines::JsonLines;
+use astromesh_core::text::{excerpt, one_line};
 use std::io::{self, IsTerminal, Write};
 use tokio::time::timeout;
 

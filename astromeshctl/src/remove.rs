@@ -3,8 +3,9 @@
 use crate::command::MeshRemoveOptions;
 use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
-use crate::text::{confirm, list, one_line};
+use crate::text::{confirm, list};
 use astromesh_core::api::{RemainingMachine, Removal, RemovalRequest};
+use astromesh_core::text::one_line;
 use std::io::{self, IsTerminal, Write};
 
 /// A machine that is known for a shorter time is marked: a thief can add machines with the lost one.

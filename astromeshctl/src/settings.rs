@@ -4,10 +4,10 @@
 use crate::command::{CommandLine, CtlCommand, MeshCommand};
 use crate::daemon::Credentials;
 use crate::exit::CommandError;
-use crate::text::one_line;
 use astromesh_core::error::ConfigError;
 use astromesh_core::http::chain;
 use astromesh_core::settings::{Flags, MeshKey, Settings};
+use astromesh_core::text::one_line;
 use http::HeaderValue;
 use maia::key::Keys;
 use maia::{Host, Url};

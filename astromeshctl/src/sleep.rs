@@ -2,8 +2,8 @@
 
 use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
-use crate::text::one_line;
 use astromesh_core::api::{SleepAnswer, SleepRequest, WakeRequest};
+use astromesh_core::text::one_line;
 use serde::Serialize;
 
 /// Has the node tell the others that its machine is about to sleep, or awake.

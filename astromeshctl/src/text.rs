@@ -1,7 +1,7 @@
-//! Text for the terminal: lists, excerpts and styles.
+//! Text for the terminal: lists, questions and styles.
 
 use anstyle::Style;
-pub(crate) use astromesh_core::text::{one_line, printable};
+use astromesh_core::text::one_line;
 use std::io::{self, Write};
 
 /// Joins the escaped items, or returns `-` if there are none.
@@ -11,16 +11,6 @@ pub(crate) fn list(items: &[String], separator: &str) -> String {
     }
     let items: Vec<String> = items.iter().map(|item| one_line(item)).collect();
     items.join(separator)
-}
-
-/// Escapes text for use within a line, and cuts it after 300 characters.
-pub(crate) fn excerpt(text: &str) -> String {
-    const LONGEST: usize = 300;
-    let text = text.trim();
-    match text.char_indices().nth(LONGEST) {
-        Some((end, _)) => format!("{}…", one_line(&text[..end])),
-        None => one_line(text),
-    }
 }
 
 /// Asks the person at the terminal, and returns whether the answer is yes.
@@ -36,15 +26,4 @@ pub(crate) fn confirm(question: &str) -> bool {
 /// Adds a style to text. It is removed when the text is printed, unless stdout is a terminal.
 pub(crate) fn styled(style: Style, text: &str) -> String {
     format!("{style}{text}{style:#}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_excerpt_is_bounded() {
-        assert_eq!(excerpt(" short\n"), "short");
-        assert_eq!(excerpt(&"ä".repeat(1_000)).chars().count(), 301);
-    }
 }

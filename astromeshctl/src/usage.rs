@@ -1,14 +1,15 @@
 //! The command `usage`: who has used how much of the models.
 
 use crate::command::UsageOptions;
-use crate::csv;
 use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::overview::style;
 use crate::table::{self, Column, TableRow};
-use crate::text::{one_line, styled};
+use crate::text::styled;
 use anstyle::Style;
 use astromesh_core::api::{UsageList, UsageRow, grouped};
+use astromesh_core::spreadsheet::add_line;
+use astromesh_core::text::one_line;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -63,7 +64,7 @@ fn spreadsheet(usage: &UsageList) -> String {
         "server_seconds",
     ];
     let mut table = String::new();
-    csv::add_line(&mut table, &names.map(str::to_owned));
+    add_line(&mut table, &names.map(str::to_owned));
     for node in &usage.nodes {
         for row in node.rows.iter().filter(|row| row.requests > 0) {
             let date = match row.month {
@@ -80,7 +81,7 @@ fn spreadsheet(usage: &UsageList) -> String {
                 row.completion_tokens.to_string(),
                 format!("{:.0}", row.server_seconds),
             ];
-            csv::add_line(&mut table, &fields);
+            add_line(&mut table, &fields);
         }
     }
     table

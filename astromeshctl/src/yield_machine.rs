@@ -5,7 +5,7 @@ use crate::daemon::DaemonClient;
 use crate::drain;
 use crate::exit::{CommandError, CommandOutput};
 use crate::system::{reader_is_gone, told_to_end};
-use crate::text::one_line;
+use astromesh_core::text::one_line;
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;

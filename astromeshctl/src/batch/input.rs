@@ -1,10 +1,10 @@
 //! The file of a batch: requests as OpenAI's batches have them, a prompt on each line, or a table with a prompt for each row.
 
-use super::table::{Table, Template};
+use crate::batch::table::{Table, Template};
 use crate::command::BatchOptions;
 use crate::daemon::DaemonClient;
 use crate::exit::CommandError;
-use crate::text::one_line;
+use astromesh_core::text::one_line;
 use astromesh_core::text_file::decode;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -3,9 +3,9 @@
 //! The prompt names columns, so the row with these names is the header, and the separator is the one that makes it so. Titles above it and
 //! empty rows stay as they are.
 
-use crate::csv::as_text;
-use crate::text::one_line;
+use astromesh_core::spreadsheet::as_text;
 use astromesh_core::suggest::did_you_mean;
+use astromesh_core::text::one_line;
 use astromesh_core::text_file::decode;
 use csv::{ReaderBuilder, Terminator, WriterBuilder};
 use encoding_rs::Encoding;

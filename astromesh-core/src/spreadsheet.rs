@@ -1,7 +1,7 @@
 //! Tables for spreadsheets, as RFC 4180 describes them, with the line breaks of Unix.
 
 /// Adds a line with these fields.
-pub(crate) fn add_line(table: &mut String, fields: &[String]) {
+pub fn add_line(table: &mut String, fields: &[String]) {
     let fields: Vec<String> = fields.iter().map(|text| field(text)).collect();
     table.push_str(&fields.join(","));
     table.push('\n');
@@ -17,7 +17,7 @@ fn field(text: &str) -> String {
 
 /// Spreadsheet programs run a cell that begins like a formula, so an apostrophe marks it as text. In some countries, they begin a new cell
 /// at each semicolon, whatever the quotes say.
-pub(crate) fn as_text(text: &str) -> String {
+pub fn as_text(text: &str) -> String {
     let (mut safe, mut begins_cell) = (String::with_capacity(text.len() + 2), true);
     for character in text.chars() {
         if begins_cell && matches!(character, '=' | '+' | '-' | '@' | '＝' | '＋' | '－' | '＠')
