@@ -1,6 +1,7 @@
 //! The outcome of a command: its output, error and exit code.
 
 use astromesh_core::arguments::UsageError;
+use astromesh_host::service::ServiceError;
 use maia::Url;
 use std::time::Duration;
 
@@ -182,8 +183,8 @@ pub enum CommandError {
         why: String,
     },
     /// The service of this machine cannot be changed.
-    #[error("{0}")]
-    Service(String),
+    #[error(transparent)]
+    Service(#[from] ServiceError),
     /// No member, or more than one, has the given name.
     #[error("{why}")]
     Unclear {

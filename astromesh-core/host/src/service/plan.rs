@@ -4,22 +4,22 @@ use astromesh_core::settings::service_folder;
 use std::path::{Path, PathBuf};
 
 /// The service of the Debian package. The node may use little, and writes only into the folder that it gets.
-const SYSTEMD: &str = include_str!("../../../recipes/package/astromeshd.service");
+const SYSTEMD: &str = include_str!("../../../../recipes/package/astromeshd.service");
 
 /// What systemd needs so that the machine can sleep in a mesh: the file that tells it to the mesh, and the permission for the node.
 const SLEEP_FILES: [(&str, &str); 2] = [
     (
         "/usr/lib/systemd/system-sleep/astromesh",
-        include_str!("../../../recipes/package/system-sleep"),
+        include_str!("../../../../recipes/package/system-sleep"),
     ),
     (
         "/usr/share/polkit-1/rules.d/astromesh.rules",
-        include_str!("../../../recipes/package/polkit.rules"),
+        include_str!("../../../../recipes/package/polkit.rules"),
     ),
 ];
 
 /// The file for macOS in the archives.
-const LAUNCHD: &str = include_str!("../../../recipes/package/astromeshd.plist");
+const LAUNCHD: &str = include_str!("../../../../recipes/package/astromeshd.plist");
 
 /// Where things are, and the programs that know about services.
 #[derive(Debug)]
