@@ -3,7 +3,6 @@
 use crate::answer_stream::{self, StreamedAnswer};
 use crate::command::RunOptions;
 use crate::conversation::Conversation;
-use crate::daemon::{DaemonAnswer, DaemonClient, StreamAnswer};
 use crate::exit::{CommandError, CommandOutput};
 use crate::member_views::{self, MemberView};
 use crate::overview::style;
@@ -12,6 +11,8 @@ use crate::table::{self, Column, TableRow};
 use crate::text::{list, styled};
 use crate::{explanation, model_answer};
 use anstyle::Style;
+use astromesh_client::client::{DaemonAnswer, DaemonClient, StreamAnswer};
+use astromesh_client::error::ClientError;
 use astromesh_core::agent::FILE_SUFFIX;
 use astromesh_core::api::{
     AGENT_SERVER_HEADER, AgentList, AgentStatus, Carrier, NodeStatus, ROUTED_TO_HEADER, RunAnswer,
@@ -143,8 +144,7 @@ pub(crate) async fn ask(
         context: None,
         stream: is_live,
     };
-    let request =
-        serde_json::to_vec(&request).map_err(|error| daemon.strange(&error.to_string()))?;
+    let request = serde_json::to_vec(&request).expect("text always makes JSON");
     let answer = match is_live {
         true => daemon.post_for_stream(&path, request).await?,
         false => StreamAnswer::Whole(daemon.post(&path, request).await?),
@@ -160,26 +160,28 @@ pub(crate) async fn ask(
         StreamAnswer::Events(_, events) => answer_stream::read(*events, true).await,
         StreamAnswer::Whole(answer) => read_whole(answer, daemon, json),
     };
-    if let (Some(server), Err(CommandError::Refused { status, detail, .. })) = (server, &result) {
-        result = Err(CommandError::Agent {
+    if let (Some(server), Err(CommandError::Client(ClientError::Refused { status, detail, .. }))) =
+        (server, &result)
+    {
+        result = Err(CommandError::Client(ClientError::Agent {
             server: one_line(&String::from_utf8_lossy(server.as_bytes())),
             status: *status,
             detail: detail.clone(),
-        });
+        }));
     }
-    if let Err(CommandError::Refused {
+    if let Err(CommandError::Client(ClientError::Refused {
         status: 404,
         detail,
         ..
-    }) = &mut result
+    })) = &mut result
     {
         let no_model = match model_answer::ask(run, &query, conversation, daemon, json).await {
             // Without this service, a node has no models.
-            Err(CommandError::Refused {
+            Err(CommandError::Client(ClientError::Refused {
                 status: 404 | 403,
                 detail,
                 ..
-            }) => detail,
+            })) => detail,
             answer => return answer,
         };
         let errors = errors_elsewhere(&run.agent, daemon).await;

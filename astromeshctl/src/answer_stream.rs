@@ -1,9 +1,10 @@
 //! The streamed answer of a model or an agent. A terminal shows it while it arrives, and a pipe gets it when it is complete.
 
-use crate::daemon::{EventStream, error_in};
-use crate::exit::{CommandError, Exit};
+use crate::exit::CommandError;
 use crate::text::styled;
 use anstyle::Style;
+use astromesh_client::client::{EventStream, error_in};
+use astromesh_client::error::ClientError;
 use astromesh_core::api::RunAnswer;
 use astromesh_core::text::{one_line, printable};
 use serde::Deserialize;
@@ -171,8 +172,7 @@ impl AnswerReader {
 }
 
 fn incomplete(why: String) -> CommandError {
-    let exit = Exit::Refused;
-    CommandError::Incomplete { why, exit }
+    ClientError::StreamFailed(why).into()
 }
 
 /// A terminal on which an answer is written.

@@ -5,10 +5,11 @@ mod input;
 mod table;
 
 use crate::command::BatchOptions;
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::overview::style;
 use crate::table::{Column, TableRow, render};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_core::session_owner::hmac_digits;
 use astromesh_core::text::{excerpt, one_line};
 use input::Input;
@@ -198,7 +199,7 @@ fn time_left(batch: &Batch) -> Option<i64> {
 }
 
 /// Hands in the prompts, unless the daemon has them from the same command.
-async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, CommandError> {
+async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, ClientError> {
     let requests = input.requests();
     let content = hmac_digits(b"batch", requests.as_bytes());
     let body = daemon.success(daemon.get("/v1/batches?limit=10000").await?)?;
@@ -232,7 +233,7 @@ async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, CommandErr
 }
 
 /// Waits until a batch has ended. A terminal shows how far it is.
-async fn wait(daemon: &DaemonClient, mut batch: Batch) -> Result<Batch, CommandError> {
+async fn wait(daemon: &DaemonClient, mut batch: Batch) -> Result<Batch, ClientError> {
     let (is_terminal, mut last_answer) = (stderr().is_terminal(), Instant::now());
     if !matches!(batch.status.as_str(), "completed" | "failed") {
         let hint = "the nodes work on without this program: the same command finds the batch again";
@@ -285,7 +286,7 @@ fn show(text: &str) {
 }
 
 /// The results of a batch, as the daemon writes them: the answers, then the failures.
-async fn text_of_results(daemon: &DaemonClient, id: &str) -> Result<String, CommandError> {
+async fn text_of_results(daemon: &DaemonClient, id: &str) -> Result<String, ClientError> {
     let digits = id.trim_start_matches("batch_");
     let mut text = String::new();
     for kind in ["output", "errors"] {

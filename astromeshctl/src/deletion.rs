@@ -2,12 +2,12 @@
 
 use crate::agents::PATH;
 use crate::command::ForgetOptions;
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::overview::style;
 use crate::table::{self, Column, TableRow};
 use crate::text::styled;
 use anstyle::Style;
+use astromesh_client::client::DaemonClient;
 use astromesh_core::api::{DataToDelete, DeletionReceipt, DeletionRequest, NodeDeletion, grouped};
 use astromesh_core::text::{excerpt, one_line};
 use percent_encoding::utf8_percent_encode;

@@ -1,12 +1,12 @@
 //! The command `doctor`: checks for common problems, and says how to solve them.
 
 use crate::command::Doctor;
-use crate::daemon::{DaemonClient, Seen};
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::member_views::{self, MemberView};
 use crate::overview::style;
 use crate::sleep_trial;
 use crate::text::styled;
+use astromesh_client::client::{DaemonClient, Seen};
 use astromesh_core::api::{MeshStatus, MeshTimes, Readiness, ServerList, Withheld};
 use astromesh_core::mesh_summary::{self, Severity, count};
 use astromesh_core::text::one_line;

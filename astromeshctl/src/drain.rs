@@ -1,9 +1,9 @@
 //! `mesh drain` and `mesh undrain`: a node gets no requests for a while, and stays in the mesh.
 
 use crate::command::MeshDrainOptions;
-use crate::daemon::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT};
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::forget::find_member;
+use astromesh_client::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT};
 use astromesh_core::api::{DrainRequest, Drained};
 use astromesh_core::mesh_summary::{count, shell_word};
 use astromesh_core::text::one_line;

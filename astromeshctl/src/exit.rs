@@ -1,9 +1,8 @@
 //! The outcome of a command: its output, error and exit code.
 
+use astromesh_client::error::ClientError;
 use astromesh_core::arguments::UsageError;
 use astromesh_host::service::ServiceError;
-use maia::Url;
-use std::time::Duration;
 
 /// The exit codes. Scripts rely on these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +77,12 @@ impl CommandOutput {
     }
 }
 
+impl From<ClientError> for CommandOutput {
+    fn from(error: ClientError) -> Self {
+        CommandError::from(error).into()
+    }
+}
+
 impl From<CommandError> for CommandOutput {
     fn from(failure: CommandError) -> Self {
         let exit = failure.exit();
@@ -114,74 +119,9 @@ pub enum CommandError {
     /// The key of the mesh is wrong, or cannot be read.
     #[error("{0}")]
     Key(String),
-    /// There is no connection.
-    #[error(
-        "cannot reach {url}: {why}; is astromeshd running there? (--url or ASTROMESH_URL names another)"
-    )]
-    Unreachable {
-        /// The daemon.
-        url: Url,
-        /// The cause.
-        why: String,
-    },
-    /// There was no response within the timeout.
-    #[error("no answer from {url} within {}s; {hint}", .after.as_secs_f64())]
-    TimedOut {
-        /// The daemon.
-        url: Url,
-        /// The timeout.
-        after: Duration,
-        /// What to do.
-        hint: &'static str,
-    },
-    /// The connection broke before the response was complete.
-    #[error(
-        "the connection to {url} broke: {why}; is it astromeshd? (--url or ASTROMESH_URL names another)"
-    )]
-    Broken {
-        /// The daemon.
-        url: Url,
-        /// The cause.
-        why: String,
-    },
-    /// An answer ended before it was complete.
-    #[error("the answer is incomplete: {why}")]
-    Incomplete {
-        /// The cause.
-        why: String,
-        /// The exit code.
-        exit: Exit,
-    },
-    /// The response is an error.
-    #[error("{url} refused (status {status}): {detail}")]
-    Refused {
-        /// The daemon.
-        url: Url,
-        /// The HTTP status.
-        status: u16,
-        /// The message of the daemon.
-        detail: String,
-    },
-    /// The server of an agent sent an error.
-    #[error("the agent's own server at {server} answered with status {status}: {detail}")]
-    Agent {
-        /// Its URL, on the node that runs the agent.
-        server: String,
-        /// The HTTP status.
-        status: u16,
-        /// Its words.
-        detail: String,
-    },
-    /// The response is not one of `astromeshd`.
-    #[error(
-        "unexpected response from {url}: {why}; is it another program? (--url or ASTROMESH_URL names another)"
-    )]
-    Strange {
-        /// The server.
-        url: Url,
-        /// The cause.
-        why: String,
-    },
+    /// A request to the daemon failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
     /// The service of this machine cannot be changed.
     #[error(transparent)]
     Service(#[from] ServiceError),
@@ -197,41 +137,23 @@ pub enum CommandError {
         /// The cause.
         why: String,
     },
-    /// The node has no mesh.
-    #[error(
-        "the mesh is off on the node at {url}; spec.mesh.enabled in its runtime.yaml or ASTROMESH_MESH_ENABLED=true turns it on, and astromeshd --invite makes a new one"
-    )]
-    MeshOff {
-        /// The daemon.
-        url: Url,
-    },
 }
 
 impl CommandError {
-    /// Whether a retry may succeed, because the daemon may be starting or busy.
-    pub fn may_pass(&self) -> bool {
-        match self {
-            Self::Unreachable { .. } | Self::TimedOut { .. } | Self::Broken { .. } => true,
-            Self::Refused { status, .. } => *status >= 500,
-            _ => false,
-        }
-    }
-
     /// Returns the exit code for this failure.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Usage(_) | Self::Setting { .. } | Self::Key(_) => Exit::Usage,
-            Self::Unreachable { .. } | Self::TimedOut { .. } | Self::Broken { .. } => {
-                Exit::Unreachable
+            Self::Client(
+                ClientError::Unreachable { .. }
+                | ClientError::TimedOut { .. }
+                | ClientError::Broken { .. }
+                | ClientError::StreamInterrupted(_),
+            ) => Exit::Unreachable,
+            Self::Client(ClientError::MeshOff { .. }) => Exit::MeshOff,
+            Self::Client(_) | Self::Service(_) | Self::Unclear { .. } | Self::Unwritable { .. } => {
+                Exit::Refused
             }
-            Self::Refused { .. }
-            | Self::Agent { .. }
-            | Self::Strange { .. }
-            | Self::Service(_)
-            | Self::Unclear { .. }
-            | Self::Unwritable { .. } => Exit::Refused,
-            Self::Incomplete { exit, .. } => *exit,
-            Self::MeshOff { .. } => Exit::MeshOff,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The command `mesh forget`: removes a dead member from the member list of a node.
 
-use crate::daemon::{DaemonClient, Seen};
 use crate::exit::{CommandError, CommandOutput};
+use astromesh_client::client::{DaemonClient, Seen};
+use astromesh_client::error::ClientError;
 use astromesh_core::api::{ForgetRequest, Forgotten, MemberStatus};
 use astromesh_core::text::one_line;
 use std::fmt::Write;
@@ -49,7 +50,7 @@ pub(crate) fn find_member<'a>(
         .status
         .mesh
         .as_ref()
-        .ok_or_else(|| CommandError::MeshOff {
+        .ok_or_else(|| ClientError::MeshOff {
             url: daemon.url().clone(),
         })?;
     if let Some(member) = mesh.members.iter().find(|member| member.node_id == who) {

@@ -1,8 +1,9 @@
 //! The command `healthcheck`. A daemon is healthy if it responds. Its readiness is printed, but does not change the exit code:
 //! a container must not be restarted because the node is still joining, or has left the mesh for maintenance.
 
-use crate::daemon::DaemonClient;
-use crate::exit::{CommandError, CommandOutput, Exit};
+use crate::exit::{CommandOutput, Exit};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_core::api::{HealthReport, Readiness};
 use astromesh_core::text::one_line;
 use serde::Serialize;
@@ -35,7 +36,7 @@ pub(crate) async fn check(daemon: &DaemonClient, json: bool) -> CommandOutput {
     })
 }
 
-async fn alive(daemon: &DaemonClient) -> Result<(), CommandError> {
+async fn alive(daemon: &DaemonClient) -> Result<(), ClientError> {
     let answer = daemon.get("/healthz").await?;
     // Another web server on this port may also return 200.
     daemon

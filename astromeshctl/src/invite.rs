@@ -1,9 +1,10 @@
 //! The command `mesh invite`: prints the commands that start another node of the same mesh.
 
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::settings::CtlEnvironment;
 use crate::text::list;
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_core::api::{JoinCode, JoinCodeRequest, MemberStatus};
 use astromesh_core::mesh_summary::shell_word;
 use astromesh_core::text::one_line;
@@ -54,7 +55,7 @@ pub(crate) async fn run(
     let seen = daemon.status().await?;
     let Some(mesh) = &seen.status.mesh else {
         let url = daemon.url().clone();
-        return Err(CommandError::MeshOff { url });
+        return Err(ClientError::MeshOff { url }.into());
     };
     let keys = environment.keys()?;
     let has_key = |member: &MemberStatus| member.here && !member.keys.is_empty();

@@ -28,7 +28,6 @@ mod answer_stream;
 mod batch;
 mod command;
 mod conversation;
-mod daemon;
 mod deletion;
 mod doctor;
 mod drain;
@@ -62,9 +61,10 @@ mod yield_machine;
 
 use crate::command::{AgentsCommand, CommandLine, CtlCommand};
 use crate::conversation::Conversation;
-use crate::daemon::{Credentials, DaemonClient};
 use crate::exit::{CommandError, CommandOutput};
 use crate::settings::CtlEnvironment;
+use astromesh_client::client::{Credentials, DaemonClient};
+use astromesh_client::error::ClientError;
 use astromesh_core::arguments::Parsed;
 use astromesh_core::http::chain;
 use astromesh_core::text::printable;
@@ -84,7 +84,7 @@ pub async fn run(
     };
     done.unwrap_or_else(|failure| match (failure, &environment.key) {
         // The daemon rejects callers without the key.
-        (CommandError::Refused { status: 401, .. }, Err(error)) => {
+        (CommandError::Client(ClientError::Refused { status: 401, .. }), Err(error)) => {
             CommandError::Key(chain(error)).into()
         }
         (failure, _) => failure.into(),

@@ -1,7 +1,7 @@
 //! `log-level`: how much a running daemon logs.
 
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
+use astromesh_client::client::DaemonClient;
 use astromesh_core::api::LogLevel;
 use astromesh_core::text::one_line;
 

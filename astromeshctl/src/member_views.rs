@@ -1,10 +1,10 @@
 //! The option `mesh status --all`: requests the state of the mesh from every member, and shows the differences.
 
-use crate::daemon::DaemonClient;
-use crate::exit::CommandError;
 use crate::overview::style;
 use crate::table::{self, Column, TableRow};
 use crate::text::styled;
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_core::api::{MeshStatus, NodeStatus, SystemStatus, Withheld};
 use astromesh_core::text::one_line;
 use maia::Url;
@@ -44,7 +44,7 @@ pub(crate) async fn ask_all(mesh: &MeshStatus, daemon: &DaemonClient) -> Vec<Mem
             let (start, began) = (unix_seconds(), Instant::now());
             let status = match node {
                 Ok(node) => match node.status().await {
-                    Err(CommandError::Refused { status: 404, .. }) if !is_daemon => return None,
+                    Err(ClientError::Refused { status: 404, .. }) if !is_daemon => return None,
                     seen => seen.map(|seen| seen.status).map_err(reason),
                 },
                 Err(invalid) => Err(invalid.to_string()),
@@ -89,10 +89,10 @@ fn unix_seconds() -> f64 {
     since_1970.unwrap_or_default().as_secs_f64()
 }
 
-fn reason(failure: CommandError) -> String {
+fn reason(failure: ClientError) -> String {
     match failure {
-        CommandError::Unreachable { why, .. } => why,
-        CommandError::TimedOut { after, .. } => {
+        ClientError::Unreachable { why, .. } => why,
+        ClientError::TimedOut { after, .. } => {
             format!("no answer within {}s", after.as_secs_f64())
         }
         other => other.to_string(),

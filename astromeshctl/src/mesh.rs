@@ -1,11 +1,12 @@
 //! The commands `mesh status`, `nodes`, `leave` and `join`. The other commands of `mesh` have files of their own.
 
 use crate::command::{MeshCommand, MeshNodesOptions, MeshStatusOptions};
-use crate::daemon::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, Seen};
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::settings::CtlEnvironment;
 use crate::system::terminal_width;
 use crate::{drain, forget, invite, member_views, nodes, overview, remove, sleep, top, watch};
+use astromesh_client::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, Seen};
+use astromesh_client::error::ClientError;
 use astromesh_core::api::MeshStatus;
 use astromesh_core::mesh_summary::{count, is_alone, left_hint};
 use astromesh_core::text::one_line;
@@ -117,7 +118,9 @@ async fn nodes(
 async fn leave(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
     let acknowledged: Acknowledged = daemon.read(&ask_itself(Endpoint::Leave, daemon).await?)?;
     if acknowledged.status != "ok" {
-        return Err(daemon.strange(&format!("status {:?}", acknowledged.status)));
+        return Err(daemon
+            .strange(&format!("status {:?}", acknowledged.status))
+            .into());
     }
     let url = daemon.url();
     Ok(CommandOutput::done(match json {
@@ -154,14 +157,14 @@ struct Members {
 }
 
 /// Asks the node itself to leave, or to join again, and returns the body of its answer.
-async fn ask_itself(endpoint: Endpoint, daemon: &DaemonClient) -> Result<Vec<u8>, CommandError> {
+async fn ask_itself(endpoint: Endpoint, daemon: &DaemonClient) -> Result<Vec<u8>, ClientError> {
     let body = br#"{"node_id":"self"}"#.to_vec();
     daemon.success(daemon.post(endpoint.path(), body).await?)
 }
 
 /// Requests the status until `nodes` are alive and, with `check`, there are no problems, or until the timeout. Returns the
 /// last status. The daemon itself may still be starting.
-async fn wait_for(nodes: usize, check: bool, daemon: &DaemonClient) -> Result<Seen, CommandError> {
+async fn wait_for(nodes: usize, check: bool, daemon: &DaemonClient) -> Result<Seen, ClientError> {
     // A node without a mesh will not get one, so it is not waited for.
     let as_wanted = |mesh: &MeshStatus| alive(mesh) >= nodes && !(check && trouble(mesh).is_some());
     let mut last = None;
@@ -174,7 +177,7 @@ async fn wait_for(nodes: usize, check: bool, daemon: &DaemonClient) -> Result<Se
             Ok(seen) if over || seen.status.mesh.as_ref().is_none_or(as_wanted) => return Ok(seen),
             Ok(seen) => last = Some(seen),
             // The last request had less time than usual, so its timeout does not mean that the daemon is down.
-            Err(failure @ CommandError::TimedOut { .. }) if over => return last.ok_or(failure),
+            Err(failure @ ClientError::TimedOut { .. }) if over => return last.ok_or(failure),
             Err(failure) if over || !failure.may_pass() => return Err(failure),
             Err(_) => (),
         }
@@ -182,11 +185,11 @@ async fn wait_for(nodes: usize, check: bool, daemon: &DaemonClient) -> Result<Se
     }
 }
 
-fn mesh_of<'a>(seen: &'a Seen, daemon: &DaemonClient) -> Result<&'a MeshStatus, CommandError> {
+fn mesh_of<'a>(seen: &'a Seen, daemon: &DaemonClient) -> Result<&'a MeshStatus, ClientError> {
     seen.status
         .mesh
         .as_ref()
-        .ok_or_else(|| CommandError::MeshOff {
+        .ok_or_else(|| ClientError::MeshOff {
             url: daemon.url().clone(),
         })
 }

@@ -3,8 +3,8 @@
 use crate::answer_stream::{self, StreamedAnswer};
 use crate::command::RunOptions;
 use crate::conversation::Conversation;
-use crate::daemon::{DaemonClient, StreamAnswer};
 use crate::exit::{CommandError, CommandOutput};
+use astromesh_client::client::{DaemonClient, StreamAnswer};
 use astromesh_core::api::{INFERENCE_NODE_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::text::{one_line, printable};
 use http::HeaderMap;

@@ -1,11 +1,11 @@
 //! The command `models`: all models, and the servers that have them.
 
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::overview::style;
 use crate::table::{self, Column, TableRow};
 use crate::text::{list, styled};
 use anstyle::Style;
+use astromesh_client::client::DaemonClient;
 use astromesh_core::api::{NodeServers, ServerList, ServerOfModel, single_copies, size};
 use astromesh_core::mesh_summary;
 use astromesh_core::text::{excerpt, one_line};

@@ -1,9 +1,10 @@
 //! The command `pull`: gets a model for machines of the mesh.
 
 use crate::command::PullOptions;
-use crate::daemon::DaemonClient;
-use crate::exit::{CommandError, CommandOutput, Exit};
+use crate::exit::{CommandError, CommandOutput};
 use crate::text::confirm;
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_core::api::{PullProgress, PullRequest, size};
 use astromesh_core::json_lines::JsonLines;
 use astromesh_core::text::{excerpt, one_line};
@@ -63,7 +64,8 @@ async fn follow(
             _ => Err(match daemon.success(answer) {
                 Ok(_) => daemon.strange("it has no lines"),
                 Err(error) => error,
-            }),
+            }
+            .into()),
         };
     }
     let (mut lines, mut display) = (JsonLines::default(), Display::new(json));
@@ -101,10 +103,7 @@ async fn follow(
 }
 
 fn incomplete(why: &str) -> CommandError {
-    CommandError::Incomplete {
-        why: excerpt(why),
-        exit: Exit::Unreachable,
-    }
+    ClientError::StreamInterrupted(excerpt(why)).into()
 }
 
 /// Prints the progress: with `--json` each line, on a terminal one that changes, and elsewhere each step once.

@@ -1,9 +1,10 @@
 //! The command `mesh remove`: shuts a lost machine out of the mesh.
 
 use crate::command::MeshRemoveOptions;
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::text::{confirm, list};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_core::api::{RemainingMachine, Removal, RemovalRequest};
 use astromesh_core::text::one_line;
 use std::io::{self, IsTerminal, Write};
@@ -37,7 +38,7 @@ async fn send(
     wanted: &MeshRemoveOptions,
     confirmed: bool,
     daemon: &DaemonClient,
-) -> Result<Removal, CommandError> {
+) -> Result<Removal, ClientError> {
     let request = RemovalRequest {
         who: wanted.who.clone(),
         confirmed,

@@ -2,8 +2,8 @@
 //! local daemon, or the defaults.
 
 use crate::command::{CommandLine, CtlCommand, MeshCommand};
-use crate::daemon::Credentials;
 use crate::exit::CommandError;
+use astromesh_client::client::Credentials;
 use astromesh_core::error::ConfigError;
 use astromesh_core::http::chain;
 use astromesh_core::settings::{Flags, MeshKey, Settings};

@@ -1,7 +1,7 @@
 //! `mesh sleep` and `mesh wake`: the machine of a node falls asleep, and is awake again.
 
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
+use astromesh_client::client::DaemonClient;
 use astromesh_core::api::{SleepAnswer, SleepRequest, WakeRequest};
 use astromesh_core::text::one_line;
 use serde::Serialize;

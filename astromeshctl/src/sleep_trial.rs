@@ -1,9 +1,8 @@
 //! `doctor --sleep`: lets this machine sleep, and sees whether another one wakes it.
 
-use crate::daemon::DaemonClient;
-use crate::exit::CommandError;
-use crate::sleep::announce;
-use astromesh_core::api::SleepRequest;
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
+use astromesh_core::api::{SleepAnswer, SleepRequest};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -25,7 +24,7 @@ const MIN_SLEEP: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// If the daemon does not respond, or the machine cannot sleep.
-pub(crate) async fn run(daemon: &DaemonClient) -> Result<Result<Duration, String>, CommandError> {
+pub(crate) async fn run(daemon: &DaemonClient) -> Result<Result<Duration, String>, ClientError> {
     anstream::eprintln!(
         "Trying to let this machine sleep for {WAKE_AFTER} s. If it still sleeps after two minutes, press a key."
     );
@@ -40,7 +39,9 @@ pub(crate) async fn run(daemon: &DaemonClient) -> Result<Result<Duration, String
     daemon.success(daemon.post("/v1/mesh/sleep", request).await?)?;
     let slept = clock.await.expect("it does not panic");
     let awake_after = begun.elapsed().unwrap_or_default();
-    drop(announce(false, &daemon.again(), true).await?);
+    let awake = serde_json::to_vec(&SleepRequest::default()).expect("numbers always make JSON");
+    let answer = daemon.again().post("/v1/mesh/sleep", awake).await?;
+    daemon.read::<SleepAnswer>(&daemon.success(answer)?)?;
 
     let expected = Duration::from_secs(WAKE_AFTER.into());
     Ok(match slept {

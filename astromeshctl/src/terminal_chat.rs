@@ -2,10 +2,10 @@
 
 use crate::command::RunOptions;
 use crate::conversation::Conversation;
-use crate::daemon::DaemonClient;
 use crate::entry_point::deliver;
 use crate::exit::{CommandError, CommandOutput};
 use crate::{agents, answer_stream};
+use astromesh_client::client::DaemonClient;
 use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::signal::ctrl_c;
 use tokio::task::spawn_blocking;

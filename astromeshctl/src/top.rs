@@ -1,10 +1,11 @@
 //! `mesh top`: the requests in flight at each node, now and in the last ten minutes.
 
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::overview::{style, warnings};
 use crate::system::terminal_size;
 use crate::table::{self, Column, TableRow};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_core::api::{MemberStatus, MeshStatus, SystemStatus};
 use astromesh_core::mesh_summary::{by_number, has_load, has_machine_load, shown_status, tally};
 use astromesh_core::text::one_line;
@@ -41,7 +42,7 @@ async fn show(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, Comman
         let body = daemon.success(daemon.get("/v1/system/status?recent").await?)?;
         let status: SystemStatus = daemon.read(&body)?;
         let url = daemon.url().clone();
-        let mesh = status.mesh.ok_or(CommandError::MeshOff { url })?;
+        let mesh = status.mesh.ok_or(ClientError::MeshOff { url })?;
         if json {
             return Ok(CommandOutput::done(daemon.text(&body)?));
         }

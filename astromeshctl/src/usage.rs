@@ -1,12 +1,12 @@
 //! The command `usage`: who has used how much of the models.
 
 use crate::command::UsageOptions;
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::overview::style;
 use crate::table::{self, Column, TableRow};
 use crate::text::styled;
 use anstyle::Style;
+use astromesh_client::client::DaemonClient;
 use astromesh_core::api::{UsageList, UsageRow, grouped};
 use astromesh_core::spreadsheet::add_line;
 use astromesh_core::text::one_line;

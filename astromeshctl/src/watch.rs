@@ -3,12 +3,12 @@
 //! If the connection breaks, it connects again and sends the id of the last event. The daemon continues after this event, or
 //! sends a `reset` if it no longer has the next one.
 
-use crate::daemon::DaemonClient;
 use crate::exit::{CommandError, CommandOutput};
 use crate::overview::style;
 use crate::system::reader_is_gone;
 use crate::text::styled;
 use anstyle::Style;
+use astromesh_client::client::DaemonClient;
 use astromesh_core::api::{History, MeshEvent};
 use astromesh_core::http::Stream;
 use astromesh_core::sse::Parser;
@@ -96,7 +96,7 @@ async fn watch(daemon: &DaemonClient, json: bool) -> Result<(), CommandError> {
                     None => return Ok(()),
                 }
             }
-            Err(failure) if !followed || !failure.may_pass() => return Err(failure),
+            Err(failure) if !followed || !failure.may_pass() => return Err(failure.into()),
             Err(failure) => failure.to_string(),
         };
         if !gone {

@@ -2,8 +2,8 @@
 
 use crate::batch::table::{Table, Template};
 use crate::command::BatchOptions;
-use crate::daemon::DaemonClient;
 use crate::exit::CommandError;
+use astromesh_client::client::DaemonClient;
 use astromesh_core::text::one_line;
 use astromesh_core::text_file::decode;
 use serde::Deserialize;

@@ -1,6 +1,6 @@
-//! Requests to a daemon. Errors become a [`CommandError`] that says what to do.
+//! Requests to a daemon. Errors become a [`ClientError`] that says what to do.
 
-use crate::exit::{CommandError, Exit};
+use crate::error::ClientError;
 use astromesh_core::api::{CLIENT_HEADER, EXPLAIN_HEADER, ServerList, SystemStatus};
 use astromesh_core::http::{Answer, Body, CallError, Client, Stream, empty, full};
 use astromesh_core::sse::{Parser, SseEvent};
@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How often `--wait` requests the status.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of one such request.
-pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+pub const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a file with 200 MB may take until two machines have it.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -31,7 +31,7 @@ const CLIENT: HeaderValue =
 
 /// A daemon, and the deadline for all requests to it.
 #[derive(Debug)]
-pub(crate) struct DaemonClient {
+pub struct DaemonClient {
     url: Url,
     patience: Duration,
     deadline: Instant,
@@ -43,27 +43,27 @@ pub(crate) struct DaemonClient {
 
 /// How this program authenticates itself if the mesh has a key.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Credentials {
+pub struct Credentials {
     /// The key, which gives this program the rights of a member.
-    pub(crate) key: Option<Tls>,
+    pub key: Option<Tls>,
     /// The value of `Authorization` with a client token.
-    pub(crate) token: Option<HeaderValue>,
+    pub token: Option<HeaderValue>,
 }
 
 /// A response with any status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DaemonAnswer {
+pub struct DaemonAnswer {
     /// The HTTP status.
-    pub(crate) status: u16,
+    pub status: u16,
     /// Its headers.
-    pub(crate) headers: HeaderMap,
+    pub headers: HeaderMap,
     /// The body.
-    pub(crate) body: Vec<u8>,
+    pub body: Vec<u8>,
 }
 
 /// The response to a request for a stream.
 #[derive(Debug)]
-pub(crate) enum StreamAnswer {
+pub enum StreamAnswer {
     /// The headers and the stream.
     Events(HeaderMap, Box<EventStream>),
     /// An error, or the response of a server that does not stream.
@@ -72,7 +72,7 @@ pub(crate) enum StreamAnswer {
 
 /// Server-sent events, which are read while they arrive.
 #[derive(Debug)]
-pub(crate) struct EventStream {
+pub struct EventStream {
     stream: Stream,
     parser: Parser,
     /// The longest silence.
@@ -82,16 +82,16 @@ pub(crate) struct EventStream {
 
 /// The response of `GET /v1/system/status`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Seen {
+pub struct Seen {
     /// The parsed body.
-    pub(crate) status: SystemStatus,
+    pub status: SystemStatus,
     /// The original body.
-    pub(crate) json: String,
+    pub json: String,
 }
 
 impl DaemonClient {
     /// Makes a client for the daemon at `url`. `patience` is the timeout of all its requests together.
-    pub(crate) fn new(url: Url, patience: Duration, credentials: Credentials) -> Self {
+    pub fn new(url: Url, patience: Duration, credentials: Credentials) -> Self {
         Self {
             url,
             patience,
@@ -103,43 +103,43 @@ impl DaemonClient {
     }
 
     /// Sets the advice that is printed after a timeout.
-    pub(crate) fn hinting(self, hint: &'static str) -> Self {
+    pub fn hinting(self, hint: &'static str) -> Self {
         Self { hint, ..self }
     }
 
     /// The same daemon, which explains its choices of nodes.
-    pub(crate) fn explaining(self, explains: bool) -> Self {
+    pub fn explaining(self, explains: bool) -> Self {
         Self { explains, ..self }
     }
 
     /// Returns a client for another node of the mesh, with the time that is left as its timeout.
-    pub(crate) fn other_node(&self, url: Url) -> Self {
+    pub fn other_node(&self, url: Url) -> Self {
         Self::new(url, self.time_left(), self.credentials.clone())
     }
 
     /// The same daemon, with a timeout of its own that is not longer than the time left.
-    pub(crate) fn within(&self, patience: Duration) -> Self {
+    pub fn within(&self, patience: Duration) -> Self {
         let patience = patience.min(self.time_left());
         Self::new(self.url.clone(), patience, self.credentials.clone())
     }
 
     /// The same daemon with a new deadline.
-    pub(crate) fn again(&self) -> Self {
+    pub fn again(&self) -> Self {
         Self::new(self.url.clone(), self.patience, self.credentials.clone())
     }
 
     /// Returns the URL of the daemon.
-    pub(crate) fn url(&self) -> &Url {
+    pub fn url(&self) -> &Url {
         &self.url
     }
 
     /// Returns the timeout of all requests together.
-    pub(crate) fn patience(&self) -> Duration {
+    pub fn patience(&self) -> Duration {
         self.patience
     }
 
     /// Returns the time until the deadline.
-    pub(crate) fn time_left(&self) -> Duration {
+    pub fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
@@ -147,7 +147,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response, or it is not the expected one.
-    pub(crate) async fn status(&self) -> Result<Seen, CommandError> {
+    pub async fn status(&self) -> Result<Seen, ClientError> {
         self.status_within(self.time_left()).await
     }
 
@@ -155,7 +155,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// As [`DaemonClient::status`].
-    pub(crate) async fn status_within(&self, patience: Duration) -> Result<Seen, CommandError> {
+    pub async fn status_within(&self, patience: Duration) -> Result<Seen, ClientError> {
         let answer = self
             .ask(Method::GET, "/v1/system/status", None, patience)
             .await?;
@@ -168,12 +168,12 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub(crate) async fn get(&self, path: &str) -> Result<DaemonAnswer, CommandError> {
+    pub async fn get(&self, path: &str) -> Result<DaemonAnswer, ClientError> {
         self.ask(Method::GET, path, None, self.time_left()).await
     }
 
     /// The servers of all nodes. Empty if the daemon does not say it, as in earlier releases.
-    pub(crate) async fn servers(&self) -> ServerList {
+    pub async fn servers(&self) -> ServerList {
         let servers = self.get("/v1/mesh/servers").await.ok();
         let servers = servers.and_then(|answer| self.success(answer).ok());
         let servers = servers.and_then(|body| self.read(&body).ok());
@@ -184,7 +184,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub(crate) async fn delete(&self, path: &str) -> Result<DaemonAnswer, CommandError> {
+    pub async fn delete(&self, path: &str) -> Result<DaemonAnswer, ClientError> {
         self.ask(Method::DELETE, path, None, self.time_left()).await
     }
 
@@ -192,11 +192,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub(crate) async fn post(
-        &self,
-        path: &str,
-        body: Vec<u8>,
-    ) -> Result<DaemonAnswer, CommandError> {
+    pub async fn post(&self, path: &str, body: Vec<u8>) -> Result<DaemonAnswer, ClientError> {
         self.ask(Method::POST, path, Some(body), self.time_left())
             .await
     }
@@ -205,11 +201,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub(crate) async fn upload(
-        &self,
-        path: &str,
-        file: &str,
-    ) -> Result<DaemonAnswer, CommandError> {
+    pub async fn upload(&self, path: &str, file: &str) -> Result<DaemonAnswer, ClientError> {
         // A line of JSON cannot begin like this.
         let mark = "--end-of-part";
         let disposition = "Content-Disposition: form-data; name=";
@@ -227,7 +219,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If the answer is an error, breaks off, or pauses for longer than the timeout.
-    pub(crate) async fn download(&self, path: &str) -> Result<Vec<u8>, CommandError> {
+    pub async fn download(&self, path: &str) -> Result<Vec<u8>, ClientError> {
         let request = self.request(Method::GET, path, None)?;
         let client = Client::with_key(self.patience, self.credentials.key.clone());
         let failure = |error| self.failure(error, self.patience);
@@ -257,11 +249,11 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If the response does not begin within the timeout.
-    pub(crate) async fn post_for_stream(
+    pub async fn post_for_stream(
         &self,
         path: &str,
         body: Vec<u8>,
-    ) -> Result<StreamAnswer, CommandError> {
+    ) -> Result<StreamAnswer, ClientError> {
         let stream = self.open(path, body).await?;
         if stream.status() == 200 && stream.is_of_type("text/event-stream") {
             let headers = stream.headers().clone();
@@ -281,7 +273,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If the response does not begin within the timeout.
-    pub(crate) async fn open(&self, path: &str, body: Vec<u8>) -> Result<Stream, CommandError> {
+    pub async fn open(&self, path: &str, body: Vec<u8>) -> Result<Stream, ClientError> {
         let request = self.request(Method::POST, path, Some(body))?;
         let client = Client::with_key(self.patience, self.credentials.key.clone());
         let stream = client.open_request(&self.url, request).await;
@@ -292,7 +284,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If it does not arrive within the timeout.
-    pub(crate) async fn whole(&self, stream: Stream) -> Result<DaemonAnswer, CommandError> {
+    pub async fn whole(&self, stream: Stream) -> Result<DaemonAnswer, ClientError> {
         let answer = stream.whole().await;
         let answer = answer.map_err(|error| self.failure(error, self.patience))?;
         Ok(answer.into())
@@ -302,7 +294,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If the response does not begin within the timeout, or is an error.
-    pub(crate) async fn follow(&self, last_event_id: Option<&str>) -> Result<Stream, CommandError> {
+    pub async fn follow(&self, last_event_id: Option<&str>) -> Result<Stream, ClientError> {
         let mut headers = HeaderMap::new();
         let accept = HeaderValue::from_static("text/event-stream");
         headers.insert(ACCEPT, accept);
@@ -329,15 +321,15 @@ impl DaemonClient {
     ///
     /// # Errors
     /// The message of the daemon, if the response is an error.
-    pub(crate) fn success(&self, answer: DaemonAnswer) -> Result<Vec<u8>, CommandError> {
+    pub fn success(&self, answer: DaemonAnswer) -> Result<Vec<u8>, ClientError> {
         let url = || self.url.clone();
         match answer.status {
             200 => Ok(answer.body),
             status @ 400..=599 => Err(match message(&answer.body) {
                 detail if status == 503 && detail == MESH_OFF => {
-                    CommandError::MeshOff { url: url() }
+                    ClientError::MeshOff { url: url() }
                 }
-                detail => CommandError::Refused {
+                detail => ClientError::Refused {
                     url: url(),
                     status,
                     detail,
@@ -351,7 +343,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If it is not the expected JSON.
-    pub(crate) fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CommandError> {
+    pub fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ClientError> {
         serde_json::from_slice(body)
             .map_err(|error| self.strange(&format!("{error} in {}", shown(body))))
     }
@@ -360,15 +352,15 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If it is not UTF-8.
-    pub(crate) fn text(&self, body: &[u8]) -> Result<String, CommandError> {
+    pub fn text(&self, body: &[u8]) -> Result<String, ClientError> {
         let text = std::str::from_utf8(body);
         text.map(str::to_owned)
             .map_err(|_| self.strange("its body is not UTF-8"))
     }
 
     /// Makes the error for an unexpected response.
-    pub(crate) fn strange(&self, why: &str) -> CommandError {
-        CommandError::Strange {
+    pub fn strange(&self, why: &str) -> ClientError {
+        ClientError::Strange {
             url: self.url.clone(),
             why: one_line(why),
         }
@@ -379,7 +371,7 @@ impl DaemonClient {
         method: Method,
         path: &str,
         body: Option<Vec<u8>>,
-    ) -> Result<Request<Body>, CommandError> {
+    ) -> Result<Request<Body>, ClientError> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -401,7 +393,7 @@ impl DaemonClient {
         path: &str,
         body: Option<Vec<u8>>,
         patience: Duration,
-    ) -> Result<DaemonAnswer, CommandError> {
+    ) -> Result<DaemonAnswer, ClientError> {
         self.send(self.request(method, path, body)?, patience).await
     }
 
@@ -409,7 +401,7 @@ impl DaemonClient {
         &self,
         request: Request<Body>,
         patience: Duration,
-    ) -> Result<DaemonAnswer, CommandError> {
+    ) -> Result<DaemonAnswer, ClientError> {
         let client = Client::with_key(patience, self.credentials.key.clone());
         let answer = client.send_request(&self.url, request).await;
         let answer = answer.map_err(|error| self.failure(error, patience))?;
@@ -422,14 +414,14 @@ impl DaemonClient {
         token.map(|token| (AUTHORIZATION, token.clone()))
     }
 
-    fn failure(&self, error: CallError, patience: Duration) -> CommandError {
+    fn failure(&self, error: CallError, patience: Duration) -> ClientError {
         let url = self.url.clone();
         match error {
-            CallError::NotReachable(cause) => CommandError::Unreachable {
+            CallError::NotReachable(cause) => ClientError::Unreachable {
                 url,
                 why: one_line(&cause.reason()),
             },
-            CallError::TimedOut { .. } => CommandError::TimedOut {
+            CallError::TimedOut { .. } => ClientError::TimedOut {
                 url,
                 // Users know the value of --timeout, not the part that was left for this request.
                 after: if self.time_left().is_zero() {
@@ -439,7 +431,7 @@ impl DaemonClient {
                 },
                 hint: self.hint,
             },
-            CallError::Broken { reason, .. } => CommandError::Broken {
+            CallError::Broken { reason, .. } => ClientError::Broken {
                 url,
                 why: excerpt(&reason),
             },
@@ -450,7 +442,7 @@ impl DaemonClient {
 
 impl EventStream {
     /// Returns the URL of the daemon.
-    pub(crate) fn url(&self) -> &Url {
+    pub fn url(&self) -> &Url {
         &self.url
     }
 
@@ -458,12 +450,9 @@ impl EventStream {
     ///
     /// # Errors
     /// If the connection breaks, is silent for too long, or sends something else.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<SseEvent>>, CommandError> {
+    pub async fn next(&mut self) -> Result<Option<Vec<SseEvent>>, ClientError> {
         let Self { patience, url, .. } = self;
-        let incomplete = |why| CommandError::Incomplete {
-            why,
-            exit: Exit::Unreachable,
-        };
+        let incomplete = ClientError::StreamInterrupted;
         let bytes = match timeout(*patience, self.stream.next()).await {
             Ok(Ok(Some(bytes))) => bytes,
             Ok(Ok(None)) => return Ok(None),
@@ -475,7 +464,7 @@ impl EventStream {
             }
         };
         let events = self.parser.take(&bytes);
-        events.map(Some).map_err(|error| CommandError::Strange {
+        events.map(Some).map_err(|error| ClientError::Strange {
             url: url.clone(),
             why: error.to_string(),
         })
@@ -500,7 +489,7 @@ fn message(body: &[u8]) -> String {
 }
 
 /// Returns the message if this is an error, in an escaped line.
-pub(crate) fn error_in(value: &Value) -> Option<String> {
+pub fn error_in(value: &Value) -> Option<String> {
     // Ours is `detail`. Servers of agents and models use one of the others.
     const PLACES: [&str; 3] = ["/detail", "/error/message", "/error"];
     let mut texts = PLACES
