@@ -4,7 +4,6 @@ use crate::answer_stream::{self, StreamedAnswer};
 use crate::command::RunOptions;
 use crate::conversation::Conversation;
 use crate::exit::{CommandError, CommandOutput};
-use crate::member_views::{self, MemberView};
 use crate::overview::style;
 use crate::system::{END_OF_INPUT, terminal_width};
 use crate::table::{self, Column, TableRow};
@@ -13,6 +12,7 @@ use crate::{explanation, model_answer};
 use anstyle::Style;
 use astromesh_client::client::{DaemonAnswer, DaemonClient, StreamAnswer};
 use astromesh_client::error::ClientError;
+use astromesh_client::member_views::{self, MemberView};
 use astromesh_core::agent::FILE_SUFFIX;
 use astromesh_core::api::{
     AGENT_SERVER_HEADER, AgentList, AgentStatus, Carrier, NodeStatus, ROUTED_TO_HEADER, RunAnswer,

@@ -2,28 +2,12 @@
 
 use crate::command::Doctor;
 use crate::exit::{CommandError, CommandOutput, Exit};
-use crate::member_views::{self, MemberView};
 use crate::overview::style;
-use crate::sleep_trial;
 use crate::text::styled;
-use astromesh_client::client::{DaemonClient, Seen};
-use astromesh_core::api::{MeshStatus, MeshTimes, Readiness, ServerList, Withheld};
-use astromesh_core::mesh_summary::{self, Severity, count};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::doctor::{Check, WAKE_AFTER_SECONDS, all_checks, check_wake_on_lan};
+use astromesh_core::mesh_summary::count;
 use astromesh_core::text::one_line;
-use maia::{Host, Url};
-use serde::Serialize;
-use std::collections::BTreeSet;
-use std::time::Duration;
-
-/// One check.
-#[derive(Debug, Serialize)]
-struct Check {
-    name: &'static str,
-    /// The text if there are no problems.
-    result: String,
-    /// The problems, each with its solution.
-    problems: Vec<String>,
-}
 
 /// Checks the node and its mesh. The exit code is 4 if there are problems.
 ///
@@ -34,9 +18,13 @@ pub(crate) async fn run(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let checks = match wanted.sleep {
-        true => vec![sleep(sleep_trial::run(daemon).await?)],
-        false => all_checks(daemon).await?,
+    let checks = if wanted.sleep {
+        anstream::eprintln!(
+            "Trying to let this machine sleep for {WAKE_AFTER_SECONDS} s. If it still sleeps after two minutes, press a key."
+        );
+        vec![check_wake_on_lan(daemon).await?]
+    } else {
+        all_checks(daemon).await?
     };
     let problems: usize = checks.iter().map(|check| check.problems.len()).sum();
     let outcome = CommandOutput::done(match json {
@@ -47,38 +35,6 @@ pub(crate) async fn run(
         0 => outcome,
         problems => outcome.but(Exit::NotAlive, &count(problems as u64, "problem")),
     })
-}
-
-/// Whether another machine wakes this one.
-fn sleep(tried: Result<Duration, String>) -> Check {
-    let seconds = tried.as_ref().map_or(0, Duration::as_secs);
-    Check {
-        name: "sleep",
-        result: format!("this machine slept for {seconds} s, and another one has woken it"),
-        problems: tried.err().into_iter().collect(),
-    }
-}
-
-async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, CommandError> {
-    let seen = daemon.status().await?;
-    let ready = ready(daemon).await?;
-    let views = match &seen.status.mesh {
-        Some(mesh) => member_views::ask_all(mesh, daemon).await,
-        None => Vec::new(),
-    };
-    let servers = daemon.servers().await;
-    let models = models(&seen, &servers);
-    let mut checks = vec![ready, settings(&seen), agents(&seen, &views), models];
-    checks.extend(certificate(&seen));
-    if let Some(mesh) = &seen.status.mesh {
-        checks.push(address(&seen, mesh, &views));
-        checks.push(members(mesh));
-        checks.push(connections(mesh, &views));
-        checks.push(versions(mesh));
-        checks.extend(mesh.times.map(|own| times(&own, &views)));
-        checks.extend(clocks(mesh, &views));
-    }
-    Ok(checks)
 }
 
 fn render(check: &Check) -> String {
@@ -96,227 +52,4 @@ fn render(check: &Check) -> String {
         .map(line)
         .collect::<Vec<_>>()
         .join("\n")
-}
-
-async fn ready(daemon: &DaemonClient) -> Result<Check, CommandError> {
-    let readiness: Readiness = daemon.read(&daemon.get("/readyz").await?.body)?;
-    let unmet = readiness
-        .conditions
-        .into_iter()
-        .filter(|condition| !condition.ok);
-    Ok(Check {
-        name: "ready",
-        result: format!("{} takes requests", daemon.url()),
-        problems: unmet.map(|condition| condition.detail).collect(),
-    })
-}
-
-/// The node's warnings: ignored settings, limits of the system, and changes that need a restart.
-fn settings(seen: &Seen) -> Check {
-    let node = &seen.status.node;
-    let waiting = node.needs_restart.iter();
-    let waiting = waiting.map(|key| format!("{key} has changed: restart the node to apply it"));
-    Check {
-        name: "settings",
-        result: "nothing is ignored, and the limits of the system are high enough".to_owned(),
-        problems: node.warnings.iter().cloned().chain(waiting).collect(),
-    }
-}
-
-/// Whether the certificate for HTTPS, if there is one, is valid for some time.
-fn certificate(seen: &Seen) -> Option<Check> {
-    /// Programs that renew certificates do so a month before the end.
-    const SOON: f64 = 14.0 * 86_400.0;
-    let node = &seen.status.node;
-    let left = node.certificate_ends? as f64 - node.time?;
-    let when = match left > 0.0 {
-        true => format!("ends in {}", mesh_summary::age(left)),
-        false => format!("ended {} ago", mesh_summary::age(-left)),
-    };
-    let is_soon = left < SOON;
-    Some(Check {
-        name: "certificate",
-        result: format!("the certificate for HTTPS {when}"),
-        problems: is_soon
-            .then(|| {
-                format!(
-                    "the certificate for HTTPS {when}: replace its files; the node reads them again"
-                )
-            })
-            .into_iter()
-            .collect(),
-    })
-}
-
-/// The agents of the node that are unavailable, and the errors in the agent files of all members.
-fn agents(seen: &Seen, views: &[MemberView]) -> Check {
-    let node = &seen.status.node;
-    let problem = |agent: &Withheld| format!("{} is unavailable: {}", agent.name, agent.reason);
-    let problems = node.withheld.iter().map(problem);
-    let files = node.rejected_files.iter().map(|file| file.reason.clone());
-    let others = member_views::rejected_files(views, node);
-    let others = others.into_iter().map(|(_, error)| error);
-    Check {
-        name: "agents",
-        result: count(node.agents.len() as u64, "agent"),
-        problems: problems.chain(files).chain(others).collect(),
-    }
-}
-
-fn models(seen: &Seen, servers: &ServerList) -> Check {
-    let providers = &seen.status.providers;
-    let problems = providers.iter().filter_map(|provider| {
-        let trouble = provider.trouble.as_ref()?;
-        Some(format!("{} at {}: {trouble}", provider.name, provider.url))
-    });
-    let different = servers.with_different_files().into_iter();
-    let different = different.map(|(model, (one, other))| {
-        format!("{one} and {other} have different files under the name {model}, so their answers and vectors differ: run \"ollama pull {model}\" on both")
-    });
-    let found = providers.iter().filter_map(|provider| {
-        let port = provider.found_on_port?;
-        Some(format!("; {} found on port {port}", provider.name))
-    });
-    let assumed = providers.iter().filter_map(|provider| {
-        let (name, number) = (&provider.name, provider.assumed_parallel?);
-        Some(format!(
-            "; {name} gets {number} requests at once, which `parallel` in spec.providers changes"
-        ))
-    });
-    let remarks: String = found.chain(assumed).collect();
-    Check {
-        name: "models",
-        result: count(providers.len() as u64, "provider") + &remarks,
-        problems: problems.chain(different).collect(),
-    }
-}
-
-/// Checks that the advertised address leads to this node.
-fn address(seen: &Seen, mesh: &MeshStatus, views: &[MemberView]) -> Check {
-    let url = &seen.status.node.url;
-    let own = views.iter().find(|view| view.url == *url);
-    let problem = match own.map(|view| &view.mesh) {
-        Some(Ok(there)) if there.node_id != mesh.node_id => {
-            Some("another node answers there".to_owned())
-        }
-        Some(Err(error)) => Some(error.clone()),
-        _ => None,
-    };
-    let problem = problem.map(|problem| {
-        format!("this node advertises {url}, where it cannot be reached: {problem}; set ASTROMESH_ADVERTISE")
-    });
-    let mut problems: Vec<String> = problem.into_iter().collect();
-    let is_loopback = |url: &str| {
-        let url = Url::lenient(url);
-        url.is_ok_and(|url| matches!(url.host(), Host::Ip(ip) if ip.is_loopback()))
-    };
-    if is_loopback(url) && mesh.members.iter().any(|member| !is_loopback(&member.url)) {
-        problems.push(format!(
-            "this node advertises {url}, which other machines cannot call; set ASTROMESH_ADVERTISE"
-        ));
-    }
-    Check {
-        name: "address",
-        result: format!("{url} leads to this node"),
-        problems,
-    }
-}
-
-/// Returns the problems that `mesh status` shows.
-fn members(mesh: &MeshStatus) -> Check {
-    // Other checks are about the servers of this node.
-    let mut mesh = mesh.clone();
-    let here = mesh.members.iter_mut().filter(|member| member.here);
-    here.for_each(|member| member.troubles.clear());
-    let problems = mesh_summary::problems(&mesh).into_iter();
-    let problems = problems
-        .filter(|problem| !matches!(problem.severity, Severity::Resolved | Severity::Intended));
-    Check {
-        name: "members",
-        result: format!("{} alive", count(mesh.members.len() as u64, "node")),
-        problems: problems.map(|problem| problem.text).collect(),
-    }
-}
-
-/// Checks that all members can be reached from here, and see the same mesh.
-fn connections(mesh: &MeshStatus, views: &[MemberView]) -> Check {
-    let problems = views.iter().filter_map(|view| {
-        let difference = member_views::difference(mesh, view)?;
-        Some(format!("{}: {difference}", view.name))
-    });
-    Check {
-        name: "connections",
-        result: "all members answer and see the same mesh".to_owned(),
-        problems: problems.collect(),
-    }
-}
-
-fn versions(mesh: &MeshStatus) -> Check {
-    // Programs that embed `maia` have none.
-    let members = mesh.members.iter();
-    let versions: BTreeSet<&str> = members.filter_map(|it| it.version.as_deref()).collect();
-    let versions = Vec::from_iter(versions).join(", ");
-    let differ = versions.contains(", ").then(|| {
-        format!("the nodes run different versions ({versions}): finish the upgrade; astromeshctl mesh nodes shows which")
-    });
-    Check {
-        name: "versions",
-        result: format!("all nodes run {versions}"),
-        problems: differ.into_iter().collect(),
-    }
-}
-
-/// Whether all members have the same times under `spec.mesh`.
-fn times(own: &MeshTimes, views: &[MemberView]) -> Check {
-    let shown = |times: &MeshTimes| {
-        let (gossip, failure, dead) = (
-            times.gossip_interval,
-            times.failure_timeout,
-            times.dead_timeout,
-        );
-        format!("gossip_interval {gossip}, failure_timeout {failure}, dead_timeout {dead}")
-    };
-    let own = shown(own);
-    let problems = views.iter().filter_map(|view| {
-        let there = shown(view.mesh.as_ref().ok()?.times.as_ref()?);
-        (there != own).then(|| {
-            format!(
-                "{} has {there}, and this node {own}: set the same under spec.mesh",
-                view.name
-            )
-        })
-    });
-    Check {
-        name: "timeouts",
-        result: format!("all nodes have {own}"),
-        problems: problems.collect(),
-    }
-}
-
-/// Whether the clocks of all members agree with that of the node that was asked.
-fn clocks(mesh: &MeshStatus, views: &[MemberView]) -> Option<Check> {
-    /// Less does not matter for logs and traces, in seconds.
-    const TOLERANCE: f64 = 2.0;
-    let is_own =
-        |view: &&MemberView| matches!(&view.mesh, Ok(there) if there.node_id == mesh.node_id);
-    let (own, exactness) = views.iter().find(is_own)?.clock?;
-    let problems = views.iter().filter_map(|view| {
-        let (clock, its_exactness) = view.clock?;
-        let ahead = clock - own;
-        let (seconds, direction) = match ahead > 0.0 {
-            true => (ahead, "ahead of"),
-            false => (-ahead, "behind"),
-        };
-        (seconds > TOLERANCE + exactness + its_exactness).then(|| {
-            format!(
-                "the clock of {} is {seconds:.0}s {direction} that of this node: synchronise both with NTP",
-                view.name
-            )
-        })
-    });
-    Some(Check {
-        name: "clocks",
-        result: "the clocks of all nodes agree".to_owned(),
-        problems: problems.collect(),
-    })
 }

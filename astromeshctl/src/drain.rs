@@ -2,8 +2,8 @@
 
 use crate::command::MeshDrainOptions;
 use crate::exit::{CommandError, CommandOutput, Exit};
-use crate::forget::find_member;
 use astromesh_client::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT};
+use astromesh_client::status::find_member;
 use astromesh_core::api::{DrainRequest, Drained};
 use astromesh_core::mesh_summary::{count, shell_word};
 use astromesh_core::text::one_line;

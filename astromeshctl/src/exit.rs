@@ -125,7 +125,7 @@ pub enum CommandError {
     /// The service of this machine cannot be changed.
     #[error(transparent)]
     Service(#[from] ServiceError),
-    /// No member, or more than one, has the given name.
+    /// The daemon did not do what the command asked for.
     #[error("{why}")]
     Unclear {
         /// The error message.

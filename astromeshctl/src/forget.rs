@@ -1,11 +1,10 @@
 //! The command `mesh forget`: removes a dead member from the member list of a node.
 
 use crate::exit::{CommandError, CommandOutput};
-use astromesh_client::client::{DaemonClient, Seen};
-use astromesh_client::error::ClientError;
-use astromesh_core::api::{ForgetRequest, Forgotten, MemberStatus};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::status::find_member;
+use astromesh_core::api::{ForgetRequest, Forgotten};
 use astromesh_core::text::one_line;
-use std::fmt::Write;
 
 /// Removes the member with the name or id `who`.
 ///
@@ -35,51 +34,4 @@ pub(crate) async fn run(
             one_line(node_id)
         ),
     }))
-}
-
-/// Returns the member with the name or id `who`.
-///
-/// # Errors
-/// If there is none or more than one.
-pub(crate) fn find_member<'a>(
-    who: &str,
-    seen: &'a Seen,
-    daemon: &DaemonClient,
-) -> Result<&'a MemberStatus, CommandError> {
-    let mesh = seen
-        .status
-        .mesh
-        .as_ref()
-        .ok_or_else(|| ClientError::MeshOff {
-            url: daemon.url().clone(),
-        })?;
-    if let Some(member) = mesh.members.iter().find(|member| member.node_id == who) {
-        return Ok(member);
-    }
-    let namesakes: Vec<_> = mesh.members.iter().filter(|m| m.name == who).collect();
-    match namesakes.as_slice() {
-        [member] => Ok(member),
-        [] => Err(CommandError::Unclear {
-            why: format!(
-                "there is no member {:?} on {}; astromeshctl mesh nodes lists them",
-                who,
-                daemon.url()
-            ),
-        }),
-        several => Err(CommandError::Unclear {
-            why: ambiguous(who, several),
-        }),
-    }
-}
-
-fn ambiguous(who: &str, several: &[&MemberStatus]) -> String {
-    let mut why = format!(
-        "{} members are called {who:?}; name one by its id:",
-        several.len()
-    );
-    for member in several {
-        let (id, status) = (one_line(&member.node_id), one_line(&member.status));
-        let _ = write!(why, "\n  {id}  {status}");
-    }
-    why
 }

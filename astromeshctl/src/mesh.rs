@@ -4,12 +4,13 @@ use crate::command::{MeshCommand, MeshNodesOptions, MeshStatusOptions};
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::settings::CtlEnvironment;
 use crate::system::terminal_width;
-use crate::{drain, forget, invite, member_views, nodes, overview, remove, sleep, top, watch};
-use astromesh_client::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, Seen};
+use crate::{all_views, drain, forget, invite, nodes, overview, remove, sleep, top, watch};
+use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
+use astromesh_client::member_views;
+use astromesh_client::status::{alive, find_member, mesh_of, trouble, wait_for};
 use astromesh_core::api::MeshStatus;
-use astromesh_core::mesh_summary::{count, is_alone, left_hint};
-use astromesh_core::text::one_line;
+use astromesh_core::mesh_summary::{count, left_hint};
 use maia::wire::Endpoint;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -65,11 +66,11 @@ async fn status(
     };
     let outcome = CommandOutput::done(match (json, wanted.all) {
         (true, false) => seen.json.clone(),
-        (true, true) => member_views::to_json(&views),
+        (true, true) => all_views::to_json(&views),
         (false, false) => overview::render(&seen.status, mesh),
         (false, true) => {
             let overview = overview::render(&seen.status, mesh);
-            format!("{overview}\n\n{}", member_views::render(mesh, &views))
+            format!("{overview}\n\n{}", all_views::render(mesh, &views))
         }
     });
     let shortfall = wanted
@@ -98,7 +99,7 @@ async fn nodes(
     let seen = daemon.status().await?;
     let mesh = mesh_of(&seen, daemon)?;
     if let Some(who) = &wanted.who {
-        let member = forget::find_member(who, &seen, daemon)?;
+        let member = find_member(who, &seen, daemon)?;
         if json {
             let member = serde_json::to_string(member).expect("a member makes JSON");
             return Ok(CommandOutput::done(member));
@@ -162,81 +163,9 @@ async fn ask_itself(endpoint: Endpoint, daemon: &DaemonClient) -> Result<Vec<u8>
     daemon.success(daemon.post(endpoint.path(), body).await?)
 }
 
-/// Requests the status until `nodes` are alive and, with `check`, there are no problems, or until the timeout. Returns the
-/// last status. The daemon itself may still be starting.
-async fn wait_for(nodes: usize, check: bool, daemon: &DaemonClient) -> Result<Seen, ClientError> {
-    // A node without a mesh will not get one, so it is not waited for.
-    let as_wanted = |mesh: &MeshStatus| alive(mesh) >= nodes && !(check && trouble(mesh).is_some());
-    let mut last = None;
-    loop {
-        let look = daemon
-            .status_within(daemon.time_left().min(POLL_TIMEOUT))
-            .await;
-        let over = daemon.time_left() <= POLL_INTERVAL;
-        match look {
-            Ok(seen) if over || seen.status.mesh.as_ref().is_none_or(as_wanted) => return Ok(seen),
-            Ok(seen) => last = Some(seen),
-            // The last request had less time than usual, so its timeout does not mean that the daemon is down.
-            Err(failure @ ClientError::TimedOut { .. }) if over => return last.ok_or(failure),
-            Err(failure) if over || !failure.may_pass() => return Err(failure),
-            Err(_) => (),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn mesh_of<'a>(seen: &'a Seen, daemon: &DaemonClient) -> Result<&'a MeshStatus, ClientError> {
-    seen.status
-        .mesh
-        .as_ref()
-        .ok_or_else(|| ClientError::MeshOff {
-            url: daemon.url().clone(),
-        })
-}
-
-fn alive(mesh: &MeshStatus) -> usize {
-    mesh.members
-        .iter()
-        .filter(|member| member.status == "alive")
-        .count()
-}
-
 /// Returns the error of `--wait`, if too few nodes are alive.
 fn too_few(mesh: &MeshStatus, nodes: usize, patience: Duration) -> Option<String> {
     let (alive, waited) = (alive(mesh), patience.as_secs_f64());
     (alive < nodes)
         .then(|| format!("{alive} of {nodes} nodes alive after {waited}s; --timeout waits longer"))
-}
-
-/// Returns the error of `--check`, if there is a problem.
-fn trouble(mesh: &MeshStatus) -> Option<String> {
-    let (members, alive) = (mesh.members.len(), alive(mesh));
-    if mesh.left {
-        Some("this node has left the mesh".to_owned())
-    } else if mesh.unreached {
-        Some("no other node reaches this one".to_owned())
-    } else if let Some(problem) = &mesh.problem {
-        Some(one_line(problem))
-    } else if !mesh.unreachable.is_empty() {
-        let unreachable = mesh.unreachable.len() as u64;
-        Some(format!(
-            "{} joined and cannot be reached",
-            count(unreachable, "node")
-        ))
-    } else if alive < members {
-        Some(format!(
-            "{} of {} not alive",
-            members - alive,
-            count(members as u64, "member")
-        ))
-    } else if is_alone(mesh) {
-        Some("this node has not joined the mesh yet".to_owned())
-    } else {
-        let troubles = mesh.members.iter().map(|member| member.troubles.len());
-        let troubles = troubles.sum::<usize>() as u64;
-        (troubles > 0).then(|| match troubles {
-            1 => "1 server fails".to_owned(),
-            _ => format!("{troubles} servers fail"),
-        })
-    }
 }

@@ -74,6 +74,12 @@ pub enum ClientError {
         /// The cause.
         why: String,
     },
+    /// No member, or more than one, has the given name.
+    #[error("{why}")]
+    UnknownMember {
+        /// The error message.
+        why: String,
+    },
     /// The node has no mesh.
     #[error(
         "the mesh is off on the node at {url}; spec.mesh.enabled in its runtime.yaml or ASTROMESH_MESH_ENABLED=true turns it on, and astromeshd --invite makes a new one"

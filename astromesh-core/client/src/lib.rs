@@ -1,4 +1,7 @@
 //! A client of a node's HTTP API.
 
 pub mod client;
+pub mod doctor;
 pub mod error;
+pub mod member_views;
+pub mod status;

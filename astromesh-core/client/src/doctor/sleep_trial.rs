@@ -1,15 +1,12 @@
-//! `doctor --sleep`: lets this machine sleep, and sees whether another one wakes it.
+//! A trial of Wake-on-LAN: lets this machine sleep, and sees whether another one wakes it.
 
-use astromesh_client::client::DaemonClient;
-use astromesh_client::error::ClientError;
+use crate::client::DaemonClient;
+use crate::error::ClientError;
 use astromesh_core::api::{SleepAnswer, SleepRequest};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
-
-/// After how many seconds the other machines wake this one.
-const WAKE_AFTER: u32 = 60;
 
 /// A machine that sleeps so much longer was woken by something else, probably a person.
 const MAX_DELAY: Duration = Duration::from_secs(30);
@@ -20,17 +17,17 @@ const FALLING_ASLEEP: Duration = Duration::from_secs(45);
 /// A break of the clock that is longer was a sleep, and not a busy processor.
 const MIN_SLEEP: Duration = Duration::from_secs(5);
 
-/// Tries it. Returns how long this machine has slept, or what is missing.
+/// Sleeps for `wake_after` seconds. Returns how long this machine has slept, or what is missing.
 ///
 /// # Errors
 /// If the daemon does not respond, or the machine cannot sleep.
-pub(crate) async fn run(daemon: &DaemonClient) -> Result<Result<Duration, String>, ClientError> {
-    anstream::eprintln!(
-        "Trying to let this machine sleep for {WAKE_AFTER} s. If it still sleeps after two minutes, press a key."
-    );
+pub(super) async fn run(
+    daemon: &DaemonClient,
+    wake_after: u32,
+) -> Result<Result<Duration, String>, ClientError> {
     let request = SleepRequest {
         asleep: true,
-        wake_after: Some(WAKE_AFTER),
+        wake_after: Some(wake_after),
     };
     let request = serde_json::to_vec(&request).expect("numbers always make JSON");
     let begun = SystemTime::now();
@@ -43,7 +40,7 @@ pub(crate) async fn run(daemon: &DaemonClient) -> Result<Result<Duration, String
     let answer = daemon.again().post("/v1/mesh/sleep", awake).await?;
     daemon.read::<SleepAnswer>(&daemon.success(answer)?)?;
 
-    let expected = Duration::from_secs(WAKE_AFTER.into());
+    let expected = Duration::from_secs(wake_after.into());
     Ok(match slept {
         None => Err("this machine has not fallen asleep: a program may keep it awake, which systemd-inhibit --list shows".to_owned()),
         Some(_) if awake_after > expected + MAX_DELAY => Err(format!(

@@ -1,10 +1,7 @@
-//! The option `mesh status --all`: requests the state of the mesh from every member, and shows the differences.
+//! How each member sees the mesh, and where these views differ.
 
-use crate::overview::style;
-use crate::table::{self, Column, TableRow};
-use crate::text::styled;
-use astromesh_client::client::DaemonClient;
-use astromesh_client::error::ClientError;
+use crate::client::DaemonClient;
+use crate::error::ClientError;
 use astromesh_core::api::{MeshStatus, NodeStatus, SystemStatus, Withheld};
 use astromesh_core::text::one_line;
 use maia::Url;
@@ -12,29 +9,25 @@ use std::collections::BTreeSet;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
 
-const COLUMNS: [Column; 4] = [
-    Column::left("NODE"),
-    Column::right("ALIVE"),
-    Column::left("LEADER"),
-    Column::left("DIFFERENCE"),
-];
-
 /// How one member sees the mesh.
 #[derive(Debug)]
-pub(crate) struct MemberView {
-    pub(crate) name: String,
-    pub(crate) url: String,
-    pub(crate) mesh: Result<MeshStatus, String>,
+pub struct MemberView {
+    /// The name of the member.
+    pub name: String,
+    /// The URL that it advertises.
+    pub url: String,
+    /// Its view of the mesh, or why it gave none.
+    pub mesh: Result<MeshStatus, String>,
     /// The agent files that it does not use.
-    pub(crate) rejected_files: Vec<Withheld>,
+    pub rejected_files: Vec<Withheld>,
     /// The folder of its agent files.
-    pub(crate) agents_dir: Option<String>,
+    pub agents_dir: Option<String>,
     /// How far its clock is ahead of that of this machine, in seconds, and how exact that is.
-    pub(crate) clock: Option<(f64, f64)>,
+    pub clock: Option<(f64, f64)>,
 }
 
 /// Requests the state of the mesh from all members that are not dead, at the same time. Programs that embed `maia` have no such call.
-pub(crate) async fn ask_all(mesh: &MeshStatus, daemon: &DaemonClient) -> Vec<MemberView> {
+pub async fn ask_all(mesh: &MeshStatus, daemon: &DaemonClient) -> Vec<MemberView> {
     let mut asked = JoinSet::new();
     for member in mesh.members.iter().filter(|member| member.status != "dead") {
         let (name, url) = (member.name.clone(), member.url.clone());
@@ -74,7 +67,7 @@ pub(crate) async fn ask_all(mesh: &MeshStatus, daemon: &DaemonClient) -> Vec<Mem
 }
 
 /// The agent files that the members other than `node` do not use, each with the name of its agent and the error.
-pub(crate) fn rejected_files(views: &[MemberView], node: &NodeStatus) -> Vec<(String, String)> {
+pub fn rejected_files(views: &[MemberView], node: &NodeStatus) -> Vec<(String, String)> {
     let others = views.iter().filter(|view| view.url != node.url);
     let files = others.flat_map(|view| view.rejected_files.iter().map(move |file| (view, file)));
     let files = files.map(|(view, file)| {
@@ -99,27 +92,8 @@ fn reason(failure: ClientError) -> String {
     }
 }
 
-/// Formats a table with a line for each member.
-pub(crate) fn render(mesh: &MeshStatus, views: &[MemberView]) -> String {
-    let rows: Vec<TableRow> = views.iter().map(|view| row(mesh, view)).collect();
-    let verdict = match disagreement(mesh, views) {
-        Some(disagreement) => styled(style("suspect"), &format!("! {disagreement}")),
-        None => "All members see the same mesh".to_owned(),
-    };
-    format!("{}\n\n{verdict}", table::render(&COLUMNS, &rows))
-}
-
-/// Formats the responses of all members as JSON.
-pub(crate) fn to_json(views: &[MemberView]) -> String {
-    let views = views.iter().map(|view| {
-        let (mesh, error) = (view.mesh.as_ref().ok(), view.mesh.as_ref().err());
-        serde_json::json!({ "name": view.name, "url": view.url, "mesh": mesh, "error": error })
-    });
-    serde_json::Value::from_iter(views).to_string()
-}
-
 /// Names the members that see another mesh or cannot be reached. `None` if there are none.
-pub(crate) fn disagreement(mesh: &MeshStatus, views: &[MemberView]) -> Option<String> {
+pub fn disagreement(mesh: &MeshStatus, views: &[MemberView]) -> Option<String> {
     let differing = views.iter().filter(|view| difference(mesh, view).is_some());
     let names: Vec<String> = differing.map(|view| one_line(&view.name)).collect();
     (!names.is_empty()).then(|| {
@@ -130,30 +104,8 @@ pub(crate) fn disagreement(mesh: &MeshStatus, views: &[MemberView]) -> Option<St
     })
 }
 
-fn row(mesh: &MeshStatus, view: &MemberView) -> TableRow {
-    let difference = difference(mesh, view);
-    let (alive, leader) = match &view.mesh {
-        Ok(seen) => (alive(seen).len().to_string(), leader(seen)),
-        Err(_) => ("-".to_owned(), "-".to_owned()),
-    };
-    let status = if difference.is_some() {
-        "suspect"
-    } else {
-        "alive"
-    };
-    TableRow {
-        cells: vec![
-            one_line(&view.name),
-            alive,
-            one_line(&leader),
-            one_line(&difference.unwrap_or_default()),
-        ],
-        style: style(status),
-    }
-}
-
 /// Describes how the view of a member differs from `mesh`. `None` if it does not.
-pub(crate) fn difference(mesh: &MeshStatus, view: &MemberView) -> Option<String> {
+pub fn difference(mesh: &MeshStatus, view: &MemberView) -> Option<String> {
     let seen = match &view.mesh {
         Ok(seen) => seen,
         Err(error) => return Some(format!("cannot be reached from here: {error}")),
@@ -195,7 +147,8 @@ fn alive(mesh: &MeshStatus) -> BTreeSet<MemberId<'_>> {
     alive.collect()
 }
 
-fn leader(mesh: &MeshStatus) -> String {
+/// Returns the name of the leader, or `none`.
+pub fn leader(mesh: &MeshStatus) -> String {
     let leader = mesh.leader.as_ref();
     leader.map_or_else(|| "none".to_owned(), |leader| leader.name.clone())
 }

@@ -1,0 +1,133 @@
+//! The status of a mesh as one node reports it: its members, its first problem, and waiting until it is complete.
+
+use crate::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, Seen};
+use crate::error::ClientError;
+use astromesh_core::api::{MemberStatus, MeshStatus};
+use astromesh_core::mesh_summary::{count, is_alone};
+use astromesh_core::text::one_line;
+use std::fmt::Write;
+
+/// Requests the status until `nodes` are alive and, with `check`, there are no problems, or until the timeout. Returns the
+/// last status. The daemon itself may still be starting.
+///
+/// # Errors
+/// If the daemon rejects the request, or does not respond at the end of the timeout.
+pub async fn wait_for(
+    nodes: usize,
+    check: bool,
+    daemon: &DaemonClient,
+) -> Result<Seen, ClientError> {
+    // A node without a mesh will not get one, so it is not waited for.
+    let as_wanted = |mesh: &MeshStatus| alive(mesh) >= nodes && !(check && trouble(mesh).is_some());
+    let mut last = None;
+    loop {
+        let look = daemon
+            .status_within(daemon.time_left().min(POLL_TIMEOUT))
+            .await;
+        let over = daemon.time_left() <= POLL_INTERVAL;
+        match look {
+            Ok(seen) if over || seen.status.mesh.as_ref().is_none_or(as_wanted) => return Ok(seen),
+            Ok(seen) => last = Some(seen),
+            // The last request had less time than usual, so its timeout does not mean that the daemon is down.
+            Err(failure @ ClientError::TimedOut { .. }) if over => return last.ok_or(failure),
+            Err(failure) if over || !failure.may_pass() => return Err(failure),
+            Err(_) => (),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the mesh of a status.
+///
+/// # Errors
+/// If the mesh is off on this node.
+pub fn mesh_of<'a>(seen: &'a Seen, daemon: &DaemonClient) -> Result<&'a MeshStatus, ClientError> {
+    seen.status
+        .mesh
+        .as_ref()
+        .ok_or_else(|| ClientError::MeshOff {
+            url: daemon.url().clone(),
+        })
+}
+
+/// Counts the members that are alive.
+pub fn alive(mesh: &MeshStatus) -> usize {
+    mesh.members
+        .iter()
+        .filter(|member| member.status == "alive")
+        .count()
+}
+
+/// Describes the most important problem of the mesh, if it has one.
+pub fn trouble(mesh: &MeshStatus) -> Option<String> {
+    let (members, alive) = (mesh.members.len(), alive(mesh));
+    if mesh.left {
+        Some("this node has left the mesh".to_owned())
+    } else if mesh.unreached {
+        Some("no other node reaches this one".to_owned())
+    } else if let Some(problem) = &mesh.problem {
+        Some(one_line(problem))
+    } else if !mesh.unreachable.is_empty() {
+        let unreachable = mesh.unreachable.len() as u64;
+        Some(format!(
+            "{} joined and cannot be reached",
+            count(unreachable, "node")
+        ))
+    } else if alive < members {
+        Some(format!(
+            "{} of {} not alive",
+            members - alive,
+            count(members as u64, "member")
+        ))
+    } else if is_alone(mesh) {
+        Some("this node has not joined the mesh yet".to_owned())
+    } else {
+        let troubles = mesh.members.iter().map(|member| member.troubles.len());
+        let troubles = troubles.sum::<usize>() as u64;
+        (troubles > 0).then(|| match troubles {
+            1 => "1 server fails".to_owned(),
+            _ => format!("{troubles} servers fail"),
+        })
+    }
+}
+
+/// Returns the member with the name or id `who`.
+///
+/// # Errors
+/// If there is none or more than one.
+pub fn find_member<'a>(
+    who: &str,
+    seen: &'a Seen,
+    daemon: &DaemonClient,
+) -> Result<&'a MemberStatus, ClientError> {
+    let mesh = mesh_of(seen, daemon)?;
+    if let Some(member) = mesh.members.iter().find(|member| member.node_id == who) {
+        return Ok(member);
+    }
+    let namesakes: Vec<_> = mesh.members.iter().filter(|m| m.name == who).collect();
+    match namesakes.as_slice() {
+        [member] => Ok(member),
+        [] => Err(ClientError::UnknownMember {
+            why: format!(
+                "there is no member {:?} on {}; astromeshctl mesh nodes lists them",
+                who,
+                daemon.url()
+            ),
+        }),
+        several => Err(ClientError::UnknownMember {
+            why: ambiguous(who, several),
+        }),
+    }
+}
+
+fn ambiguous(who: &str, several: &[&MemberStatus]) -> String {
+    let mut why = format!(
+        "{} members are called {who:?}; name one by its id:",
+        several.len()
+    );
+    for member in several {
+        let (id, status) = (one_line(&member.node_id), one_line(&member.status));
+        let _ = write!(why, "\n  {id}  {status}");
+    }
+    why
+}
