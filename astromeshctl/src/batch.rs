@@ -1,85 +1,22 @@
 //! The command `batch`: hands in a list of prompts, waits for the answers and prints them. The nodes work on without this program: the same
 //! command finds the list again.
 
-mod input;
-mod table;
-
 use crate::command::BatchOptions;
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::overview::style;
 use crate::table::{Column, TableRow, render};
+use astromesh_client::batch::input::{Input, InputError, InputOptions};
+use astromesh_client::batch::{
+    Batch, BatchErrors, Counts, Page, begin, text_of_results, time_left, wait,
+};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
-use astromesh_core::session_owner::hmac_digits;
 use astromesh_core::text::{excerpt, one_line};
-use input::Input;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write, stderr};
 use std::path::Path;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// How often the state of a batch is requested.
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long the daemon may be away while this program waits.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// The key in the metadata of a batch by which the same command finds it again.
-const CONTENT: &str = "content";
-
-/// What the daemon says of a batch.
-#[derive(Clone, Debug, Deserialize)]
-struct Batch {
-    id: String,
-    status: String,
-    created_at: i64,
-    #[serde(default)]
-    errors: Option<BatchErrors>,
-    request_counts: Counts,
-    #[serde(default)]
-    metadata: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct BatchErrors {
-    data: Vec<BatchError>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct BatchError {
-    line: Option<u32>,
-    message: String,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize)]
-struct Counts {
-    total: u32,
-    completed: u32,
-    failed: u32,
-}
-
-#[derive(Debug, Deserialize)]
-struct Page {
-    data: Vec<Batch>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Uploaded {
-    id: String,
-}
-
-#[derive(Debug, Serialize)]
-struct NewBatch<'a> {
-    input_file_id: &'a str,
-    endpoint: &'a str,
-    completion_window: &'a str,
-    metadata: BTreeMap<&'a str, &'a str>,
-}
 
 /// Runs the command.
 ///
@@ -96,8 +33,8 @@ pub(crate) async fn run(
     if what.starts_with("batch_") && !Path::new(what).exists() {
         return use_batch(what, wanted, daemon, json).await;
     }
-    let input = Input::read(Path::new(what), wanted)?;
-    let batch = wait(daemon, begin(&input, daemon).await?).await?;
+    let input = read_input(what, wanted)?;
+    let batch = wait_with_progress(daemon, begin(&input, daemon).await?).await?;
     if let Some(errors) = &batch.errors {
         let path = format!("/v1/batches/{}", batch.id);
         daemon.again().delete(&path).await?;
@@ -129,7 +66,7 @@ async fn use_batch(
     let body = daemon.success(daemon.get(&path).await?)?;
     let mut batch: Batch = daemon.read(&body)?;
     if wanted.wait {
-        batch = wait(daemon, batch).await?;
+        batch = wait_with_progress(daemon, batch).await?;
     } else if json {
         return Ok(CommandOutput::done(daemon.text(&body)?));
     }
@@ -189,77 +126,39 @@ fn time(unix_seconds: i64) -> String {
     time.strftime("%Y-%m-%d %H:%M").to_string()
 }
 
-/// How many seconds a batch still needs, if it goes on as before.
-fn time_left(batch: &Batch) -> Option<i64> {
-    let counts = batch.request_counts;
-    let done = i64::from(counts.completed) + i64::from(counts.failed);
-    let passed = Timestamp::now().as_second().checked_sub(batch.created_at)?;
-    let left = i64::from(counts.total) - done;
-    passed.checked_mul(left)?.checked_div(done)
-}
-
-/// Hands in the prompts, unless the daemon has them from the same command.
-async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, ClientError> {
-    let requests = input.requests();
-    let content = hmac_digits(b"batch", requests.as_bytes());
-    let body = daemon.success(daemon.get("/v1/batches?limit=10000").await?)?;
-    let known: Page = daemon.read(&body)?;
-    let same = known.data.into_iter().find(|batch| {
-        let metadata = batch.metadata.iter().flatten();
-        let mut contents = metadata.filter(|(key, _)| *key == CONTENT);
-        contents.any(|(_, known)| *known == content)
-            && !matches!(batch.status.as_str(), "cancelled" | "failed")
-    });
-    if let Some(batch) = same {
-        return Ok(batch);
-    }
-    let file = daemon.upload("/v1/files", &requests).await?;
-    let file: Uploaded = daemon.read(&daemon.success(file)?)?;
-    let new = NewBatch {
-        input_file_id: &file.id,
-        endpoint: input.endpoint(),
-        completion_window: "24h",
-        metadata: BTreeMap::from([(CONTENT, &*content)]),
+fn read_input(file: &str, wanted: &BatchOptions) -> Result<Input, CommandError> {
+    let options = InputOptions {
+        model: wanted.model.as_deref(),
+        prompt: wanted.prompt.as_deref(),
+        encoding: wanted.encoding.as_deref(),
     };
-    let new = serde_json::to_vec(&new).expect("texts always make JSON");
-    let batch = daemon.again().post("/v1/batches", new).await?;
-    let batch = daemon.read(&daemon.success(batch)?)?;
-    // The batch has its own copy.
-    daemon
-        .again()
-        .delete(&format!("/v1/files/{}", file.id))
-        .await?;
-    Ok(batch)
+    Input::read(Path::new(file), options).map_err(|error| {
+        let (name, why) = match error {
+            InputError::File(why) => ("batch", format!("{}: {why}", one_line(file))),
+            InputError::Prompt(why) => ("--prompt", why),
+            InputError::NoModel => (
+                "--model",
+                "expected the model that answers: astromeshctl models shows all".to_owned(),
+            ),
+        };
+        CommandError::Setting { name, why }
+    })
 }
 
 /// Waits until a batch has ended. A terminal shows how far it is.
-async fn wait(daemon: &DaemonClient, mut batch: Batch) -> Result<Batch, ClientError> {
-    let (is_terminal, mut last_answer) = (stderr().is_terminal(), Instant::now());
+async fn wait_with_progress(daemon: &DaemonClient, batch: Batch) -> Result<Batch, ClientError> {
     if !matches!(batch.status.as_str(), "completed" | "failed") {
         let hint = "the nodes work on without this program: the same command finds the batch again";
         show(&format!("{}: {hint}\n", one_line(&batch.id)));
     }
-    while matches!(
-        batch.status.as_str(),
-        "validating" | "in_progress" | "finalizing"
-    ) {
+    let is_terminal = stderr().is_terminal();
+    let replace_line = |text: &str| {
         if is_terminal {
-            show(&format!("\r{}\x1b[K", progress(&batch)));
+            show(&format!("\r{text}\x1b[K"));
         }
-        sleep(INTERVAL).await;
-        let daemon = daemon.again();
-        let answer = daemon.get(&format!("/v1/batches/{}", batch.id)).await;
-        let answer = answer.and_then(|answer| daemon.read(&daemon.success(answer)?));
-        match answer {
-            Ok(answer) => (batch, last_answer) = (answer, Instant::now()),
-            // The node may be starting again.
-            Err(_) if last_answer.elapsed() < PATIENCE => {}
-            Err(error) => return Err(error),
-        }
-    }
-    if is_terminal {
-        show("\r\x1b[K");
-    }
+    };
+    let batch = wait(daemon, batch, |batch| replace_line(&progress(batch))).await?;
+    replace_line("");
     Ok(batch)
 }
 
@@ -283,17 +182,6 @@ fn progress(batch: &Batch) -> String {
 fn show(text: &str) {
     // Nobody may read it.
     drop(stderr().write_all(text.as_bytes()));
-}
-
-/// The results of a batch, as the daemon writes them: the answers, then the failures.
-async fn text_of_results(daemon: &DaemonClient, id: &str) -> Result<String, ClientError> {
-    let digits = id.trim_start_matches("batch_");
-    let mut text = String::new();
-    for kind in ["output", "errors"] {
-        let path = format!("/v1/files/file-{kind}-{digits}/content");
-        text += &daemon.text(&daemon.again().download(&path).await?)?;
-    }
-    Ok(text)
 }
 
 fn remark_on_failures(output: CommandOutput, batch: &Batch) -> CommandOutput {

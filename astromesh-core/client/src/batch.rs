@@ -1,0 +1,168 @@
+//! Batches: submits a list of prompts, waits until the nodes have answered them, and downloads the results.
+//!
+//! The nodes work on without the client. A hash of the requests in the metadata lets the same input find its batch again.
+
+pub mod input;
+mod table;
+
+use crate::client::DaemonClient;
+use crate::error::ClientError;
+use astromesh_core::session_owner::hmac_digits;
+use input::Input;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How often the state of a batch is requested.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the daemon may be away while this program waits.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The key in the metadata of a batch by which the same command finds it again.
+const CONTENT: &str = "content";
+
+/// What the daemon says of a batch.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Batch {
+    pub id: String,
+    pub status: String,
+    pub created_at: i64,
+    #[serde(default)]
+    pub errors: Option<BatchErrors>,
+    pub request_counts: Counts,
+    #[serde(default)]
+    metadata: Option<BTreeMap<String, String>>,
+}
+
+/// Why the daemon rejected the input of a batch.
+#[derive(Clone, Debug, Deserialize)]
+pub struct BatchErrors {
+    pub data: Vec<BatchError>,
+}
+
+/// An error in the input.
+#[derive(Clone, Debug, Deserialize)]
+pub struct BatchError {
+    pub line: Option<u32>,
+    pub message: String,
+}
+
+/// How many requests a batch has, and how many have ended.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub struct Counts {
+    pub total: u32,
+    pub completed: u32,
+    pub failed: u32,
+}
+
+/// A list of batches.
+#[derive(Debug, Deserialize)]
+pub struct Page {
+    pub data: Vec<Batch>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Uploaded {
+    id: String,
+}
+
+#[derive(Debug, Serialize)]
+struct NewBatch<'a> {
+    input_file_id: &'a str,
+    endpoint: &'a str,
+    completion_window: &'a str,
+    metadata: BTreeMap<&'a str, &'a str>,
+}
+
+/// How many seconds a batch still needs, if it goes on as before.
+pub fn time_left(batch: &Batch) -> Option<i64> {
+    let counts = batch.request_counts;
+    let done = i64::from(counts.completed) + i64::from(counts.failed);
+    let passed = Timestamp::now().as_second().checked_sub(batch.created_at)?;
+    let left = i64::from(counts.total) - done;
+    passed.checked_mul(left)?.checked_div(done)
+}
+
+/// Submits the requests, unless the daemon has a batch with the same ones that was not cancelled and has not failed.
+///
+/// # Errors
+/// If the daemon does not respond, or rejects the file.
+pub async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, ClientError> {
+    let requests = input.requests();
+    let content = hmac_digits(b"batch", requests.as_bytes());
+    let body = daemon.success(daemon.get("/v1/batches?limit=10000").await?)?;
+    let known: Page = daemon.read(&body)?;
+    let same = known.data.into_iter().find(|batch| {
+        let metadata = batch.metadata.iter().flatten();
+        let mut contents = metadata.filter(|(key, _)| *key == CONTENT);
+        contents.any(|(_, known)| *known == content)
+            && !matches!(batch.status.as_str(), "cancelled" | "failed")
+    });
+    if let Some(batch) = same {
+        return Ok(batch);
+    }
+    let file = daemon.upload("/v1/files", &requests).await?;
+    let file: Uploaded = daemon.read(&daemon.success(file)?)?;
+    let new = NewBatch {
+        input_file_id: &file.id,
+        endpoint: input.endpoint(),
+        completion_window: "24h",
+        metadata: BTreeMap::from([(CONTENT, &*content)]),
+    };
+    let new = serde_json::to_vec(&new).expect("texts always make JSON");
+    let batch = daemon.again().post("/v1/batches", new).await?;
+    let batch = daemon.read(&daemon.success(batch)?)?;
+    // The batch has its own copy.
+    daemon
+        .again()
+        .delete(&format!("/v1/files/{}", file.id))
+        .await?;
+    Ok(batch)
+}
+
+/// Waits until a batch has ended. Calls `on_progress` about once a second.
+///
+/// # Errors
+/// If the requests for its state fail for two minutes.
+pub async fn wait(
+    daemon: &DaemonClient,
+    mut batch: Batch,
+    mut on_progress: impl FnMut(&Batch),
+) -> Result<Batch, ClientError> {
+    let mut last_answer = Instant::now();
+    while matches!(
+        batch.status.as_str(),
+        "validating" | "in_progress" | "finalizing"
+    ) {
+        on_progress(&batch);
+        sleep(INTERVAL).await;
+        let daemon = daemon.again();
+        let answer = daemon.get(&format!("/v1/batches/{}", batch.id)).await;
+        let answer = answer.and_then(|answer| daemon.read(&daemon.success(answer)?));
+        match answer {
+            Ok(answer) => (batch, last_answer) = (answer, Instant::now()),
+            // The node may be starting again.
+            Err(_) if last_answer.elapsed() < PATIENCE => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    Ok(batch)
+}
+
+/// The results of a batch, as the daemon writes them: the answers, then the failures.
+///
+/// # Errors
+/// If a download fails.
+pub async fn text_of_results(daemon: &DaemonClient, id: &str) -> Result<String, ClientError> {
+    let digits = id.trim_start_matches("batch_");
+    let mut text = String::new();
+    for kind in ["output", "errors"] {
+        let path = format!("/v1/files/file-{kind}-{digits}/content");
+        text += &daemon.text(&daemon.again().download(&path).await?)?;
+    }
+    Ok(text)
+}
