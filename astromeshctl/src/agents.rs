@@ -1,6 +1,5 @@
 //! The commands `agents list` and `run`.
 
-use crate::answer_stream::{self, StreamedAnswer};
 use crate::command::RunOptions;
 use crate::conversation::Conversation;
 use crate::exit::{CommandError, CommandOutput};
@@ -8,8 +7,9 @@ use crate::overview::style;
 use crate::system::{END_OF_INPUT, terminal_width};
 use crate::table::{self, Column, TableRow};
 use crate::text::{list, styled};
-use crate::{explanation, model_answer};
+use crate::{explanation, model_answer, screen};
 use anstyle::Style;
+use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonAnswer, DaemonClient, StreamAnswer};
 use astromesh_client::error::ClientError;
 use astromesh_client::member_views::{self, MemberView};
@@ -137,7 +137,7 @@ pub(crate) async fn ask(
     }
     let path = format!("/v1/agents/{}/run", utf8_percent_encode(&run.agent, PATH));
     // The agent's own server gets the request as it is, and may stream in a form that programs behind a pipe do not expect.
-    let is_live = !json && answer_stream::is_live();
+    let is_live = !json && screen::is_live();
     let request = RunRequest {
         query: query.clone(),
         session_id: conversation.session.clone(),
@@ -157,7 +157,7 @@ pub(crate) async fn ask(
     let ran_by = headers.get(ROUTED_TO_HEADER);
     let server = headers.get(AGENT_SERVER_HEADER);
     let mut result = match answer {
-        StreamAnswer::Events(_, events) => answer_stream::read(*events, true).await,
+        StreamAnswer::Events(_, events) => screen::read(*events, true).await,
         StreamAnswer::Whole(answer) => read_whole(answer, daemon, json),
     };
     if let (Some(server), Err(CommandError::Client(ClientError::Refused { status, detail, .. }))) =
@@ -209,7 +209,7 @@ pub(crate) async fn ask(
     if !run.session_id.is_empty() {
         conversation.session = Some(run.session_id.clone());
     }
-    remarks.extend(run.steps.iter().filter_map(answer_stream::tool_step));
+    remarks.extend(run.steps.iter().filter_map(screen::tool_step));
     remarks.push(run_summary(&run));
     let output = CommandOutput {
         answer: answer.text,

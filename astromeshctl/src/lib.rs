@@ -25,7 +25,6 @@ pub mod settings;
 
 mod agents;
 mod all_views;
-mod answer_stream;
 mod batch;
 mod command;
 mod conversation;
@@ -46,6 +45,7 @@ mod nodes;
 mod overview;
 mod pull;
 mod remove;
+mod screen;
 mod service;
 mod shell_completion;
 mod sleep;

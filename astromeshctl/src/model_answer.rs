@@ -1,9 +1,10 @@
 //! The command `run` with the name of a model.
 
-use crate::answer_stream::{self, StreamedAnswer};
 use crate::command::RunOptions;
 use crate::conversation::Conversation;
 use crate::exit::{CommandError, CommandOutput};
+use crate::screen;
+use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonClient, StreamAnswer};
 use astromesh_core::api::{INFERENCE_NODE_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::text::{one_line, printable};
@@ -48,9 +49,7 @@ pub(crate) async fn ask(
         });
     }
     let (headers, answer) = match answer {
-        StreamAnswer::Events(headers, events) => {
-            (headers, answer_stream::read(*events, false).await?)
-        }
+        StreamAnswer::Events(headers, events) => (headers, screen::read(*events, false).await?),
         StreamAnswer::Whole(answer) => {
             let headers = answer.headers.clone();
             let body = daemon.success(answer)?;

@@ -4,7 +4,7 @@ use crate::command::RunOptions;
 use crate::conversation::Conversation;
 use crate::entry_point::deliver;
 use crate::exit::{CommandError, CommandOutput};
-use crate::{agents, answer_stream};
+use crate::{agents, screen};
 use astromesh_client::client::DaemonClient;
 use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::signal::ctrl_c;
@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 
 /// Whether somebody sits at a terminal and has not asked anything yet.
 pub(crate) fn is_wanted(run: &RunOptions, json: bool) -> bool {
-    run.query.is_empty() && !json && answer_stream::is_live() && io::stdin().is_terminal()
+    run.query.is_empty() && !json && screen::is_live() && io::stdin().is_terminal()
 }
 
 /// Answers questions until the end of the input. A failed answer is reported, and the next question can be asked.

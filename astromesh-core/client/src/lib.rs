@@ -1,5 +1,6 @@
 //! A client of a node's HTTP API.
 
+pub mod answer_stream;
 pub mod batch;
 pub mod client;
 pub mod doctor;
