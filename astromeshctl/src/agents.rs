@@ -12,30 +12,22 @@ use anstyle::Style;
 use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonAnswer, DaemonClient, StreamAnswer};
 use astromesh_client::error::ClientError;
-use astromesh_client::member_views::{self, MemberView};
+use astromesh_client::member_views;
 use astromesh_core::agent::FILE_SUFFIX;
 use astromesh_core::api::{
-    AGENT_SERVER_HEADER, AgentList, AgentStatus, Carrier, NodeStatus, ROUTED_TO_HEADER, RunAnswer,
-    RunRequest, UnavailableAgent, Withheld,
+    AGENT_SERVER_HEADER, AgentList, AgentStatus, Carrier, ROUTED_TO_HEADER, RunAnswer, RunRequest,
+    UnavailableAgent, Withheld,
 };
 use astromesh_core::mesh_summary::{by_number, count};
 use astromesh_core::text::{excerpt, one_line, printable};
 use astromesh_core::text_file;
 use maia::Url;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+use percent_encoding::percent_decode;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Read, Write};
-use std::time::Duration;
 
 /// The built-in agent.
 const ECHO: &str = "echo";
-
-/// The characters that are percent-encoded in a path.
-pub(crate) const PATH: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'_')
-    .remove(b'.')
-    .remove(b'~');
 
 /// Shows all agents and the nodes that host them.
 ///
@@ -45,10 +37,10 @@ pub(crate) async fn show_all(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let body = daemon.success(daemon.get("/v1/agents").await?)?;
-    let agents: AgentList = daemon.read(&body)?;
+    let body = daemon.agents().await?;
+    let agents = body.parse()?;
     if json {
-        return Ok(CommandOutput::done(daemon.text(&body)?));
+        return Ok(CommandOutput::done(body.text()?));
     }
     let has_own = agents.agents.iter().any(|agent| agent.name != ECHO);
     let folders = match has_own {
@@ -60,7 +52,7 @@ pub(crate) async fn show_all(
 
 /// Returns the folders from which the nodes read agent files, as far as they can be asked.
 async fn agent_folders(daemon: &DaemonClient) -> Vec<String> {
-    let Some((node, views)) = ask_nodes(daemon).await else {
+    let Some((node, views)) = member_views::ask_nodes(daemon).await else {
         return Vec::new();
     };
     let others = views.into_iter().filter_map(|view| view.agents_dir);
@@ -126,16 +118,15 @@ fn standard_input() -> Result<String, CommandError> {
 /// # Errors
 /// If the daemon does not respond, no available node hosts the agent, or the run fails.
 pub(crate) async fn ask(
-    run: &RunOptions,
     query: String,
     conversation: &mut Conversation,
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
     if !conversation.messages.is_empty() {
-        return model_answer::ask(run, &query, conversation, daemon, json).await;
+        return model_answer::ask(&query, conversation, daemon, json).await;
     }
-    let path = format!("/v1/agents/{}/run", utf8_percent_encode(&run.agent, PATH));
+
     // The agent's own server gets the request as it is, and may stream in a form that programs behind a pipe do not expect.
     let is_live = !json && screen::is_live();
     let request = RunRequest {
@@ -144,11 +135,7 @@ pub(crate) async fn ask(
         context: None,
         stream: is_live,
     };
-    let request = serde_json::to_vec(&request).expect("text always makes JSON");
-    let answer = match is_live {
-        true => daemon.post_for_stream(&path, request).await?,
-        false => StreamAnswer::Whole(daemon.post(&path, request).await?),
-    };
+    let answer = daemon.run_agent(&conversation.agent, &request).await?;
     let headers = match &answer {
         StreamAnswer::Events(headers, _) => headers.clone(),
         StreamAnswer::Whole(answer) => answer.headers.clone(),
@@ -175,7 +162,7 @@ pub(crate) async fn ask(
         ..
     })) = &mut result
     {
-        let no_model = match model_answer::ask(run, &query, conversation, daemon, json).await {
+        let no_model = match model_answer::ask(&query, conversation, daemon, json).await {
             // Without this service, a node has no models.
             Err(CommandError::Client(ClientError::Refused {
                 status: 404 | 403,
@@ -184,7 +171,7 @@ pub(crate) async fn ask(
             })) => detail,
             answer => return answer,
         };
-        let errors = errors_elsewhere(&run.agent, daemon).await;
+        let errors = errors_elsewhere(&conversation.agent, daemon).await;
         *detail += &match errors.is_empty() {
             true => format!(
                 ", and there is no such model: {no_model} (astromeshctl pull MODEL gets one)"
@@ -239,7 +226,7 @@ fn read_whole(
 
 /// Returns the errors in the files of an agent on other nodes. The daemon only names those on its own.
 async fn errors_elsewhere(agent: &str, daemon: &DaemonClient) -> String {
-    let Some((node, views)) = ask_nodes(daemon).await else {
+    let Some((node, views)) = member_views::ask_nodes(daemon).await else {
         return String::new();
     };
     let errors = member_views::rejected_files(&views, &node).into_iter();
@@ -247,19 +234,6 @@ async fn errors_elsewhere(agent: &str, daemon: &DaemonClient) -> String {
     errors
         .map(|(_, error)| format!("; {}", excerpt(&error)))
         .collect()
-}
-
-/// Returns the status of the daemon's node, and those of all members. `None` if the daemon does not respond, or the token does not
-/// permit it.
-async fn ask_nodes(daemon: &DaemonClient) -> Option<(NodeStatus, Vec<MemberView>)> {
-    const PATIENCE: Duration = Duration::from_secs(2);
-    let daemon = daemon.within(PATIENCE);
-    let status = daemon.status().await.ok()?.status;
-    let views = match &status.mesh {
-        Some(mesh) => member_views::ask_all(mesh, &daemon).await,
-        None => Vec::new(),
-    };
-    Some((status.node, views))
 }
 
 /// Says who ran it, with what is known of the run.

@@ -6,9 +6,7 @@ use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::overview::style;
 use crate::table::{Column, TableRow, render};
 use astromesh_client::batch::input::{Input, InputError, InputOptions};
-use astromesh_client::batch::{
-    Batch, BatchErrors, Counts, Page, begin, text_of_results, time_left, wait,
-};
+use astromesh_client::batch::{self, Batch, BatchErrors, Counts};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
 use astromesh_core::text::{excerpt, one_line};
@@ -34,13 +32,12 @@ pub(crate) async fn run(
         return use_batch(what, wanted, daemon, json).await;
     }
     let input = read_input(what, wanted)?;
-    let batch = wait_with_progress(daemon, begin(&input, daemon).await?).await?;
+    let batch = wait_with_progress(daemon, batch::begin(&input, daemon).await?).await?;
     if let Some(errors) = &batch.errors {
-        let path = format!("/v1/batches/{}", batch.id);
-        daemon.again().delete(&path).await?;
+        batch::discard(&daemon.again(), &batch.id).await?;
         return Err(invalid(what, errors));
     }
-    let results = text_of_results(daemon, &batch.id).await?;
+    let results = batch::text_of_results(daemon, &batch.id).await?;
     let answers = input.with_answers(results, daemon)?;
     let answers = answers.strip_suffix('\n').unwrap_or(&answers);
     Ok(remark_on_failures(CommandOutput::done(answers), &batch))
@@ -53,42 +50,40 @@ async fn use_batch(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let path = format!("/v1/batches/{id}");
     if wanted.delete {
-        daemon.success(daemon.delete(&path).await?)?;
+        batch::delete(daemon, id).await?;
         return Ok(CommandOutput::silent());
     }
     if wanted.cancel {
-        let answer = daemon.post(&format!("{path}/cancel"), Vec::new()).await?;
-        daemon.success(answer)?;
+        batch::cancel(daemon, id).await?;
         return Ok(CommandOutput::silent());
     }
-    let body = daemon.success(daemon.get(&path).await?)?;
-    let mut batch: Batch = daemon.read(&body)?;
+    let body = batch::get(daemon, id).await?;
+    let mut batch = body.parse()?;
     if wanted.wait {
         batch = wait_with_progress(daemon, batch).await?;
     } else if json {
-        return Ok(CommandOutput::done(daemon.text(&body)?));
+        return Ok(CommandOutput::done(body.text()?));
     }
-    let text = text_of_results(daemon, id).await?;
+    let text = batch::text_of_results(daemon, id).await?;
     let output = CommandOutput::done(text.trim_end());
     Ok(remark_on_failures(output, &batch))
 }
 
 /// Shows all batches of this client.
 async fn show_all(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
-    let body = daemon.success(daemon.get("/v1/batches?limit=100").await?)?;
+    let body = batch::list(daemon, 100).await?;
     if json {
-        return Ok(CommandOutput::done(daemon.text(&body)?));
+        return Ok(CommandOutput::done(body.text()?));
     }
-    let page: Page = daemon.read(&body)?;
+    let page = body.parse()?;
     if page.data.is_empty() {
         return Ok(CommandOutput::done("No batches"));
     }
     let row = |batch: &Batch| {
         let counts = batch.request_counts;
         let is_running = batch.status == "in_progress";
-        let left = is_running.then(|| time_left(batch)).flatten();
+        let left = is_running.then(|| batch::time_left(batch)).flatten();
         TableRow {
             cells: vec![
                 one_line(&batch.id),
@@ -157,7 +152,7 @@ async fn wait_with_progress(daemon: &DaemonClient, batch: Batch) -> Result<Batch
             show(&format!("\r{text}\x1b[K"));
         }
     };
-    let batch = wait(daemon, batch, |batch| replace_line(&progress(batch))).await?;
+    let batch = batch::wait(daemon, batch, |batch| replace_line(&progress(batch))).await?;
     replace_line("");
     Ok(batch)
 }
@@ -172,7 +167,7 @@ fn progress(batch: &Batch) -> String {
     if failed > 0 {
         let _ = write!(text, ", {failed} failed");
     }
-    if let Some(left) = time_left(batch) {
+    if let Some(left) = batch::time_left(batch) {
         let _ = write!(text, ", about {:#} left", SignedDuration::from_secs(left));
     }
     text

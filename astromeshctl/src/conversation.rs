@@ -1,11 +1,12 @@
 //! The conversation to which a question belongs.
 
-use crate::command::RunOptions;
 use serde_json::Value;
 
 /// What the next question belongs to.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Conversation {
+    /// The name of the agent or model that answers.
+    pub(crate) agent: String,
     /// The session, if an agent answers.
     pub(crate) session: Option<String>,
     /// The questions and answers so far, if a model answers.
@@ -13,10 +14,11 @@ pub(crate) struct Conversation {
 }
 
 impl Conversation {
-    /// The conversation that the options name, or a new one.
-    pub(crate) fn of(run: &RunOptions) -> Self {
+    /// Continues this session, or begins a conversation.
+    pub(crate) fn new(agent: String, session: Option<String>) -> Self {
         Self {
-            session: run.session.clone(),
+            agent,
+            session,
             messages: Vec::new(),
         }
     }

@@ -1,6 +1,5 @@
 //! The command `forget`: deletes what the nodes keep about a client, or one session, and prints a receipt.
 
-use crate::agents::PATH;
 use crate::command::ForgetOptions;
 use crate::exit::{CommandError, CommandOutput, Exit};
 use crate::overview::style;
@@ -8,9 +7,8 @@ use crate::table::{self, Column, TableRow};
 use crate::text::styled;
 use anstyle::Style;
 use astromesh_client::client::DaemonClient;
-use astromesh_core::api::{DataToDelete, DeletionReceipt, DeletionRequest, NodeDeletion, grouped};
+use astromesh_core::api::{DeletionReceipt, NodeDeletion, grouped};
 use astromesh_core::text::{excerpt, one_line};
-use percent_encoding::utf8_percent_encode;
 use std::collections::BTreeMap;
 
 /// How many nodes with the same problem are named.
@@ -25,29 +23,22 @@ pub(crate) async fn run(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let (answer, what) = match wanted {
+    let (body, what) = match wanted {
         ForgetOptions {
             client: Some(client),
             session: None,
             agent: None,
-        } => {
-            let request = DeletionRequest {
-                data: Some(DataToDelete::Client(client.as_str().into())),
-                ..DeletionRequest::default()
-            };
-            let body = serde_json::to_vec(&request).expect("text always makes JSON");
-            let answer = daemon.post("/v1/mesh/deletion", body).await?;
-            (answer, format!("data of the client {}", one_line(client)))
-        }
+        } => (
+            daemon.delete_client_data(client).await?,
+            format!("data of the client {}", one_line(client)),
+        ),
         ForgetOptions {
             client: None,
             session: Some(session),
             agent: Some(agent),
         } => {
-            let [agent_part, id] = [agent, session].map(|part| utf8_percent_encode(part, PATH));
-            let path = format!("/v1/agents/{agent_part}/sessions/{id}");
             let what = format!("session {} of {}", one_line(session), one_line(agent));
-            (daemon.delete(&path).await?, what)
+            (daemon.delete_session(agent, session).await?, what)
         }
         _ => {
             let why = "expected --client NAME, or --session ID with --agent NAME".to_owned();
@@ -55,15 +46,9 @@ pub(crate) async fn run(
             return Err(CommandError::Setting { name, why });
         }
     };
-    if matches!(answer.status, 404 | 405) {
-        let url = daemon.url();
-        let why = format!("{url} has an earlier release, which cannot delete data; update it");
-        return Err(CommandError::Unclear { why });
-    }
-    let body = daemon.success(answer)?;
-    let receipt: DeletionReceipt = daemon.read(&body)?;
+    let receipt = body.parse()?;
     let output = CommandOutput::done(match json {
-        true => daemon.text(&body)?,
+        true => body.text()?,
         false => render(&receipt, &what, wanted.client.is_some()),
     });
     let failed = receipt

@@ -3,7 +3,6 @@
 use crate::exit::{CommandError, CommandOutput};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::find_member;
-use astromesh_core::api::{ForgetRequest, Forgotten};
 use astromesh_core::text::one_line;
 
 /// Removes the member with the name or id `who`.
@@ -16,12 +15,8 @@ pub(crate) async fn run(
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
     let seen = daemon.status().await?;
-    let request = ForgetRequest {
-        node_id: find_member(who, &seen, daemon)?.node_id.clone(),
-    };
-    let body = serde_json::to_vec(&request).expect("text always makes JSON");
-    let answer = daemon.post("/v1/mesh/forget", body).await?;
-    let forgotten: Forgotten = daemon.read(&daemon.success(answer)?)?;
+    let member = find_member(who, &seen, daemon)?;
+    let forgotten = daemon.forget_member(&member.node_id).await?;
     let (node_id, name, url) = (&forgotten.node_id, &forgotten.name, daemon.url());
     Ok(CommandOutput::done(match json {
         true => serde_json::json!({

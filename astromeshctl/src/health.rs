@@ -3,8 +3,7 @@
 
 use crate::exit::{CommandOutput, Exit};
 use astromesh_client::client::DaemonClient;
-use astromesh_client::error::ClientError;
-use astromesh_core::api::{HealthReport, Readiness};
+use astromesh_core::api::Readiness;
 use astromesh_core::text::one_line;
 use serde::Serialize;
 
@@ -19,7 +18,7 @@ pub(crate) struct Report {
 
 /// Checks whether the daemon responds. The exit code is always 0 or 1, because Docker supports no others.
 pub(crate) async fn check(daemon: &DaemonClient, json: bool) -> CommandOutput {
-    if let Err(failure) = alive(daemon).await {
+    if let Err(failure) = daemon.health().await {
         let unhealthy = CommandOutput::from(failure);
         return CommandOutput {
             exit: Exit::Refused,
@@ -28,25 +27,12 @@ pub(crate) async fn check(daemon: &DaemonClient, json: bool) -> CommandOutput {
     }
     let report = Report {
         healthy: true,
-        readiness: readiness(daemon).await,
+        readiness: daemon.readiness().await.ok(),
     };
     CommandOutput::done(match json {
         true => serde_json::json!(report).to_string(),
         false => render(&report),
     })
-}
-
-async fn alive(daemon: &DaemonClient) -> Result<(), ClientError> {
-    let answer = daemon.get("/healthz").await?;
-    // Another web server on this port may also return 200.
-    daemon
-        .read::<HealthReport>(&daemon.success(answer)?)
-        .map(drop)
-}
-
-async fn readiness(daemon: &DaemonClient) -> Option<Readiness> {
-    let answer = daemon.get("/readyz").await.ok()?;
-    serde_json::from_slice(&answer.body).ok()
 }
 
 fn render(report: &Report) -> String {

@@ -4,8 +4,8 @@ use crate::exit::{CommandError, CommandOutput};
 use crate::settings::CtlEnvironment;
 use crate::text::list;
 use astromesh_client::client::DaemonClient;
-use astromesh_client::error::ClientError;
-use astromesh_core::api::{JoinCode, JoinCodeRequest, MemberStatus};
+use astromesh_client::status::mesh_of;
+use astromesh_core::api::MemberStatus;
 use astromesh_core::mesh_summary::shell_word;
 use astromesh_core::text::one_line;
 use maia::Url;
@@ -13,12 +13,9 @@ use std::io::{self, IsTerminal};
 
 /// Returns a code for people. `None` if the mesh has no key, or the daemon is of a release without codes.
 async fn new_code(daemon: &DaemonClient, old: bool) -> Result<Option<CommandOutput>, CommandError> {
-    let request = serde_json::json!(JoinCodeRequest { old }).to_string();
-    let answer = daemon.post("/v1/mesh/code", request.into()).await?;
-    if matches!(answer.status, 404 | 409) {
+    let Some(code) = daemon.join_code(old).await? else {
         return Ok(None);
-    }
-    let code: JoinCode = daemon.read(&daemon.success(answer)?)?;
+    };
     let mut text = format!(
         "For {} minutes, other machines can join with:\n\n    astromeshd --join {}",
         code.seconds / 60,
@@ -53,10 +50,7 @@ pub(crate) async fn run(
         return Ok(code);
     }
     let seen = daemon.status().await?;
-    let Some(mesh) = &seen.status.mesh else {
-        let url = daemon.url().clone();
-        return Err(ClientError::MeshOff { url }.into());
-    };
+    let mesh = mesh_of(&seen, daemon)?;
     let keys = environment.keys()?;
     let has_key = |member: &MemberStatus| member.here && !member.keys.is_empty();
     if keys.is_none() && mesh.members.iter().any(has_key) {

@@ -114,15 +114,20 @@ async fn carry_out(
         CtlCommand::Batch(wanted) => batch::run(wanted, &daemon()?, line.json).await,
         CtlCommand::Yield(wanted) => yield_machine::run(wanted, &daemon()?, line.json).await,
         CtlCommand::Key(key) => key::run(&key.command, environment, line.json),
-        CtlCommand::Run(run) if terminal_chat::is_wanted(run, line.json) => {
-            terminal_chat::hold(run, &daemon()?).await
+        CtlCommand::Run(run) if terminal_chat::is_wanted(&run.query, line.json) => {
+            terminal_chat::hold(
+                Conversation::new(run.agent.clone(), run.session.clone()),
+                run.explain,
+                &daemon()?,
+            )
+            .await
         }
         CtlCommand::Run(run) => {
             // The timeout begins with the daemon, not with a slow program that writes the query.
             let query = agents::query(run)?;
             let daemon = daemon()?.explaining(run.explain);
-            let mut conversation = Conversation::of(run);
-            agents::ask(run, query, &mut conversation, &daemon, line.json).await
+            let mut conversation = Conversation::new(run.agent.clone(), run.session.clone());
+            agents::ask(query, &mut conversation, &daemon, line.json).await
         }
         CtlCommand::Service(options) => service::run(&options.command),
         CtlCommand::Completion(asked) => Ok(shell_completion::script(asked.shell)),

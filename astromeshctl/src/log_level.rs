@@ -2,7 +2,6 @@
 
 use crate::exit::{CommandError, CommandOutput};
 use astromesh_client::client::DaemonClient;
-use astromesh_core::api::LogLevel;
 use astromesh_core::text::one_line;
 
 /// Sets the levels, in the format of `astromeshd --log-level`.
@@ -14,13 +13,7 @@ pub(crate) async fn set(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let request = LogLevel {
-        level: levels.to_owned(),
-        previous: None,
-    };
-    let body = serde_json::to_vec(&request).expect("text always makes JSON");
-    let answer = daemon.post("/v1/system/log-level", body).await?;
-    let set: LogLevel = daemon.read(&daemon.success(answer)?)?;
+    let set = daemon.set_log_level(levels).await?;
     Ok(CommandOutput::done(match json {
         true => serde_json::json!(set).to_string(),
         false => format!(

@@ -6,14 +6,10 @@ use crate::settings::CtlEnvironment;
 use crate::system::terminal_width;
 use crate::{all_views, drain, forget, invite, nodes, overview, remove, sleep, top, watch};
 use astromesh_client::client::DaemonClient;
-use astromesh_client::error::ClientError;
 use astromesh_client::member_views;
 use astromesh_client::status::{alive, find_member, mesh_of, trouble, wait_for};
 use astromesh_core::api::MeshStatus;
 use astromesh_core::mesh_summary::{count, left_hint};
-use maia::wire::Endpoint;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use std::time::Duration;
 
 /// The advice if `mesh leave` times out. The daemon continues to leave.
@@ -104,7 +100,7 @@ async fn nodes(
             let member = serde_json::to_string(member).expect("a member makes JSON");
             return Ok(CommandOutput::done(member));
         }
-        let mut nodes = daemon.servers().await.nodes.into_iter();
+        let mut nodes = daemon.servers_or_empty().await.nodes.into_iter();
         let servers = nodes.find(|node| node.node_id == member.node_id);
         let text = nodes::render_one(member, &servers.unwrap_or_default());
         return Ok(CommandOutput::done(text));
@@ -117,12 +113,7 @@ async fn nodes(
 }
 
 async fn leave(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
-    let acknowledged: Acknowledged = daemon.read(&ask_itself(Endpoint::Leave, daemon).await?)?;
-    if acknowledged.status != "ok" {
-        return Err(daemon
-            .strange(&format!("status {:?}", acknowledged.status))
-            .into());
-    }
+    daemon.leave().await?;
     let url = daemon.url();
     Ok(CommandOutput::done(match json {
         true => serde_json::json!({ "url": url.as_str(), "left": true }).to_string(),
@@ -130,15 +121,8 @@ async fn leave(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, Comma
     }))
 }
 
-/// The response to a node that leaves.
-#[derive(Deserialize)]
-struct Acknowledged {
-    status: String,
-}
-
 async fn join(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
-    let Members { nodes } = daemon.read(&ask_itself(Endpoint::Join, daemon).await?)?;
-    let nodes = nodes.len();
+    let nodes = daemon.join().await?;
     let url = daemon.url();
     Ok(CommandOutput::done(match json {
         true => {
@@ -149,18 +133,6 @@ async fn join(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, Comman
             count(nodes as u64, "node")
         ),
     }))
-}
-
-/// The response to a node that joins again.
-#[derive(Deserialize)]
-struct Members {
-    nodes: Vec<IgnoredAny>,
-}
-
-/// Asks the node itself to leave, or to join again, and returns the body of its answer.
-async fn ask_itself(endpoint: Endpoint, daemon: &DaemonClient) -> Result<Vec<u8>, ClientError> {
-    let body = br#"{"node_id":"self"}"#.to_vec();
-    daemon.success(daemon.post(endpoint.path(), body).await?)
 }
 
 /// Returns the error of `--wait`, if too few nodes are alive.

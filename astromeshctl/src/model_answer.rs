@@ -1,6 +1,5 @@
 //! The command `run` with the name of a model.
 
-use crate::command::RunOptions;
 use crate::conversation::Conversation;
 use crate::exit::{CommandError, CommandOutput};
 use crate::screen;
@@ -19,25 +18,18 @@ use tokio::time::Instant;
 /// # Errors
 /// If the daemon does not respond, or returns an error, or the answer ends before it is complete.
 pub(crate) async fn ask(
-    run: &RunOptions,
     query: &str,
     conversation: &mut Conversation,
     daemon: &DaemonClient,
     as_json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    const PATH: &str = "/v1/chat/completions";
     let mut messages = conversation.messages.clone();
     messages.push(json!({"role": "user", "content": query}));
-    let mut question = json!({"model": run.agent, "messages": messages});
+
     let start = Instant::now();
-    let answer = match as_json {
-        true => StreamAnswer::Whole(daemon.post(PATH, question.to_string().into()).await?),
-        false => {
-            question["stream"] = true.into();
-            let question = question.to_string().into();
-            daemon.post_for_stream(PATH, question).await?
-        }
-    };
+    let answer = daemon
+        .chat(&conversation.agent, &messages, !as_json)
+        .await?;
     let is_model = match &answer {
         StreamAnswer::Whole(answer) => !matches!(answer.status, 404 | 403),
         StreamAnswer::Events(..) => true,
@@ -45,7 +37,10 @@ pub(crate) async fn ask(
     if is_model && conversation.session.is_some() {
         return Err(CommandError::Setting {
             name: "--session",
-            why: format!("{} is a model, and only agents have sessions", run.agent),
+            why: format!(
+                "{} is a model, and only agents have sessions",
+                conversation.agent
+            ),
         });
     }
     let (headers, answer) = match answer {
@@ -58,7 +53,7 @@ pub(crate) async fn ask(
     };
     messages.push(json!({"role": "assistant", "content": answer.original}));
     conversation.messages = messages;
-    let model = answer.model.as_deref().unwrap_or(&run.agent);
+    let model = answer.model.as_deref().unwrap_or(&conversation.agent);
     let summary = format!(
         "{}{}, {:.1} s",
         one_line(model),

@@ -19,10 +19,10 @@ pub(crate) async fn show_all(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let body = daemon.success(daemon.get("/v1/mesh/servers").await?)?;
-    let servers: ServerList = daemon.read(&body)?;
+    let body = daemon.servers().await?;
+    let servers = body.parse()?;
     if json {
-        return Ok(CommandOutput::done(daemon.text(&body)?));
+        return Ok(CommandOutput::done(body.text()?));
     }
     let footer = format!("As {} sees it", daemon.url());
     let mut parts = vec![

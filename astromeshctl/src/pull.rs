@@ -5,11 +5,10 @@ use crate::exit::{CommandError, CommandOutput};
 use crate::text::confirm;
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
+use astromesh_client::pull;
 use astromesh_core::api::{PullProgress, PullRequest, size};
-use astromesh_core::json_lines::JsonLines;
 use astromesh_core::text::{excerpt, one_line};
 use std::io::{self, IsTerminal, Write};
-use tokio::time::timeout;
 
 /// Shows the progress until the model is there. On a terminal, it asks about machines whose owners have set no limit.
 ///
@@ -27,7 +26,13 @@ pub(crate) async fn run(
         ..PullRequest::default()
     };
     loop {
-        let end = follow(&request, daemon, json).await?;
+        let mut display = Display::new(json);
+        let end = pull::follow(&request, daemon, |line| display.show(line)).await?;
+        display.end();
+        let Some(end) = end else {
+            let why = "the node broke off; the same command goes on from there".to_owned();
+            return Err(ClientError::StreamInterrupted(why).into());
+        };
         let Some(why) = end.error else {
             return Ok(CommandOutput::silent());
         };
@@ -46,64 +51,6 @@ pub(crate) async fn run(
         }
         request.on.extend(chosen);
     }
-}
-
-/// Sends the request, and prints its lines. Returns the last one.
-async fn follow(
-    request: &PullRequest,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<PullProgress, CommandError> {
-    let body = serde_json::to_vec(request).expect("text always makes JSON");
-    let mut stream = daemon.open("/api/pull", body).await?;
-    if stream.status() != 200 {
-        let answer = daemon.whole(stream).await?;
-        return match serde_json::from_slice::<PullProgress>(&answer.body) {
-            // Without a key, `lib.rs` says what is wrong with the one of this user.
-            Ok(line) if line.error.is_some() && answer.status != 401 => Ok(line),
-            _ => Err(match daemon.success(answer) {
-                Ok(_) => daemon.strange("it has no lines"),
-                Err(error) => error,
-            }
-            .into()),
-        };
-    }
-    let (mut lines, mut display) = (JsonLines::default(), Display::new(json));
-    loop {
-        let silence = daemon.patience();
-        let data = match timeout(silence, stream.next()).await {
-            Ok(data) => data.map_err(|error| incomplete(&error.to_string()))?,
-            Err(_) => {
-                let seconds = silence.as_secs_f64();
-                let why = format!(
-                    "{} sent nothing for {seconds}s; --timeout waits longer",
-                    daemon.url()
-                );
-                return Err(incomplete(&why));
-            }
-        };
-        lines.add(data.as_deref().unwrap_or_default());
-        while let Some(line) = lines
-            .take::<PullProgress>(data.is_none())
-            .map_err(|error| daemon.strange(&error))?
-        {
-            display.show(&line);
-            if line.error.is_some() || line.status == "success" {
-                display.end();
-                return Ok(line);
-            }
-        }
-        if data.is_none() {
-            display.end();
-            return Err(incomplete(
-                "the node broke off; the same command goes on from there",
-            ));
-        }
-    }
-}
-
-fn incomplete(why: &str) -> CommandError {
-    ClientError::StreamInterrupted(excerpt(why)).into()
 }
 
 /// Prints the progress: with `--json` each line, on a terminal one that changes, and elsewhere each step once.

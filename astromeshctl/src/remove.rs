@@ -44,9 +44,7 @@ async fn send(
         confirmed,
         anyway: wanted.anyway,
     };
-    let body = serde_json::to_vec(&request).expect("text always makes JSON");
-    let answer = daemon.post("/v1/mesh/remove", body).await?;
-    daemon.read(&daemon.success(answer)?)
+    daemon.remove_machine(&request).await
 }
 
 /// Shows which machines get the new key, and asks.

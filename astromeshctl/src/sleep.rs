@@ -2,9 +2,8 @@
 
 use crate::exit::{CommandError, CommandOutput};
 use astromesh_client::client::DaemonClient;
-use astromesh_core::api::{SleepAnswer, SleepRequest, WakeRequest};
+use astromesh_core::api::SleepAnswer;
 use astromesh_core::text::one_line;
-use serde::Serialize;
 
 /// Has the node tell the others that its machine is about to sleep, or awake.
 ///
@@ -15,11 +14,7 @@ pub(crate) async fn announce(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let request = SleepRequest {
-        asleep,
-        ..SleepRequest::default()
-    };
-    send("/v1/mesh/sleep", &request, daemon, json).await
+    Ok(render(&daemon.announce_sleep(asleep).await?, json))
 }
 
 /// Wakes another machine.
@@ -31,26 +26,15 @@ pub(crate) async fn wake(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let request = WakeRequest {
-        who: Some(who.to_owned()),
-        ..WakeRequest::default()
-    };
-    send("/v1/mesh/wake", &request, daemon, json).await
+    Ok(render(&daemon.wake(who).await?, json))
 }
 
-async fn send(
-    path: &str,
-    request: &impl Serialize,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let request = serde_json::to_vec(request).expect("texts always make JSON");
-    let answer = daemon.post(path, request).await?;
-    let answer: SleepAnswer = daemon.read(&daemon.success(answer)?)?;
+/// Says whether the machine sleeps now.
+pub(crate) fn render(answer: &SleepAnswer, json: bool) -> CommandOutput {
     let name = one_line(&answer.name);
-    Ok(CommandOutput::done(match (json, answer.asleep) {
+    CommandOutput::done(match (json, answer.asleep) {
         (true, _) => serde_json::json!(answer).to_string(),
         (false, true) => format!("{name} gets no requests: its machine can sleep now"),
         (false, false) => format!("{name} is awake"),
-    }))
+    })
 }

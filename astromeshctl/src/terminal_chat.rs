@@ -1,6 +1,5 @@
 //! The command `run` without a query, on a terminal: one question after the other, until Ctrl-D or `/bye`.
 
-use crate::command::RunOptions;
 use crate::conversation::Conversation;
 use crate::entry_point::deliver;
 use crate::exit::{CommandError, CommandOutput};
@@ -11,8 +10,8 @@ use tokio::signal::ctrl_c;
 use tokio::task::spawn_blocking;
 
 /// Whether somebody sits at a terminal and has not asked anything yet.
-pub(crate) fn is_wanted(run: &RunOptions, json: bool) -> bool {
-    run.query.is_empty() && !json && screen::is_live() && io::stdin().is_terminal()
+pub(crate) fn is_wanted(query: &[String], json: bool) -> bool {
+    query.is_empty() && !json && screen::is_live() && io::stdin().is_terminal()
 }
 
 /// Answers questions until the end of the input. A failed answer is reported, and the next question can be asked.
@@ -20,15 +19,16 @@ pub(crate) fn is_wanted(run: &RunOptions, json: bool) -> bool {
 /// # Errors
 /// If the terminal cannot be read.
 pub(crate) async fn hold(
-    run: &RunOptions,
+    mut conversation: Conversation,
+    explain: bool,
     daemon: &DaemonClient,
 ) -> Result<CommandOutput, CommandError> {
     // If stderr is closed, nobody reads this.
     let _ = writeln!(io::stderr(), "/bye ends the conversation");
-    let mut conversation = Conversation::of(run);
+
     while let Some(query) = next_question().await? {
-        let daemon = daemon.again().explaining(run.explain);
-        let answer = agents::ask(run, query, &mut conversation, &daemon, false);
+        let daemon = daemon.again().explaining(explain);
+        let answer = agents::ask(query, &mut conversation, &daemon, false);
         tokio::select! {
             answer = answer => {
                 deliver(&answer.unwrap_or_else(CommandOutput::from));

@@ -6,7 +6,7 @@ use crate::system::terminal_size;
 use crate::table::{self, Column, TableRow};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
-use astromesh_core::api::{MemberStatus, MeshStatus, SystemStatus};
+use astromesh_core::api::{MemberStatus, MeshStatus};
 use astromesh_core::mesh_summary::{by_number, has_load, has_machine_load, shown_status, tally};
 use astromesh_core::text::one_line;
 use std::cmp::Reverse;
@@ -39,12 +39,12 @@ pub(crate) async fn run(daemon: &DaemonClient, json: bool) -> Result<CommandOutp
 async fn show(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
     loop {
         let daemon = daemon.again();
-        let body = daemon.success(daemon.get("/v1/system/status?recent").await?)?;
-        let status: SystemStatus = daemon.read(&body)?;
+        let body = daemon.status_with_recent_load().await?;
+        let status = body.parse()?;
         let url = daemon.url().clone();
         let mesh = status.mesh.ok_or(ClientError::MeshOff { url })?;
         if json {
-            return Ok(CommandOutput::done(daemon.text(&body)?));
+            return Ok(CommandOutput::done(body.text()?));
         }
         let Some((_, lines)) = terminal_size() else {
             return Ok(CommandOutput::done(render(&mesh, usize::MAX)));

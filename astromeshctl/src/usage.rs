@@ -29,11 +29,10 @@ pub(crate) async fn show(
             why: "cannot be combined with --json; leave one of them out".to_owned(),
         });
     }
-    let path = format!("/v1/mesh/usage?days={days}");
-    let body = daemon.success(daemon.get(&path).await?)?;
-    let usage: UsageList = daemon.read(&body)?;
+    let body = daemon.usage(days).await?;
+    let usage = body.parse()?;
     if json {
-        return Ok(CommandOutput::done(daemon.text(&body)?));
+        return Ok(CommandOutput::done(body.text()?));
     }
     let gaps = usage.gaps().map(|gap| format!("! {}", one_line(&gap)));
     if csv {

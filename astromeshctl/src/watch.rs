@@ -1,7 +1,4 @@
 //! The command `mesh watch`: prints the events of the mesh until Ctrl-C. `mesh events` prints past ones.
-//!
-//! If the connection breaks, it connects again and sends the id of the last event. The daemon continues after this event, or
-//! sends a `reset` if it no longer has the next one.
 
 use crate::exit::{CommandError, CommandOutput};
 use crate::overview::style;
@@ -9,22 +6,13 @@ use crate::system::reader_is_gone;
 use crate::text::styled;
 use anstyle::Style;
 use astromesh_client::client::DaemonClient;
-use astromesh_core::api::{History, MeshEvent};
-use astromesh_core::http::Stream;
-use astromesh_core::sse::Parser;
+use astromesh_client::events::{Subscription, Update};
+use astromesh_core::api::MeshEvent;
 use astromesh_core::text::{one_line, printable};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::io::{self, ErrorKind, Write};
-use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
-
-/// The pause before the next attempt to connect.
-const PAUSE: Duration = Duration::from_secs(1);
-
-/// How long a connection may be silent before it is closed. The daemon sends at least a comment every 15 s.
-const SILENCE: Duration = Duration::from_secs(45);
 
 /// The greatest width of the column of names.
 const MAX_NAME_WIDTH: usize = 32;
@@ -52,12 +40,11 @@ pub(crate) async fn history(
     daemon: &DaemonClient,
     json: bool,
 ) -> Result<CommandOutput, CommandError> {
-    let path = format!("/v1/mesh/history?since={seconds}");
-    let body = daemon.success(daemon.get(&path).await?)?;
+    let body = daemon.history(seconds).await?;
     if json {
-        return Ok(CommandOutput::done(daemon.text(&body)?));
+        return Ok(CommandOutput::done(body.text()?));
     }
-    let history: History = daemon.read(&body)?;
+    let history = body.parse()?;
     let mut printer = Printer::new(false);
     printer.format = "%Y-%m-%d %H:%M:%S";
     let events = history.events.iter();
@@ -81,68 +68,20 @@ pub(crate) async fn history(
 
 async fn watch(daemon: &DaemonClient, json: bool) -> Result<(), CommandError> {
     let mut printer = Printer::new(json);
-    let mut last_id = None;
-    let mut followed = false;
-    let mut gone = false;
+    let mut subscription = Subscription::open(daemon).await?;
     loop {
-        let why = match daemon.follow(last_id.as_deref()).await {
-            Ok(stream) => {
-                if gone {
-                    remark(&format!("{} is back", daemon.url()));
-                }
-                (followed, gone) = (true, false);
-                match read(stream, daemon, &mut last_id, &mut printer).await? {
-                    Some(why) => why,
-                    None => return Ok(()),
-                }
-            }
-            Err(failure) if !followed || !failure.may_pass() => return Err(failure.into()),
-            Err(failure) => failure.to_string(),
-        };
-        if !gone {
-            remark(&format!("{why}; trying again until Ctrl-C"));
-            gone = true;
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-/// Prints the events of one connection. Returns why it ended, or `None` if stdout is closed.
-async fn read(
-    mut stream: Stream,
-    daemon: &DaemonClient,
-    last_id: &mut Option<String>,
-    printer: &mut Printer,
-) -> Result<Option<String>, CommandError> {
-    let mut parser = Parser::default();
-    loop {
-        let bytes = match timeout(SILENCE, stream.next()).await {
-            Ok(Ok(Some(bytes))) => bytes,
-            Ok(Ok(None)) => return Ok(Some(format!("{} ended the stream", daemon.url()))),
-            Ok(Err(error)) => return Ok(Some(one_line(&error.to_string()))),
-            Err(_) => {
-                let seconds = SILENCE.as_secs();
-                return Ok(Some(format!(
-                    "{} sent nothing for {seconds}s",
-                    daemon.url()
-                )));
-            }
-        };
-        let messages = parser
-            .take(&bytes)
-            .map_err(|_| daemon.strange("expected server-sent events"))?;
-        for message in messages {
-            let event = daemon.read(message.data.as_bytes())?;
-            let line = printer.line(&event, &message.data);
-            match print(line).await {
-                Ok(()) => *last_id = message.id,
+        match subscription.next().await? {
+            Update::Event(event, json) => match print(printer.line(&event, &json)).await {
+                Ok(()) => {}
                 // The reader of the pipe has closed it, as `head` does.
-                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(None),
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
                 Err(error) => {
                     let why = error.to_string();
                     return Err(CommandError::Unwritable { why });
                 }
-            }
+            },
+            Update::Disconnected(why) => remark(&format!("{why}; trying again until Ctrl-C")),
+            Update::Reconnected => remark(&format!("{} is back", daemon.url())),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! `yield`: the user of this machine needs it. The service of the node sees no programs of users, so this command watches them.
 
 use crate::command::YieldOptions;
-use crate::drain;
 use crate::exit::{CommandError, CommandOutput};
 use crate::system::{reader_is_gone, told_to_end};
 use astromesh_client::client::DaemonClient;
+use astromesh_client::drain;
 use astromesh_core::text::one_line;
 use astromesh_host::processes;
 use std::io::Write;

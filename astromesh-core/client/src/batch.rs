@@ -5,6 +5,7 @@
 pub mod input;
 mod table;
 
+use crate::api::Json;
 use crate::client::DaemonClient;
 use crate::error::ClientError;
 use astromesh_core::session_owner::hmac_digits;
@@ -77,6 +78,35 @@ struct NewBatch<'a> {
     metadata: BTreeMap<&'a str, &'a str>,
 }
 
+/// Lists the latest `limit` batches of this client.
+pub async fn list(daemon: &DaemonClient, limit: u32) -> Result<Json<'_, Page>, ClientError> {
+    daemon.get_json(&format!("/v1/batches?limit={limit}")).await
+}
+
+/// Requests the state of a batch.
+pub async fn get<'a>(daemon: &'a DaemonClient, id: &str) -> Result<Json<'a, Batch>, ClientError> {
+    daemon.get_json(&format!("/v1/batches/{id}")).await
+}
+
+/// Cancels the requests of a batch that have not begun.
+pub async fn cancel(daemon: &DaemonClient, id: &str) -> Result<(), ClientError> {
+    let path = format!("/v1/batches/{id}/cancel");
+    daemon
+        .success(daemon.post(&path, Vec::new()).await?)
+        .map(drop)
+}
+
+/// Deletes a batch and its results on all machines.
+pub async fn delete(daemon: &DaemonClient, id: &str) -> Result<(), ClientError> {
+    let path = format!("/v1/batches/{id}");
+    daemon.success(daemon.delete(&path).await?).map(drop)
+}
+
+/// As [`delete`], but it is no error if the daemon rejects the request.
+pub async fn discard(daemon: &DaemonClient, id: &str) -> Result<(), ClientError> {
+    daemon.delete(&format!("/v1/batches/{id}")).await.map(drop)
+}
+
 /// How many seconds a batch still needs, if it goes on as before.
 pub fn time_left(batch: &Batch) -> Option<i64> {
     let counts = batch.request_counts;
@@ -93,8 +123,7 @@ pub fn time_left(batch: &Batch) -> Option<i64> {
 pub async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, ClientError> {
     let requests = input.requests();
     let content = hmac_digits(b"batch", requests.as_bytes());
-    let body = daemon.success(daemon.get("/v1/batches?limit=10000").await?)?;
-    let known: Page = daemon.read(&body)?;
+    let known = list(daemon, 10_000).await?.parse()?;
     let same = known.data.into_iter().find(|batch| {
         let metadata = batch.metadata.iter().flatten();
         let mut contents = metadata.filter(|(key, _)| *key == CONTENT);
@@ -112,9 +141,7 @@ pub async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, Client
         completion_window: "24h",
         metadata: BTreeMap::from([(CONTENT, &*content)]),
     };
-    let new = serde_json::to_vec(&new).expect("texts always make JSON");
-    let batch = daemon.again().post("/v1/batches", new).await?;
-    let batch = daemon.read(&daemon.success(batch)?)?;
+    let batch = daemon.again().post_json("/v1/batches", &new).await?;
     // The batch has its own copy.
     daemon
         .again()
@@ -140,9 +167,8 @@ pub async fn wait(
         on_progress(&batch);
         sleep(INTERVAL).await;
         let daemon = daemon.again();
-        let answer = daemon.get(&format!("/v1/batches/{}", batch.id)).await;
-        let answer = answer.and_then(|answer| daemon.read(&daemon.success(answer)?));
-        match answer {
+        let answer = get(&daemon, &batch.id).await;
+        match answer.and_then(|answer| answer.parse()) {
             Ok(answer) => (batch, last_answer) = (answer, Instant::now()),
             // The node may be starting again.
             Err(_) if last_answer.elapsed() < PATIENCE => {}

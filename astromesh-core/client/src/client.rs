@@ -1,7 +1,7 @@
 //! Requests to a daemon. Errors become a [`ClientError`] that says what to do.
 
 use crate::error::ClientError;
-use astromesh_core::api::{CLIENT_HEADER, EXPLAIN_HEADER, ServerList, SystemStatus};
+use astromesh_core::api::{CLIENT_HEADER, EXPLAIN_HEADER, SystemStatus};
 use astromesh_core::http::{Answer, Body, CallError, Client, Stream, empty, full};
 use astromesh_core::sse::{Parser, SseEvent};
 use astromesh_core::text::{excerpt, one_line};
@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How often `--wait` requests the status.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of one such request.
-pub const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a file with 200 MB may take until two machines have it.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -113,12 +113,12 @@ impl DaemonClient {
     }
 
     /// Returns a client for another node of the mesh, with the time that is left as its timeout.
-    pub fn other_node(&self, url: Url) -> Self {
+    pub(crate) fn other_node(&self, url: Url) -> Self {
         Self::new(url, self.time_left(), self.credentials.clone())
     }
 
     /// The same daemon, with a timeout of its own that is not longer than the time left.
-    pub fn within(&self, patience: Duration) -> Self {
+    pub(crate) fn within(&self, patience: Duration) -> Self {
         let patience = patience.min(self.time_left());
         Self::new(self.url.clone(), patience, self.credentials.clone())
     }
@@ -139,7 +139,7 @@ impl DaemonClient {
     }
 
     /// Returns the time until the deadline.
-    pub fn time_left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
@@ -155,7 +155,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// As [`DaemonClient::status`].
-    pub async fn status_within(&self, patience: Duration) -> Result<Seen, ClientError> {
+    pub(crate) async fn status_within(&self, patience: Duration) -> Result<Seen, ClientError> {
         let answer = self
             .ask(Method::GET, "/v1/system/status", None, patience)
             .await?;
@@ -168,23 +168,15 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub async fn get(&self, path: &str) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn get(&self, path: &str) -> Result<DaemonAnswer, ClientError> {
         self.ask(Method::GET, path, None, self.time_left()).await
-    }
-
-    /// The servers of all nodes. Empty if the daemon does not say it, as in earlier releases.
-    pub async fn servers(&self) -> ServerList {
-        let servers = self.get("/v1/mesh/servers").await.ok();
-        let servers = servers.and_then(|answer| self.success(answer).ok());
-        let servers = servers.and_then(|body| self.read(&body).ok());
-        servers.unwrap_or_default()
     }
 
     /// Sends `DELETE path`.
     ///
     /// # Errors
     /// If there is no response.
-    pub async fn delete(&self, path: &str) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn delete(&self, path: &str) -> Result<DaemonAnswer, ClientError> {
         self.ask(Method::DELETE, path, None, self.time_left()).await
     }
 
@@ -192,7 +184,11 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub async fn post(&self, path: &str, body: Vec<u8>) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn post(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<DaemonAnswer, ClientError> {
         self.ask(Method::POST, path, Some(body), self.time_left())
             .await
     }
@@ -201,7 +197,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub async fn upload(&self, path: &str, file: &str) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn upload(&self, path: &str, file: &str) -> Result<DaemonAnswer, ClientError> {
         // A line of JSON cannot begin like this.
         let mark = "--end-of-part";
         let disposition = "Content-Disposition: form-data; name=";
@@ -219,7 +215,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If the answer is an error, breaks off, or pauses for longer than the timeout.
-    pub async fn download(&self, path: &str) -> Result<Vec<u8>, ClientError> {
+    pub(crate) async fn download(&self, path: &str) -> Result<Vec<u8>, ClientError> {
         let request = self.request(Method::GET, path, None)?;
         let client = Client::with_key(self.patience, self.credentials.key.clone());
         let failure = |error| self.failure(error, self.patience);
@@ -249,7 +245,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If the response does not begin within the timeout.
-    pub async fn post_for_stream(
+    pub(crate) async fn post_for_stream(
         &self,
         path: &str,
         body: Vec<u8>,
@@ -273,7 +269,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If the response does not begin within the timeout.
-    pub async fn open(&self, path: &str, body: Vec<u8>) -> Result<Stream, ClientError> {
+    pub(crate) async fn open(&self, path: &str, body: Vec<u8>) -> Result<Stream, ClientError> {
         let request = self.request(Method::POST, path, Some(body))?;
         let client = Client::with_key(self.patience, self.credentials.key.clone());
         let stream = client.open_request(&self.url, request).await;
@@ -284,7 +280,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If it does not arrive within the timeout.
-    pub async fn whole(&self, stream: Stream) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn whole(&self, stream: Stream) -> Result<DaemonAnswer, ClientError> {
         let answer = stream.whole().await;
         let answer = answer.map_err(|error| self.failure(error, self.patience))?;
         Ok(answer.into())
@@ -294,7 +290,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If the response does not begin within the timeout, or is an error.
-    pub async fn follow(&self, last_event_id: Option<&str>) -> Result<Stream, ClientError> {
+    pub(crate) async fn follow(&self, last_event_id: Option<&str>) -> Result<Stream, ClientError> {
         let mut headers = HeaderMap::new();
         let accept = HeaderValue::from_static("text/event-stream");
         headers.insert(ACCEPT, accept);
@@ -450,7 +446,7 @@ impl EventStream {
     ///
     /// # Errors
     /// If the connection breaks, is silent for too long, or sends something else.
-    pub async fn next(&mut self) -> Result<Option<Vec<SseEvent>>, ClientError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<SseEvent>>, ClientError> {
         let Self { patience, url, .. } = self;
         let incomplete = ClientError::StreamInterrupted;
         let bytes = match timeout(*patience, self.stream.next()).await {
@@ -489,7 +485,7 @@ fn message(body: &[u8]) -> String {
 }
 
 /// Returns the message if this is an error, in an escaped line.
-pub fn error_in(value: &Value) -> Option<String> {
+pub(crate) fn error_in(value: &Value) -> Option<String> {
     // Ours is `detail`. Servers of agents and models use one of the others.
     const PLACES: [&str; 3] = ["/detail", "/error/message", "/error"];
     let mut texts = PLACES

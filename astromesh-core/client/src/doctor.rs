@@ -5,7 +5,7 @@ mod sleep_trial;
 use crate::client::{DaemonClient, Seen};
 use crate::error::ClientError;
 use crate::member_views::{self, MemberView};
-use astromesh_core::api::{MeshStatus, MeshTimes, Readiness, ServerList, Withheld};
+use astromesh_core::api::{MeshStatus, MeshTimes, ServerList, Withheld};
 use astromesh_core::mesh_summary::{self, Severity, count};
 use maia::{Host, Url};
 use serde::Serialize;
@@ -51,7 +51,7 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
         Some(mesh) => member_views::ask_all(mesh, daemon).await,
         None => Vec::new(),
     };
-    let servers = daemon.servers().await;
+    let servers = daemon.servers_or_empty().await;
     let models = models(&seen, &servers);
     let mut checks = vec![ready, settings(&seen), agents(&seen, &views), models];
     checks.extend(certificate(&seen));
@@ -67,7 +67,7 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
 }
 
 async fn ready(daemon: &DaemonClient) -> Result<Check, ClientError> {
-    let readiness: Readiness = daemon.read(&daemon.get("/readyz").await?.body)?;
+    let readiness = daemon.readiness().await?;
     let unmet = readiness
         .conditions
         .into_iter()

@@ -6,7 +6,7 @@ use astromesh_core::api::{MeshStatus, NodeStatus, SystemStatus, Withheld};
 use astromesh_core::text::one_line;
 use maia::Url;
 use std::collections::BTreeSet;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
 
 /// How one member sees the mesh.
@@ -151,4 +151,17 @@ fn alive(mesh: &MeshStatus) -> BTreeSet<MemberId<'_>> {
 pub fn leader(mesh: &MeshStatus) -> String {
     let leader = mesh.leader.as_ref();
     leader.map_or_else(|| "none".to_owned(), |leader| leader.name.clone())
+}
+
+/// Returns the status of the daemon's node, and those of all members. `None` if the daemon does not respond, or the token does not
+/// permit it.
+pub async fn ask_nodes(daemon: &DaemonClient) -> Option<(NodeStatus, Vec<MemberView>)> {
+    const PATIENCE: Duration = Duration::from_secs(2);
+    let daemon = daemon.within(PATIENCE);
+    let status = daemon.status().await.ok()?.status;
+    let views = match &status.mesh {
+        Some(mesh) => ask_all(mesh, &daemon).await,
+        None => Vec::new(),
+    };
+    Some((status.node, views))
 }

@@ -1,8 +1,9 @@
 //! A trial of Wake-on-LAN: lets this machine sleep, and sees whether another one wakes it.
 
+use crate::api::to_json;
 use crate::client::DaemonClient;
 use crate::error::ClientError;
-use astromesh_core::api::{SleepAnswer, SleepRequest};
+use astromesh_core::api::SleepRequest;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -29,16 +30,14 @@ pub(super) async fn run(
         asleep: true,
         wake_after: Some(wake_after),
     };
-    let request = serde_json::to_vec(&request).expect("numbers always make JSON");
+    let request = to_json(&request);
     let begun = SystemTime::now();
     let clock = tokio::spawn(wait_for_sleep());
     // The answer may come before the machine sleeps, or afterwards.
     daemon.success(daemon.post("/v1/mesh/sleep", request).await?)?;
     let slept = clock.await.expect("it does not panic");
     let awake_after = begun.elapsed().unwrap_or_default();
-    let awake = serde_json::to_vec(&SleepRequest::default()).expect("numbers always make JSON");
-    let answer = daemon.again().post("/v1/mesh/sleep", awake).await?;
-    daemon.read::<SleepAnswer>(&daemon.success(answer)?)?;
+    daemon.again().announce_sleep(false).await?;
 
     let expected = Duration::from_secs(wake_after.into());
     Ok(match slept {

@@ -1,0 +1,268 @@
+//! The routes of the HTTP API, as methods of [`DaemonClient`].
+
+use crate::client::{DaemonAnswer, DaemonClient, StreamAnswer};
+use crate::error::ClientError;
+use astromesh_core::api::{
+    AgentList, DataToDelete, DeletionReceipt, DeletionRequest, ForgetRequest, Forgotten,
+    HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, Readiness, Removal, RemovalRequest,
+    RunRequest, ServerList, SleepAnswer, SleepRequest, SystemStatus, UsageList, WakeRequest,
+};
+use maia::wire::Endpoint;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::marker::PhantomData;
+
+/// The characters that are percent-encoded in a path.
+const PATH: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
+
+/// The body of a successful response, which the caller can parse or pass on as it is.
+#[derive(Debug)]
+pub struct Json<'a, T> {
+    daemon: &'a DaemonClient,
+    body: Vec<u8>,
+    kind: PhantomData<T>,
+}
+
+impl<T: DeserializeOwned> Json<'_, T> {
+    /// Parses the body.
+    ///
+    /// # Errors
+    /// If it is not the expected JSON.
+    pub fn parse(&self) -> Result<T, ClientError> {
+        self.daemon.read(&self.body)
+    }
+
+    /// Returns the body as the daemon wrote it, also with keys that this release does not know.
+    ///
+    /// # Errors
+    /// If it is not UTF-8.
+    pub fn text(&self) -> Result<String, ClientError> {
+        self.daemon.text(&self.body)
+    }
+}
+
+/// The routes. Each method fails if the daemon does not respond, rejects the request, or sends an unexpected response.
+impl DaemonClient {
+    /// Checks that the daemon runs. Another web server on its port does not pass.
+    pub async fn health(&self) -> Result<HealthReport, ClientError> {
+        self.get_json("/healthz").await?.parse()
+    }
+
+    /// Requests whether the node is ready, and the conditions for it. A node that is not ready is no error.
+    pub async fn readiness(&self) -> Result<Readiness, ClientError> {
+        self.read(&self.get("/readyz").await?.body)
+    }
+
+    /// Requests the status with the load of each member in the last ten minutes.
+    pub async fn status_with_recent_load(&self) -> Result<Json<'_, SystemStatus>, ClientError> {
+        self.get_json("/v1/system/status?recent").await
+    }
+
+    /// Sets the log levels, in the format of `astromeshd --log-level`, until the daemon restarts.
+    pub async fn set_log_level(&self, levels: &str) -> Result<LogLevel, ClientError> {
+        let request = LogLevel {
+            level: levels.to_owned(),
+            previous: None,
+        };
+        self.post_json("/v1/system/log-level", &request).await
+    }
+
+    /// Lists the agents of the mesh.
+    pub async fn agents(&self) -> Result<Json<'_, AgentList>, ClientError> {
+        self.get_json("/v1/agents").await
+    }
+
+    /// Lists the servers of all nodes, with their models.
+    pub async fn servers(&self) -> Result<Json<'_, ServerList>, ClientError> {
+        self.get_json("/v1/mesh/servers").await
+    }
+
+    /// As [`DaemonClient::servers`], but the list is empty if the request fails, as it does with earlier releases.
+    pub async fn servers_or_empty(&self) -> ServerList {
+        let servers = self.servers().await;
+        servers
+            .and_then(|servers| servers.parse())
+            .unwrap_or_default()
+    }
+
+    /// Runs an agent. The response may have any status, and is a stream only if the request asks for one.
+    pub async fn run_agent(
+        &self,
+        agent: &str,
+        request: &RunRequest,
+    ) -> Result<StreamAnswer, ClientError> {
+        let path = format!("/v1/agents/{}/run", utf8_percent_encode(agent, PATH));
+        self.post_query(&path, to_json(request), request.stream)
+            .await
+    }
+
+    /// Asks a model for the next message. The response may have any status.
+    pub async fn chat(
+        &self,
+        model: &str,
+        messages: &[Value],
+        stream: bool,
+    ) -> Result<StreamAnswer, ClientError> {
+        let mut request = json!({"model": model, "messages": messages});
+        if stream {
+            request["stream"] = true.into();
+        }
+        self.post_query("/v1/chat/completions", to_json(&request), stream)
+            .await
+    }
+
+    /// Requests what each client has used in the last `days`, today included.
+    pub async fn usage(&self, days: u32) -> Result<Json<'_, UsageList>, ClientError> {
+        self.get_json(&format!("/v1/mesh/usage?days={days}")).await
+    }
+
+    /// Deletes the sessions, logs of runs and usage of a client on all nodes.
+    pub async fn delete_client_data(
+        &self,
+        client: &str,
+    ) -> Result<Json<'_, DeletionReceipt>, ClientError> {
+        let request = DeletionRequest {
+            data: Some(DataToDelete::Client(client.into())),
+            ..DeletionRequest::default()
+        };
+        self.receipt(self.post("/v1/mesh/deletion", to_json(&request)).await?)
+    }
+
+    /// Deletes a session on all nodes.
+    pub async fn delete_session(
+        &self,
+        agent: &str,
+        session: &str,
+    ) -> Result<Json<'_, DeletionReceipt>, ClientError> {
+        let [agent, session] = [agent, session].map(|part| utf8_percent_encode(part, PATH));
+        let path = format!("/v1/agents/{agent}/sessions/{session}");
+        self.receipt(self.delete(&path).await?)
+    }
+
+    /// Requests the events of the last `seconds`.
+    pub async fn history(&self, seconds: f64) -> Result<Json<'_, History>, ClientError> {
+        self.get_json(&format!("/v1/mesh/history?since={seconds}"))
+            .await
+    }
+
+    /// Takes the node out of the mesh, after it has finished its requests.
+    pub async fn leave(&self) -> Result<(), ClientError> {
+        #[derive(Deserialize)]
+        struct Acknowledged {
+            status: String,
+        }
+        let Acknowledged { status } = self.post_json(Endpoint::Leave.path(), &this_node()).await?;
+        if status == "ok" {
+            Ok(())
+        } else {
+            Err(self.strange(&format!("status {status:?}")))
+        }
+    }
+
+    /// Brings a node that left back into the mesh. Returns how many nodes it sees.
+    pub async fn join(&self) -> Result<usize, ClientError> {
+        #[derive(Deserialize)]
+        struct Members {
+            nodes: Vec<IgnoredAny>,
+        }
+        let Members { nodes } = self.post_json(Endpoint::Join.path(), &this_node()).await?;
+        Ok(nodes.len())
+    }
+
+    /// Makes a code with which other machines can join; an `old` one is for release 0.1.2. `None` if the mesh has no key, or the daemon
+    /// is of a release without codes.
+    pub async fn join_code(&self, old: bool) -> Result<Option<JoinCode>, ClientError> {
+        let request = to_json(&JoinCodeRequest { old });
+        let answer = self.post("/v1/mesh/code", request).await?;
+        if matches!(answer.status, 404 | 409) {
+            return Ok(None);
+        }
+        self.json(answer)?.parse().map(Some)
+    }
+
+    /// Removes a dead member from the member list of this node.
+    pub async fn forget_member(&self, node_id: &str) -> Result<Forgotten, ClientError> {
+        let node_id = node_id.to_owned();
+        self.post_json("/v1/mesh/forget", &ForgetRequest { node_id })
+            .await
+    }
+
+    /// Gives all machines but one a new key. A request that is not confirmed only returns the plan.
+    pub async fn remove_machine(&self, request: &RemovalRequest) -> Result<Removal, ClientError> {
+        self.post_json("/v1/mesh/remove", request).await
+    }
+
+    /// Announces to the mesh that the machine of this node is about to sleep, or awake again.
+    pub async fn announce_sleep(&self, asleep: bool) -> Result<SleepAnswer, ClientError> {
+        let request = SleepRequest {
+            asleep,
+            ..SleepRequest::default()
+        };
+        self.post_json("/v1/mesh/sleep", &request).await
+    }
+
+    /// Wakes another machine, and waits until its node is back.
+    pub async fn wake(&self, machine: &str) -> Result<SleepAnswer, ClientError> {
+        let request = WakeRequest {
+            who: Some(machine.to_owned()),
+            ..WakeRequest::default()
+        };
+        self.post_json("/v1/mesh/wake", &request).await
+    }
+
+    pub(crate) async fn get_json<T>(&self, path: &str) -> Result<Json<'_, T>, ClientError> {
+        self.json(self.get(path).await?)
+    }
+
+    pub(crate) async fn post_json<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Result<T, ClientError> {
+        self.json(self.post(path, to_json(request)).await?)?.parse()
+    }
+
+    async fn post_query(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        stream: bool,
+    ) -> Result<StreamAnswer, ClientError> {
+        if stream {
+            self.post_for_stream(path, body).await
+        } else {
+            self.post(path, body).await.map(StreamAnswer::Whole)
+        }
+    }
+
+    fn receipt(&self, answer: DaemonAnswer) -> Result<Json<'_, DeletionReceipt>, ClientError> {
+        if matches!(answer.status, 404 | 405) {
+            let (url, feature) = (self.url().clone(), "delete data");
+            return Err(ClientError::Unsupported { url, feature });
+        }
+        self.json(answer)
+    }
+
+    fn json<T>(&self, answer: DaemonAnswer) -> Result<Json<'_, T>, ClientError> {
+        Ok(Json {
+            daemon: self,
+            body: self.success(answer)?,
+            kind: PhantomData,
+        })
+    }
+}
+
+/// The body of a request that is about the node that gets it.
+fn this_node() -> Value {
+    json!({"node_id": "self"})
+}
+
+pub(crate) fn to_json(request: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(request).expect("texts and numbers always make JSON")
+}

@@ -1,0 +1,59 @@
+//! Draining: a node gets no new requests for a while, and stays in the mesh.
+
+use crate::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT};
+use crate::error::ClientError;
+use crate::status::find_member;
+use astromesh_core::api::{DrainRequest, Drained};
+use maia::Url;
+use tokio::time::sleep;
+
+/// Drains the node with the name or id `who`, by default the daemon itself; without a `reason`, it ends the drain. With `now`, other nodes
+/// continue its answers, and its models are unloaded. Also returns the client for that node.
+///
+/// # Errors
+/// If there is no such node, or it rejects the request.
+pub async fn send(
+    who: Option<&str>,
+    reason: Option<&str>,
+    now: bool,
+    daemon: &DaemonClient,
+) -> Result<(Drained, DaemonClient), ClientError> {
+    let (mut node_id, mut url) = ("self".to_owned(), daemon.url().clone());
+    if let Some(who) = who {
+        let seen = daemon.status().await?;
+        let member = find_member(who, &seen, daemon)?;
+        match Url::lenient(&member.url) {
+            // The node accepts this from its own machine, and with the key from everywhere.
+            Ok(other) if !member.here => url = other,
+            _ => node_id.clone_from(&member.node_id),
+        }
+    }
+    let daemon = daemon.other_node(url);
+    let request = DrainRequest {
+        node_id,
+        drain: reason.is_some(),
+        reason: reason.unwrap_or_default().to_owned(),
+        now,
+    };
+    let drained = daemon.post_json("/v1/mesh/drain", &request).await?;
+    Ok((drained, daemon))
+}
+
+/// Waits until a drained node runs nothing, or until the timeout. Returns how many requests are left.
+///
+/// # Errors
+/// If the node does not respond.
+pub async fn wait_until_idle(daemon: &DaemonClient) -> Result<u32, ClientError> {
+    let mut was_idle = false;
+    loop {
+        let patience = daemon.time_left().min(POLL_TIMEOUT);
+        let requests = daemon.status_within(patience).await?.status.requests;
+        let running = requests.active.saturating_add(requests.forwarded);
+        // Another node may have sent one before it knew.
+        if running == 0 && was_idle || daemon.time_left() <= 2 * POLL_INTERVAL {
+            return Ok(running);
+        }
+        was_idle = running == 0;
+        sleep(POLL_INTERVAL).await;
+    }
+}
