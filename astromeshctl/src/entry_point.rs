@@ -1,9 +1,7 @@
 //! Runs the command of the command line, prints its result, and sets the exit code.
 
-use crate::exit::{CommandOutput, Exit};
+use crate::output::{CommandOutput, Exit, deliver};
 use crate::settings::CtlEnvironment;
-use astromesh_core::text::printable;
-use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 
 /// The program. The container image also calls it from `astromeshd`, to have one file for both.
@@ -32,27 +30,4 @@ fn answer() -> CommandOutput {
     // A pending name resolution must not delay the exit beyond --timeout.
     runtime.shutdown_background();
     outcome
-}
-
-/// Prints the outcome. Colours are removed unless stdout is a terminal.
-pub(crate) fn deliver(outcome: &CommandOutput) -> Exit {
-    let printed = outcome.answer.as_deref().map_or(Ok(()), |answer| {
-        let mut stdout = anstream::stdout().lock();
-        writeln!(stdout, "{answer}").and_then(|()| stdout.flush())
-    });
-    let print_error = |line: &str| {
-        // If stderr is closed, the error cannot be reported anywhere.
-        let _ = writeln!(io::stderr(), "{}", printable(line));
-    };
-    if let Some(remark) = &outcome.remark {
-        print_error(remark);
-    }
-    match printed {
-        // A closed pipe is no error: `astromeshctl … | head` closes it.
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            print_error(&format!("astromeshctl: cannot write the answer: {error}"));
-            Exit::Refused
-        }
-        _ => outcome.exit,
-    }
 }

@@ -20,51 +20,23 @@
 //! * `key client`: `{"token":"amc.…"}`
 //! * `healthcheck`: `{"healthy":true,"readiness":…}`, with the body of `GET /readyz`, or `null`
 
-pub mod exit;
+pub mod output;
 pub mod settings;
 
-mod agents;
-mod all_views;
-mod batch;
 mod command;
-mod conversation;
-mod deletion;
-mod doctor;
-mod drain;
+mod commands;
 mod entry_point;
-mod explanation;
-mod forget;
-mod health;
-mod invite;
-mod key;
-mod log_level;
-mod mesh;
-mod model_answer;
-mod models;
-mod nodes;
-mod overview;
-mod pull;
-mod remove;
-mod screen;
-mod service;
-mod shell_completion;
-mod sleep;
-mod system;
-mod table;
-mod terminal_chat;
-mod text;
-mod top;
-mod usage;
-mod watch;
-mod yield_machine;
+mod hints;
+mod terminal;
 
 use crate::command::{AgentsCommand, CommandLine, CtlCommand};
-use crate::conversation::Conversation;
-use crate::exit::{CommandError, CommandOutput};
+use crate::commands::run::conversation::Conversation;
+use crate::hints::hint;
+use crate::output::{CommandError, CommandOutput};
 use crate::settings::CtlEnvironment;
 use astromesh_client::client::{Credentials, DaemonClient};
 use astromesh_client::error::ClientError;
-use astromesh_core::arguments::Parsed;
+use astromesh_core::arguments::{self, Parsed};
 use astromesh_core::http::chain;
 use astromesh_core::text::printable;
 use std::ffi::OsString;
@@ -76,7 +48,7 @@ pub async fn run(
     arguments: impl IntoIterator<Item = impl Into<OsString>>,
     environment: &CtlEnvironment,
 ) -> CommandOutput {
-    let done = match command::parse(arguments) {
+    let done = match parse(arguments) {
         Ok(Parsed::Run(line)) => carry_out(&line, environment).await,
         Ok(Parsed::Say(text)) => Ok(CommandOutput::done(text)),
         Err(failure) => Err(failure),
@@ -103,19 +75,23 @@ async fn carry_out(
         Ok(DaemonClient::new(url, settings::timeout(line), credentials))
     };
     let mut outcome = match &line.command {
-        CtlCommand::Mesh(mesh) => mesh::run(&mesh.command, daemon()?, environment, line.json).await,
+        CtlCommand::Mesh(mesh) => {
+            commands::mesh::run(&mesh.command, daemon()?, environment, line.json).await
+        }
         CtlCommand::Agents(agents) => match agents.command {
-            AgentsCommand::List(_) => agents::show_all(&daemon()?, line.json).await,
+            AgentsCommand::List(_) => commands::agents::show_all(&daemon()?, line.json).await,
         },
-        CtlCommand::Models(_) => models::show_all(&daemon()?, line.json).await,
-        CtlCommand::Pull(wanted) => pull::run(wanted, &daemon()?, line.json).await,
-        CtlCommand::Usage(asked) => usage::show(*asked, &daemon()?, line.json).await,
-        CtlCommand::Forget(wanted) => deletion::run(wanted, &daemon()?, line.json).await,
-        CtlCommand::Batch(wanted) => batch::run(wanted, &daemon()?, line.json).await,
-        CtlCommand::Yield(wanted) => yield_machine::run(wanted, &daemon()?, line.json).await,
-        CtlCommand::Key(key) => key::run(&key.command, environment, line.json),
-        CtlCommand::Run(run) if terminal_chat::is_wanted(&run.query, line.json) => {
-            terminal_chat::hold(
+        CtlCommand::Models(_) => commands::models::show_all(&daemon()?, line.json).await,
+        CtlCommand::Pull(wanted) => commands::pull::run(wanted, &daemon()?, line.json).await,
+        CtlCommand::Usage(asked) => commands::usage::show(*asked, &daemon()?, line.json).await,
+        CtlCommand::Forget(wanted) => commands::forget::run(wanted, &daemon()?, line.json).await,
+        CtlCommand::Batch(wanted) => commands::batch::run(wanted, &daemon()?, line.json).await,
+        CtlCommand::Yield(wanted) => {
+            commands::yield_machine::run(wanted, &daemon()?, line.json).await
+        }
+        CtlCommand::Key(key) => commands::key::run(&key.command, environment, line.json),
+        CtlCommand::Run(run) if commands::run::chat::is_wanted(&run.query, line.json) => {
+            commands::run::chat::hold(
                 Conversation::new(run.agent.clone(), run.session.clone()),
                 run.explain,
                 &daemon()?,
@@ -124,19 +100,34 @@ async fn carry_out(
         }
         CtlCommand::Run(run) => {
             // The timeout begins with the daemon, not with a slow program that writes the query.
-            let query = agents::query(run)?;
+            let query = commands::run::query(run)?;
             let daemon = daemon()?.explaining(run.explain);
             let mut conversation = Conversation::new(run.agent.clone(), run.session.clone());
-            agents::ask(query, &mut conversation, &daemon, line.json).await
+            commands::run::agent::ask(query, &mut conversation, &daemon, line.json).await
         }
-        CtlCommand::Service(options) => service::run(&options.command),
-        CtlCommand::Completion(asked) => Ok(shell_completion::script(asked.shell)),
-        CtlCommand::Doctor(wanted) => doctor::run(wanted, &daemon()?, line.json).await,
-        CtlCommand::LogLevel(wanted) => log_level::set(&wanted.levels, &daemon()?, line.json).await,
-        CtlCommand::Healthcheck(_) => Ok(health::check(&daemon()?, line.json).await),
+        CtlCommand::Service(options) => commands::service::run(&options.command),
+        CtlCommand::Completion(asked) => Ok(commands::completion::script(asked.shell)),
+        CtlCommand::Doctor(wanted) => commands::doctor::run(wanted, &daemon()?, line.json).await,
+        CtlCommand::LogLevel(wanted) => {
+            commands::log_level::set(&wanted.levels, &daemon()?, line.json).await
+        }
+        CtlCommand::Healthcheck(_) => Ok(commands::healthcheck::check(&daemon()?, line.json).await),
     }?;
     if line.json {
         outcome.answer = outcome.answer.as_deref().map(printable);
     }
     Ok(outcome)
+}
+
+/// Reads the command line, without the program's name.
+///
+/// # Errors
+/// [`CommandError::Usage`], which names the argument.
+fn parse(
+    arguments: impl IntoIterator<Item = impl Into<OsString>>,
+) -> Result<Parsed<CommandLine>, CommandError> {
+    let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    let hint = hint(&arguments);
+    let parsed = arguments::parse("astromeshctl", env!("CARGO_PKG_VERSION"), arguments);
+    parsed.map_err(|error| hint.unwrap_or_else(|| error.into()))
 }

@@ -2,7 +2,7 @@
 //! local daemon, or the defaults.
 
 use crate::command::{CommandLine, CtlCommand, MeshCommand};
-use crate::exit::CommandError;
+use crate::output::CommandError;
 use astromesh_client::client::Credentials;
 use astromesh_core::error::ConfigError;
 use astromesh_core::http::chain;

@@ -1,0 +1,130 @@
+//! The command `forget`: deletes what the nodes keep about a client, or one session, and prints a receipt.
+
+use crate::command::ForgetOptions;
+use crate::output::{CommandError, CommandOutput, Exit};
+use crate::terminal::table::{self, Column, TableRow};
+use crate::terminal::text::{style, styled};
+use anstyle::Style;
+use astromesh_client::client::DaemonClient;
+use astromesh_core::api::{DeletionReceipt, NodeDeletion, grouped};
+use astromesh_core::text::{excerpt, one_line};
+use std::collections::BTreeMap;
+
+/// How many nodes with the same problem are named.
+const MAX_NAMED: usize = 5;
+
+/// Deletes the data on all nodes.
+///
+/// # Errors
+/// If the options name neither a client nor a session, or the daemon does not respond or returns an error.
+pub(crate) async fn run(
+    wanted: &ForgetOptions,
+    daemon: &DaemonClient,
+    json: bool,
+) -> Result<CommandOutput, CommandError> {
+    let (body, what) = match wanted {
+        ForgetOptions {
+            client: Some(client),
+            session: None,
+            agent: None,
+        } => (
+            daemon.delete_client_data(client).await?,
+            format!("data of the client {}", one_line(client)),
+        ),
+        ForgetOptions {
+            client: None,
+            session: Some(session),
+            agent: Some(agent),
+        } => {
+            let what = format!("session {} of {}", one_line(session), one_line(agent));
+            (daemon.delete_session(agent, session).await?, what)
+        }
+        _ => {
+            let why = "expected --client NAME, or --session ID with --agent NAME".to_owned();
+            let name = "forget";
+            return Err(CommandError::Setting { name, why });
+        }
+    };
+    let receipt = body.parse()?;
+    let output = CommandOutput::done(match json {
+        true => body.text()?,
+        false => render(&receipt, &what, wanted.client.is_some()),
+    });
+    let failed = receipt
+        .nodes
+        .iter()
+        .any(|node| node.trouble.is_some() && !node.pending);
+    Ok(match failed {
+        true => output.but(Exit::Refused, "not all nodes have deleted the data"),
+        false => output,
+    })
+}
+
+fn render(receipt: &DeletionReceipt, what: &str, is_client: bool) -> String {
+    const COLUMNS: [Column; 5] = [
+        Column::left("NODE"),
+        Column::right("SESSIONS"),
+        Column::right("RUNS"),
+        Column::right("REQUESTS"),
+        Column::right("BATCHES"),
+    ];
+    let has_batches = receipt.nodes.iter().any(|node| node.batches > 0);
+    let columns = COLUMNS.len() - usize::from(!has_batches);
+    let row = |node: &NodeDeletion| {
+        let numbers = [node.sessions, node.runs, node.requests, node.batches];
+        let numbers = numbers
+            .iter()
+            .take(columns - 1)
+            .map(|number| grouped(*number));
+        TableRow {
+            cells: [one_line(&node.node)].into_iter().chain(numbers).collect(),
+            style: Style::new(),
+        }
+    };
+    let has_deleted =
+        |node: &&NodeDeletion| [node.sessions, node.runs, node.requests, node.batches] != [0; 4];
+    let rows: Vec<_> = receipt.nodes.iter().filter(has_deleted).map(row).collect();
+    let mut parts = vec![match rows.is_empty() {
+        true if is_client => {
+            format!("No node has {what}; astromeshctl usage --days 400 lists the clients")
+        }
+        true => format!("No node has {what}, or it belongs to another client"),
+        false => format!(
+            "Deleted {what}:\n\n{}\n",
+            table::render(&COLUMNS[..columns], &rows)
+        ),
+    }];
+    parts.extend(troubles(&receipt.nodes));
+    if receipt.nodes.iter().any(|node| node.unnamed_sessions > 0) {
+        let line = "! Some sessions were stored by earlier releases, without their client: they end when they are unused for spec.limits.session_timeout";
+        parts.push(styled(style("suspect"), line));
+    }
+    let rest =
+        "Not deleted: what model servers, servers of agents, log files, metrics and traces have";
+    parts.push(styled(Style::new().dimmed(), rest));
+    parts.join("\n")
+}
+
+/// A line for each problem, with the nodes that have it.
+fn troubles(nodes: &[NodeDeletion]) -> impl Iterator<Item = String> {
+    let mut troubles = BTreeMap::<_, Vec<String>>::new();
+    for node in nodes {
+        if let Some(trouble) = &node.trouble {
+            let names = troubles.entry((node.pending, trouble)).or_default();
+            names.push(one_line(&node.node));
+        }
+    }
+    troubles.into_iter().map(|((is_pending, trouble), names)| {
+        let more = match names.len().checked_sub(MAX_NAMED) {
+            None | Some(0) => String::new(),
+            Some(more) => format!(" and {more} more"),
+        };
+        let names = names[..names.len().min(MAX_NAMED)].join(", ");
+        let next = match is_pending {
+            true => "the data there is deleted when the node is back",
+            false => "run the command again when that is solved",
+        };
+        let line = format!("! {names}{more}: {}; {next}", excerpt(trouble));
+        styled(style(if is_pending { "suspect" } else { "dead" }), &line)
+    })
+}

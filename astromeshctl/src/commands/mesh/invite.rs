@@ -1,0 +1,101 @@
+//! The command `mesh invite`: prints the commands that start another node of the same mesh.
+
+use crate::output::{CommandError, CommandOutput};
+use crate::settings::CtlEnvironment;
+use crate::terminal::text::list;
+use astromesh_client::client::DaemonClient;
+use astromesh_client::status::mesh_of;
+use astromesh_core::api::MemberStatus;
+use astromesh_core::mesh_summary::shell_word;
+use astromesh_core::text::one_line;
+use maia::Url;
+use std::io::{self, IsTerminal};
+
+/// Returns a code for people. `None` if the mesh has no key, or the daemon is of a release without codes.
+async fn new_code(daemon: &DaemonClient, old: bool) -> Result<Option<CommandOutput>, CommandError> {
+    let Some(code) = daemon.join_code(old).await? else {
+        return Ok(None);
+    };
+    let mut text = format!(
+        "For {} minutes, other machines can join with:\n\n    astromeshd --join {}",
+        code.seconds / 60,
+        one_line(&code.code)
+    );
+    if !code.others.is_empty() {
+        text += &format!("\n\nIf that fails: {}", list(&code.others, ", "));
+    }
+    let output = CommandOutput::done(text);
+    Ok(Some(match old {
+        true => output.remarking(
+            "astromeshctl: programs that listen in this network can get the key of the mesh with such a code. Newer releases need no --old",
+        ),
+        false => output,
+    }))
+}
+
+/// Prints a code for people; an `old` one is for machines with release 0.1.2. Scripts get shell commands for the next machine, with the key.
+///
+/// # Errors
+/// If the daemon does not answer, or the key is not valid, or the mesh has one and this program does not.
+pub(crate) async fn run(
+    daemon: &DaemonClient,
+    environment: &CtlEnvironment,
+    old: bool,
+    json: bool,
+) -> Result<CommandOutput, CommandError> {
+    if !json
+        && (old || io::stdout().is_terminal())
+        && let Some(code) = new_code(daemon, old).await?
+    {
+        return Ok(code);
+    }
+    let seen = daemon.status().await?;
+    let mesh = mesh_of(&seen, daemon)?;
+    let keys = environment.keys()?;
+    let has_key = |member: &MemberStatus| member.here && !member.keys.is_empty();
+    if keys.is_none() && mesh.members.iter().any(has_key) {
+        return Err(CommandError::Setting {
+            name: "ASTROMESH_KEY",
+            why: "is not set, and the new node needs the key of this mesh; set it or ASTROMESH_KEY_FILE as on the nodes".to_owned(),
+        });
+    }
+    // The URL becomes part of a shell command, so it must be nothing else.
+    let seed = Url::new(&seen.status.node.url);
+    let seed = seed.map_err(|invalid| daemon.strange(&invalid.to_string()))?;
+    let variables = [
+        ("ASTROMESH_MESH_ENABLED", "true".to_owned()),
+        ("ASTROMESH_SEEDS", seed.to_string()),
+        ("ASTROMESH_MESH_NAME", mesh.name.clone()),
+        (
+            "ASTROMESH_KEY",
+            keys.map_or(String::new(), |keys| keys.expose()),
+        ),
+    ];
+    // An older release reports no name.
+    let variables = variables.into_iter().filter(|(_, value)| !value.is_empty());
+    let outcome = CommandOutput::done(match json {
+        true => {
+            let variables: serde_json::Map<_, _> = variables
+                .map(|(name, value)| (name.to_owned(), value.into()))
+                .collect();
+            serde_json::Value::from(variables).to_string()
+        }
+        false => {
+            let lines = variables
+                .map(|(name, value)| format!("export {name}={}", shell_word(&one_line(&value))));
+            let lines: Vec<String> = lines.chain(["astromeshd".to_owned()]).collect();
+            lines.join("\n")
+        }
+    });
+    Ok(if seed.is_loopback() {
+        outcome.remarking(format!(
+            "astromeshctl: other machines cannot reach {seed}: first set spec.api.host (--host) of this node to its address in your network"
+        ))
+    } else if keys.is_none() {
+        outcome.remarking(
+            "astromeshctl: this mesh has no key: every program that reaches a node can join it",
+        )
+    } else {
+        outcome
+    })
+}

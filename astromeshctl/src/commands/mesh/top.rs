@@ -1,0 +1,139 @@
+//! `mesh top`: the requests in flight at each node, now and in the last ten minutes.
+
+use crate::output::{CommandError, CommandOutput};
+use crate::terminal::table::{self, Column, TableRow};
+use crate::terminal::terminal_size;
+use crate::terminal::text::{style, warnings};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
+use astromesh_core::api::{MemberStatus, MeshStatus};
+use astromesh_core::mesh_summary::{by_number, has_load, has_machine_load, shown_status, tally};
+use astromesh_core::text::one_line;
+use std::cmp::Reverse;
+use std::io::Write;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How often the table is drawn again.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// How many samples the daemon keeps, and how many of them one character stands for.
+const SAMPLES: usize = 60;
+const SAMPLES_IN_ONE: usize = 2;
+
+/// Erases the terminal.
+const ERASE: &str = "\x1b[H\x1b[2J";
+
+/// Shows the busiest nodes until Ctrl-C. Without a terminal, or with `json`, it prints them once.
+///
+/// # Errors
+/// If the daemon does not respond, or returns an error.
+pub(crate) async fn run(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
+    tokio::select! {
+        shown = show(daemon, json) => shown,
+        // If the signal is not available, the system ends the program.
+        Ok(()) = tokio::signal::ctrl_c() => Ok(CommandOutput::silent()),
+    }
+}
+
+async fn show(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
+    loop {
+        let daemon = daemon.again();
+        let body = daemon.status_with_recent_load().await?;
+        let status = body.parse()?;
+        let url = daemon.url().clone();
+        let mesh = status.mesh.ok_or(ClientError::MeshOff { url })?;
+        if json {
+            return Ok(CommandOutput::done(body.text()?));
+        }
+        let Some((_, lines)) = terminal_size() else {
+            return Ok(CommandOutput::done(render(&mesh, usize::MAX)));
+        };
+        let text = format!("{ERASE}{}\n", render(&mesh, lines));
+        let mut stdout = anstream::stdout().lock();
+        let written = stdout.write_all(text.as_bytes());
+        if written.and_then(|()| stdout.flush()).is_err() {
+            return Ok(CommandOutput::silent());
+        }
+        drop(stdout);
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Formats the busiest nodes, in at most `lines` lines.
+fn render(mesh: &MeshStatus, lines: usize) -> String {
+    const COLUMNS: [Column; 6] = [
+        Column::left("NODE"),
+        Column::left("STATUS"),
+        Column::right("REQS"),
+        Column::right("QUEUED"),
+        Column::left("LAST 10 MINUTES"),
+        Column::right("CPU"),
+    ];
+    let mut members: Vec<&MemberStatus> = mesh.members.iter().collect();
+    members.sort_by_cached_key(|member| (Reverse(member.active_requests), by_number(&member.name)));
+    let samples = members.iter().flat_map(|member| &member.recent_requests);
+    let most = samples.copied().max().unwrap_or(0);
+    let row = |member: &&MemberStatus| TableRow {
+        cells: vec![
+            one_line(&member.name),
+            one_line(shown_status(member)),
+            match has_load(member) {
+                true => member.active_requests.to_string(),
+                false => "-".to_owned(),
+            },
+            member.queued_requests.to_string(),
+            bars(&member.recent_requests, most),
+            match has_machine_load(member) {
+                true => format!("{:.0}%", member.cpu_percent),
+                false => "-".to_owned(),
+            },
+        ],
+        style: style(shown_status(member)),
+    };
+    let warnings = warnings(mesh);
+    let room = lines.saturating_sub(warnings.len() + 6).max(3);
+    let rows: Vec<TableRow> = members.iter().take(room).map(row).collect();
+    let mut parts = vec![tally(mesh), String::new(), table::render(&COLUMNS, &rows)];
+    if members.len() > room {
+        parts.push(format!("and {} more", members.len() - room));
+    }
+    if !warnings.is_empty() {
+        parts.push(String::new());
+        parts.extend(warnings);
+    }
+    parts.join("\n")
+}
+
+/// Draws samples as bars. The highest one stands for `most` requests.
+fn bars(samples: &[u32], most: u32) -> String {
+    const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+    let missing = (SAMPLES - samples.len().min(SAMPLES)) / SAMPLES_IN_ONE;
+    let highest = BARS.len() - 1;
+    let bar = |samples: &[u32]| {
+        let load = samples.iter().copied().max().unwrap_or(0);
+        // Each load that is not 0 is higher than none.
+        let height = (load as usize * highest).div_ceil(most.max(1) as usize);
+        BARS[height.min(highest)]
+    };
+    // The last character stands for the latest samples.
+    let latest_first = samples.rchunks(SAMPLES_IN_ONE).map(bar);
+    let bars: Vec<char> = latest_first.collect();
+    let space = std::iter::repeat_n(' ', missing);
+    space.chain(bars.into_iter().rev()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bars_show_the_latest_load_at_the_right() {
+        assert_eq!(
+            bars(&[0, 0, 1, 0, 100, 50], 100),
+            format!("{}▁▂█", " ".repeat(27))
+        );
+        assert_eq!(bars(&[0; SAMPLES], 0), "▁".repeat(30));
+        assert_eq!(bars(&[], 7), " ".repeat(30));
+    }
+}

@@ -1,0 +1,155 @@
+//! The command `run` with the name of an agent.
+
+use crate::commands::run::conversation::Conversation;
+use crate::commands::run::{explanation, model, screen};
+use crate::output::{CommandError, CommandOutput};
+use astromesh_client::answer_stream::StreamedAnswer;
+use astromesh_client::client::{DaemonAnswer, DaemonClient, StreamAnswer};
+use astromesh_client::error::ClientError;
+use astromesh_client::member_views;
+use astromesh_core::api::{AGENT_SERVER_HEADER, ROUTED_TO_HEADER, RunAnswer, RunRequest};
+use astromesh_core::mesh_summary::count;
+use astromesh_core::text::{excerpt, one_line, printable};
+use percent_encoding::percent_decode;
+
+/// Runs an agent, or asks a model if there is no such agent. The conversation goes on with the next call.
+///
+/// # Errors
+/// If the daemon does not respond, no available node hosts the agent, or the run fails.
+pub(crate) async fn ask(
+    query: String,
+    conversation: &mut Conversation,
+    daemon: &DaemonClient,
+    json: bool,
+) -> Result<CommandOutput, CommandError> {
+    if !conversation.messages.is_empty() {
+        return model::ask(&query, conversation, daemon, json).await;
+    }
+
+    // The agent's own server gets the request as it is, and may stream in a form that programs behind a pipe do not expect.
+    let is_live = !json && screen::is_live();
+    let request = RunRequest {
+        query: query.clone(),
+        session_id: conversation.session.clone(),
+        context: None,
+        stream: is_live,
+    };
+    let answer = daemon.run_agent(&conversation.agent, &request).await?;
+    let headers = match &answer {
+        StreamAnswer::Events(headers, _) => headers.clone(),
+        StreamAnswer::Whole(answer) => answer.headers.clone(),
+    };
+    let explanation = explanation::render(&headers);
+    let ran_by = headers.get(ROUTED_TO_HEADER);
+    let server = headers.get(AGENT_SERVER_HEADER);
+    let mut result = match answer {
+        StreamAnswer::Events(_, events) => screen::read(*events, true).await,
+        StreamAnswer::Whole(answer) => read_whole(answer, daemon, json),
+    };
+    if let (Some(server), Err(CommandError::Client(ClientError::Refused { status, detail, .. }))) =
+        (server, &result)
+    {
+        result = Err(CommandError::Client(ClientError::Agent {
+            server: one_line(&String::from_utf8_lossy(server.as_bytes())),
+            status: *status,
+            detail: detail.clone(),
+        }));
+    }
+    if let Err(CommandError::Client(ClientError::Refused {
+        status: 404,
+        detail,
+        ..
+    })) = &mut result
+    {
+        let no_model = match model::ask(&query, conversation, daemon, json).await {
+            // Without this service, a node has no models.
+            Err(CommandError::Client(ClientError::Refused {
+                status: 404 | 403,
+                detail,
+                ..
+            })) => detail,
+            answer => return answer,
+        };
+        let errors = errors_elsewhere(&conversation.agent, daemon).await;
+        *detail += &match errors.is_empty() {
+            true => format!(
+                ", and there is no such model: {no_model} (astromeshctl pull MODEL gets one)"
+            ),
+            false => errors,
+        };
+    }
+    let (answer, mut remarks) = match (result, explanation) {
+        (Ok(answer), explanation) => (answer, Vec::from_iter(explanation)),
+        (Err(failure), Some(explanation)) => {
+            let outcome = CommandOutput::from(failure);
+            let reason = outcome.remark.clone().unwrap_or_default();
+            return Ok(outcome.remarking(format!("{explanation}\n{reason}")));
+        }
+        (Err(failure), None) => return Err(failure),
+    };
+    let mut run = answer.run.unwrap_or_default();
+    if let Some(node) = ran_by.filter(|_| run.node.is_empty()) {
+        let node = percent_decode(node.as_bytes()).decode_utf8_lossy();
+        run.node = node.into_owned();
+    }
+    if !run.session_id.is_empty() {
+        conversation.session = Some(run.session_id.clone());
+    }
+    remarks.extend(run.steps.iter().filter_map(screen::tool_step));
+    remarks.push(run_summary(&run));
+    let output = CommandOutput {
+        answer: answer.text,
+        ..CommandOutput::silent()
+    };
+    Ok(output.remarking(remarks.join("\n")))
+}
+
+/// Reads a response that is no stream.
+fn read_whole(
+    answer: DaemonAnswer,
+    daemon: &DaemonClient,
+    as_json: bool,
+) -> Result<StreamedAnswer, CommandError> {
+    let body = daemon.success(answer)?;
+    let run: RunAnswer = daemon.read(&body)?;
+    let text = match as_json {
+        true => daemon.text(&body)?,
+        false => printable(&run.answer),
+    };
+    Ok(StreamedAnswer {
+        text: Some(text),
+        run: Some(run),
+        ..StreamedAnswer::default()
+    })
+}
+
+/// Returns the errors in the files of an agent on other nodes. The daemon only names those on its own.
+async fn errors_elsewhere(agent: &str, daemon: &DaemonClient) -> String {
+    let Some((node, views)) = member_views::ask_nodes(daemon).await else {
+        return String::new();
+    };
+    let errors = member_views::rejected_files(&views, &node).into_iter();
+    let errors = errors.filter(|(name, _)| name == agent);
+    errors
+        .map(|(_, error)| format!("; {}", excerpt(&error)))
+        .collect()
+}
+
+/// Says who ran it, with what is known of the run.
+fn run_summary(answer: &RunAnswer) -> String {
+    let part = |name: &str, value: &str| {
+        (!value.is_empty()).then(|| format!("{name} {}", one_line(value)))
+    };
+    let tokens = answer.usage.total_tokens;
+    let parts = [
+        part("model", &answer.model),
+        part("session", &answer.session_id),
+        (!answer.model.is_empty()).then(|| count(tokens, "token")),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    let node = one_line(&answer.node);
+    match parts.is_empty() {
+        true => format!("{node} ran it"),
+        false => format!("{node} ran it ({})", parts.join(", ")),
+    }
+}

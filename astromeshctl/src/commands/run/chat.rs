@@ -1,0 +1,87 @@
+//! The command `run` without a query, on a terminal: one question after the other, until Ctrl-D or `/bye`.
+
+use crate::commands::run::conversation::Conversation;
+use crate::commands::run::{agent, screen};
+use crate::output::{CommandError, CommandOutput, deliver};
+use astromesh_client::client::DaemonClient;
+use std::io::{self, BufRead, IsTerminal, Write};
+use tokio::signal::ctrl_c;
+use tokio::task::spawn_blocking;
+
+/// Whether somebody sits at a terminal and has not asked anything yet.
+pub(crate) fn is_wanted(query: &[String], json: bool) -> bool {
+    query.is_empty() && !json && screen::is_live() && io::stdin().is_terminal()
+}
+
+/// Answers questions until the end of the input. A failed answer is reported, and the next question can be asked.
+///
+/// # Errors
+/// If the terminal cannot be read.
+pub(crate) async fn hold(
+    mut conversation: Conversation,
+    explain: bool,
+    daemon: &DaemonClient,
+) -> Result<CommandOutput, CommandError> {
+    // If stderr is closed, nobody reads this.
+    let _ = writeln!(io::stderr(), "/bye ends the conversation");
+
+    while let Some(query) = next_question().await? {
+        let daemon = daemon.again().explaining(explain);
+        let answer = agent::ask(query, &mut conversation, &daemon, false);
+        tokio::select! {
+            answer = answer => {
+                deliver(&answer.unwrap_or_else(CommandOutput::from));
+            }
+            // Only the answer ends.
+            _ = ctrl_c() => end_line(),
+        }
+    }
+    Ok(CommandOutput::silent())
+}
+
+/// Reads a question: a line, or several between `"""`. `None` at the end of the conversation.
+async fn next_question() -> Result<Option<String>, CommandError> {
+    const QUOTES: &str = "\"\"\"";
+    let (mut text, mut prompt) = (String::new(), ">>> ");
+    loop {
+        let line = tokio::select! {
+            line = spawn_blocking(move || read_line(prompt)) => line.expect("reading does not panic"),
+            _ = ctrl_c() => Ok(String::new()),
+        };
+        let line = line.map_err(|error| CommandError::Setting {
+            name: "standard input",
+            why: error.to_string(),
+        })?;
+        if line.is_empty() {
+            end_line();
+            return Ok(None);
+        }
+        text += &line;
+        let query = match text.trim().strip_prefix(QUOTES) {
+            Some(lines) => lines.strip_suffix(QUOTES),
+            None => Some(text.trim()),
+        };
+        match query {
+            Some("/bye" | "/exit") => return Ok(None),
+            Some("") => text.clear(),
+            Some(query) => return Ok(Some(query.to_owned())),
+            None => prompt = "... ",
+        }
+    }
+}
+
+/// Returns a line with its end, or nothing at the end of the input.
+fn read_line(prompt: &str) -> io::Result<String> {
+    let mut stdout = io::stdout();
+    write!(stdout, "{prompt}")?;
+    stdout.flush()?;
+    let mut line = Vec::new();
+    io::stdin().lock().read_until(b'\n', &mut line)?;
+    Ok(String::from_utf8_lossy(&line).into_owned())
+}
+
+/// What the terminal shows next begins a line.
+fn end_line() {
+    // If the terminal is closed, nobody sees this.
+    let _ = writeln!(io::stdout());
+}

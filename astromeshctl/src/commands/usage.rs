@@ -1,0 +1,127 @@
+//! The command `usage`: who has used how much of the models.
+
+use crate::command::UsageOptions;
+use crate::output::{CommandError, CommandOutput};
+use crate::terminal::table::{self, Column, TableRow};
+use crate::terminal::text::{style, styled};
+use anstyle::Style;
+use astromesh_client::client::DaemonClient;
+use astromesh_core::api::{UsageList, UsageRow, grouped};
+use astromesh_core::spreadsheet::add_line;
+use astromesh_core::text::one_line;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+/// Shows what each client has used in the last days, today included.
+///
+/// # Errors
+/// If the daemon does not respond, or returns an error; or if two formats are wanted.
+pub(crate) async fn show(
+    wanted: UsageOptions,
+    daemon: &DaemonClient,
+    json: bool,
+) -> Result<CommandOutput, CommandError> {
+    let UsageOptions { days, csv } = wanted;
+    if csv && json {
+        return Err(CommandError::Setting {
+            name: "--csv",
+            why: "cannot be combined with --json; leave one of them out".to_owned(),
+        });
+    }
+    let body = daemon.usage(days).await?;
+    let usage = body.parse()?;
+    if json {
+        return Ok(CommandOutput::done(body.text()?));
+    }
+    let gaps = usage.gaps().map(|gap| format!("! {}", one_line(&gap)));
+    if csv {
+        let table = CommandOutput::done(spreadsheet(&usage).trim_end());
+        let notes: Vec<String> = gaps.chain(starts(&usage, days)).collect();
+        return Ok(match notes.is_empty() {
+            true => table,
+            false => table.remarking(notes.join("\n")),
+        });
+    }
+    let mut parts = vec![table(&usage.totals())];
+    parts.extend(gaps.map(|line| styled(style("suspect"), &line)));
+    parts.extend(starts(&usage, days).map(|line| styled(Style::new().dimmed(), &line)));
+    Ok(CommandOutput::done(parts.join("\n")))
+}
+
+/// A line for each day or month, node, client and model. All numbers are whole, because a point means thousands or a date in some
+/// countries.
+fn spreadsheet(usage: &UsageList) -> String {
+    let names = [
+        "date",
+        "node",
+        "client",
+        "model",
+        "requests",
+        "prompt_tokens",
+        "completion_tokens",
+        "server_seconds",
+    ];
+    let mut table = String::new();
+    add_line(&mut table, &names.map(str::to_owned));
+    for node in &usage.nodes {
+        for row in node.rows.iter().filter(|row| row.requests > 0) {
+            let date = match row.month {
+                true => row.day.get(..7).unwrap_or(&row.day),
+                false => &row.day,
+            };
+            let fields = [
+                one_line(date),
+                one_line(&node.node),
+                one_line(&row.client),
+                one_line(&row.model),
+                row.requests.to_string(),
+                row.prompt_tokens.to_string(),
+                row.completion_tokens.to_string(),
+                format!("{:.0}", row.server_seconds),
+            ];
+            add_line(&mut table, &fields);
+        }
+    }
+    table
+}
+
+fn table(totals: &[UsageRow]) -> String {
+    const COLUMNS: [Column; 7] = [
+        Column::left("CLIENT"),
+        Column::left("MODEL"),
+        Column::right("REQUESTS"),
+        Column::right("PROMPT"),
+        Column::right("COMPLETION"),
+        Column::left("SERVER TIME"),
+        Column::left("NOW"),
+    ];
+    let row = |row: &UsageRow| TableRow {
+        cells: vec![
+            one_line(&row.client),
+            one_line(&row.model),
+            grouped(row.requests),
+            grouped(row.prompt_tokens),
+            grouped(row.completion_tokens),
+            row.time(),
+            row.now(),
+        ],
+        style: Style::new(),
+    };
+    match totals {
+        [] => "Nobody has used a model".to_owned(),
+        _ => table::render(&COLUMNS, &totals.iter().map(row).collect::<Vec<_>>()),
+    }
+}
+
+/// Says of each node that has not counted for all the time since when it does.
+fn starts(usage: &UsageList, days: u32) -> impl Iterator<Item = String> {
+    let today = Timestamp::now().to_zoned(TimeZone::system()).start_of_day();
+    let today = today.map_or(0, |today| today.timestamp().as_second());
+    let first = today - i64::from(days - 1) * 86_400;
+    let nodes = usage.nodes.iter().filter(|node| node.trouble.is_none());
+    nodes.filter_map(move |node| {
+        let since = Timestamp::from_second(node.since as i64).ok()?;
+        let name = one_line(&node.node);
+        (since.as_second() > first).then(|| format!("{name} counts since {since}"))
+    })
+}

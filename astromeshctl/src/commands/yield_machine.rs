@@ -1,0 +1,91 @@
+//! `yield`: the user of this machine needs it. The service of the node sees no programs of users, so this command watches them.
+
+use crate::command::YieldOptions;
+use crate::output::{CommandError, CommandOutput};
+use crate::terminal::{reader_is_gone, told_to_end};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::drain;
+use astromesh_core::text::one_line;
+use astromesh_host::processes;
+use std::io::Write;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+/// How often the command looks whether the program runs.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Frees the machine, or gives it back.
+///
+/// # Errors
+/// If the daemon does not respond or refuses, or the system does not list its programs.
+pub(crate) async fn run(
+    wanted: &YieldOptions,
+    daemon: &DaemonClient,
+    json: bool,
+) -> Result<CommandOutput, CommandError> {
+    let Some(program) = &wanted.program else {
+        return Ok(CommandOutput::done(set(!wanted.end, daemon, json).await?));
+    };
+    if wanted.end {
+        return Err(CommandError::Setting {
+            name: "--end",
+            why: "not possible with --while, which ends with Ctrl-C".to_owned(),
+        });
+    }
+    let mut is_free = false;
+    let ended = tokio::select! {
+        ended = follow(program, &mut is_free, daemon, json) => ended,
+        () = reader_is_gone() => Ok(()),
+        () = told_to_end() => Ok(()),
+    };
+    if is_free {
+        print(&set(false, &daemon.again(), json).await?);
+    }
+    ended.map(|()| CommandOutput::silent())
+}
+
+/// Frees the machine whenever the program runs.
+async fn follow(
+    program: &str,
+    is_free: &mut bool,
+    daemon: &DaemonClient,
+    json: bool,
+) -> Result<(), CommandError> {
+    loop {
+        let name = program.to_owned();
+        let runs = spawn_blocking(move || processes::is_running(&name)).await;
+        let runs = runs
+            .expect("it does not panic")
+            .map_err(|reason| CommandError::Setting {
+                name: "--while",
+                why: reason,
+            })?;
+        if runs != *is_free {
+            let text = set(runs, &daemon.again(), json).await?;
+            *is_free = runs;
+            print(&text);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Whether the machine is free for its user from now on.
+async fn set(is_free: bool, daemon: &DaemonClient, json: bool) -> Result<String, CommandError> {
+    // The others are not told for which program.
+    let reason = is_free.then_some("its user needs it");
+    let (drained, _) = drain::send(None, reason, is_free, daemon).await?;
+    let name = one_line(&drained.name);
+    Ok(match (json, is_free) {
+        (true, _) => serde_json::json!(drained).to_string(),
+        (false, true) => {
+            format!("{name} runs no models now; astromeshctl yield --end gives the machine back")
+        }
+        (false, false) => format!("{name} gets requests again"),
+    })
+}
+
+fn print(line: &str) {
+    // Without a reader, the command ends soon.
+    drop(writeln!(anstream::stdout(), "{line}"));
+}
