@@ -1,6 +1,6 @@
 //! Hints for common mistakes on the command line, such as the commands of other programs.
 
-use crate::command::MeshCommand;
+use crate::commands::mesh::MeshCommand;
 use crate::output::CommandError;
 use argh::SubCommands;
 use std::ffi::OsString;

@@ -6,10 +6,13 @@ use astromesh_core::text::printable;
 use astromesh_host::service::ServiceError;
 use std::io::{self, ErrorKind, Write};
 
+/// What each command returns.
+pub(crate) type CommandResult = Result<CommandOutput, CommandError>;
+
 /// The exit codes. Scripts rely on these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Exit {
+pub(crate) enum Exit {
     /// Success.
     Done = 0,
     /// The daemon refused or failed, or there is a bug.
@@ -26,7 +29,7 @@ pub enum Exit {
 
 impl Exit {
     /// Returns the number for the shell.
-    pub fn code(self) -> u8 {
+    pub(crate) fn code(self) -> u8 {
         self as u8
     }
 }
@@ -34,18 +37,18 @@ impl Exit {
 /// The output of a command and its exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub struct CommandOutput {
+pub(crate) struct CommandOutput {
     /// The text for stdout, without the last line break.
-    pub answer: Option<String>,
+    pub(crate) answer: Option<String>,
     /// The text for stderr, without the last line break.
-    pub remark: Option<String>,
+    pub(crate) remark: Option<String>,
     /// The exit code.
-    pub exit: Exit,
+    pub(crate) exit: Exit,
 }
 
 impl CommandOutput {
     /// Success, with this text for stdout.
-    pub fn done(answer: impl Into<String>) -> Self {
+    pub(crate) fn done(answer: impl Into<String>) -> Self {
         Self {
             answer: Some(answer.into()),
             remark: None,
@@ -54,7 +57,7 @@ impl CommandOutput {
     }
 
     /// Success without output.
-    pub fn silent() -> Self {
+    pub(crate) fn silent() -> Self {
         Self {
             answer: None,
             remark: None,
@@ -63,7 +66,7 @@ impl CommandOutput {
     }
 
     /// Adds a text for stderr.
-    pub fn remarking(self, remark: impl Into<String>) -> Self {
+    pub(crate) fn remarking(self, remark: impl Into<String>) -> Self {
         Self {
             remark: Some(remark.into()),
             ..self
@@ -71,7 +74,7 @@ impl CommandOutput {
     }
 
     /// Changes the exit code, and adds the reason for stderr.
-    pub fn but(self, exit: Exit, why: &str) -> Self {
+    pub(crate) fn but(self, exit: Exit, why: &str) -> Self {
         Self {
             exit,
             ..self.remarking(complaint(why))
@@ -106,7 +109,7 @@ fn complaint(why: &str) -> String {
 
 /// Why a command failed. Text from the network must be escaped before it is put in here, because it is printed to a terminal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CommandError {
+pub(crate) enum CommandError {
     /// The command line is wrong.
     #[error(transparent)]
     Usage(#[from] UsageError),
@@ -133,6 +136,9 @@ pub enum CommandError {
         /// The error message.
         why: String,
     },
+    /// The runtime cannot be started.
+    #[error("cannot start: {0}")]
+    Start(String),
     /// The output cannot be written.
     #[error("cannot write the answer: {why}")]
     Unwritable {
@@ -143,7 +149,7 @@ pub enum CommandError {
 
 impl CommandError {
     /// Returns the exit code for this failure.
-    pub fn exit(&self) -> Exit {
+    pub(crate) fn exit(&self) -> Exit {
         match self {
             Self::Usage(_) | Self::Setting { .. } | Self::Key(_) => Exit::Usage,
             Self::Client(
@@ -153,9 +159,11 @@ impl CommandError {
                 | ClientError::StreamInterrupted(_),
             ) => Exit::Unreachable,
             Self::Client(ClientError::MeshOff { .. }) => Exit::MeshOff,
-            Self::Client(_) | Self::Service(_) | Self::Unclear { .. } | Self::Unwritable { .. } => {
-                Exit::Refused
-            }
+            Self::Client(_)
+            | Self::Service(_)
+            | Self::Unclear { .. }
+            | Self::Start(_)
+            | Self::Unwritable { .. } => Exit::Refused,
         }
     }
 }

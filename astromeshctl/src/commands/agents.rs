@@ -1,10 +1,12 @@
 //! The command `agents list`: all agents, and the nodes that host them.
 
-use crate::output::{CommandError, CommandOutput};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::terminal_width;
 use crate::terminal::text::{list, style, styled};
 use anstyle::Style;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::member_views;
 use astromesh_core::agent::FILE_SUFFIX;
@@ -17,17 +19,35 @@ use std::collections::BTreeSet;
 /// The built-in agent.
 const ECHO: &str = "echo";
 
+/// Shows the agents of the mesh.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "agents", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// the command
+    #[argh(subcommand)]
+    command: AgentsCommand,
+}
+
+/// The commands of `agents`.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand)]
+enum AgentsCommand {
+    /// `agents list`
+    List(AgentsList),
+}
+
 /// Shows all agents and the nodes that host them.
-///
-/// # Errors
-/// If the daemon does not respond, or returns an error.
-pub(crate) async fn show_all(
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "list", help_triggers("-h", "--help"))]
+struct AgentsList {}
+
+/// Shows all agents and the nodes that host them.
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
+    let AgentsCommand::List(_) = options.command;
     let body = daemon.agents().await?;
     let agents = body.parse()?;
-    if json {
+    if context.json {
         return Ok(CommandOutput::done(body.text()?));
     }
     let has_own = agents.agents.iter().any(|agent| agent.name != ECHO);

@@ -1,10 +1,11 @@
 //! The command `batch`: hands in a list of prompts, waits for the answers and prints them. The nodes work on without this program: the same
 //! command finds the list again.
 
-use crate::command::BatchOptions;
-use crate::output::{CommandError, CommandOutput, Exit};
+use crate::context::Context;
+use crate::output::{CommandError, CommandOutput, CommandResult, Exit};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::text::style;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::batch::input::{Input, InputError, InputOptions};
 use astromesh_client::batch::{self, Batch, BatchErrors, Counts};
 use astromesh_client::client::DaemonClient;
@@ -15,23 +16,53 @@ use jiff::{SignedDuration, Timestamp};
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write, stderr};
 use std::path::Path;
+use std::time::Duration;
+
+/// The default of `--timeout`. The daemon waits up to 10 s for other nodes, and these write to their disks.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Has a model answer a list of prompts, and prints the answers. The nodes work on if this program ends or machines fail: the same command finds the answers again. Without a file, it shows all lists.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "batch",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl batch --model qwen3:8b --prompt 'Translate into German: {{name}}' shop.csv >german.csv"
+)]
+pub(crate) struct Options {
+    /// a text with a prompt on each line, a table (see --prompt), or requests in OpenAI's format; or the id of a list, to print its answers so far
+    #[argh(positional, arg_name = "file|id")]
+    what: Option<String>,
+    /// the model that answers
+    #[argh(option, arg_name = "name")]
+    model: Option<String>,
+    /// the prompt for each row of a table, with the names of columns in braces. The answers are in a new column
+    #[argh(option, arg_name = "text")]
+    prompt: Option<String>,
+    /// the encoding of a table that is not UTF-8, such as windows-1252
+    #[argh(option, arg_name = "name")]
+    encoding: Option<String>,
+    /// wait until all lines of the list have an answer
+    #[argh(switch)]
+    wait: bool,
+    /// run no further lines of the list
+    #[argh(switch)]
+    cancel: bool,
+    /// delete the list and its answers on all machines
+    #[argh(switch)]
+    delete: bool,
+}
 
 /// Runs the command.
-///
-/// # Errors
-/// If the file cannot be used, or the daemon does not respond or returns an error.
-pub(crate) async fn run(
-    wanted: &BatchOptions,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let Some(what) = &wanted.what else {
-        return show_all(daemon, json).await;
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(TIMEOUT)?;
+    let Some(what) = &options.what else {
+        return show_all(daemon, context.json).await;
     };
     if what.starts_with("batch_") && !Path::new(what).exists() {
-        return use_batch(what, wanted, daemon, json).await;
+        return use_batch(what, options, daemon, context.json).await;
     }
-    let input = read_input(what, wanted)?;
+    let input = read_input(what, options)?;
     let batch = wait_with_progress(daemon, batch::begin(&input, daemon).await?).await?;
     if let Some(errors) = &batch.errors {
         batch::discard(&daemon.again(), &batch.id).await?;
@@ -46,21 +77,21 @@ pub(crate) async fn run(
 /// Prints the answers of a batch, cancels it or deletes it.
 async fn use_batch(
     id: &str,
-    wanted: &BatchOptions,
+    options: &Options,
     daemon: &DaemonClient,
     json: bool,
-) -> Result<CommandOutput, CommandError> {
-    if wanted.delete {
+) -> CommandResult {
+    if options.delete {
         batch::delete(daemon, id).await?;
         return Ok(CommandOutput::silent());
     }
-    if wanted.cancel {
+    if options.cancel {
         batch::cancel(daemon, id).await?;
         return Ok(CommandOutput::silent());
     }
     let body = batch::get(daemon, id).await?;
     let mut batch = body.parse()?;
-    if wanted.wait {
+    if options.wait {
         batch = wait_with_progress(daemon, batch).await?;
     } else if json {
         return Ok(CommandOutput::done(body.text()?));
@@ -71,7 +102,7 @@ async fn use_batch(
 }
 
 /// Shows all batches of this client.
-async fn show_all(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
+async fn show_all(daemon: &DaemonClient, json: bool) -> CommandResult {
     let body = batch::list(daemon, 100).await?;
     if json {
         return Ok(CommandOutput::done(body.text()?));
@@ -121,13 +152,13 @@ fn time(unix_seconds: i64) -> String {
     time.strftime("%Y-%m-%d %H:%M").to_string()
 }
 
-fn read_input(file: &str, wanted: &BatchOptions) -> Result<Input, CommandError> {
-    let options = InputOptions {
-        model: wanted.model.as_deref(),
-        prompt: wanted.prompt.as_deref(),
-        encoding: wanted.encoding.as_deref(),
+fn read_input(file: &str, options: &Options) -> Result<Input, CommandError> {
+    let input_options = InputOptions {
+        model: options.model.as_deref(),
+        prompt: options.prompt.as_deref(),
+        encoding: options.encoding.as_deref(),
     };
-    Input::read(Path::new(file), options).map_err(|error| {
+    Input::read(Path::new(file), input_options).map_err(|error| {
         let (name, why) = match error {
             InputError::File(why) => ("batch", format!("{}: {why}", one_line(file))),
             InputError::Prompt(why) => ("--prompt", why),

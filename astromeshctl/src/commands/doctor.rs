@@ -1,23 +1,35 @@
 //! The command `doctor`: checks for common problems, and says how to solve them.
 
-use crate::command::Doctor;
-use crate::output::{CommandError, CommandOutput, Exit};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult, Exit};
 use crate::terminal::text::{style, styled};
-use astromesh_client::client::DaemonClient;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::doctor::{Check, WAKE_AFTER_SECONDS, all_checks, check_wake_on_lan};
 use astromesh_core::mesh_summary::count;
 use astromesh_core::text::one_line;
+use std::time::Duration;
+
+/// The default of `--timeout`. With `--sleep`, other nodes take over the answers of this one first.
+const SLEEP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Checks addresses, connections, versions, agents and models, and says what to do about each problem.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "doctor", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// let this machine sleep for a minute, and see whether another one wakes it
+    #[argh(switch)]
+    sleep: bool,
+}
 
 /// Checks the node and its mesh. The exit code is 4 if there are problems.
-///
-/// # Errors
-/// If the node does not respond.
-pub(crate) async fn run(
-    wanted: &Doctor,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let checks = if wanted.sleep {
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let timeout = if options.sleep {
+        SLEEP_TIMEOUT
+    } else {
+        DEFAULT_TIMEOUT
+    };
+    let daemon = &context.client(timeout)?;
+    let checks = if options.sleep {
         anstream::eprintln!(
             "Trying to let this machine sleep for {WAKE_AFTER_SECONDS} s. If it still sleeps after two minutes, press a key."
         );
@@ -26,7 +38,7 @@ pub(crate) async fn run(
         all_checks(daemon).await?
     };
     let problems: usize = checks.iter().map(|check| check.problems.len()).sum();
-    let outcome = CommandOutput::done(match json {
+    let outcome = CommandOutput::done(match context.json {
         true => serde_json::json!(checks).to_string(),
         false => checks.iter().map(render).collect::<Vec<_>>().join("\n"),
     });

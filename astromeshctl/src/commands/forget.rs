@@ -1,29 +1,47 @@
 //! The command `forget`: deletes what the nodes keep about a client, or one session, and prints a receipt.
 
-use crate::command::ForgetOptions;
-use crate::output::{CommandError, CommandOutput, Exit};
+use crate::context::Context;
+use crate::output::{CommandError, CommandOutput, CommandResult, Exit};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::text::{style, styled};
 use anstyle::Style;
-use astromesh_client::client::DaemonClient;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{DeletionReceipt, NodeDeletion, grouped};
 use astromesh_core::text::{excerpt, one_line};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The default of `--timeout`. The daemon waits up to 10 s for other nodes, and these write to their disks.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many nodes with the same problem are named.
 const MAX_NAMED: usize = 5;
 
+/// Deletes the sessions, logs of runs and usage of a client on all nodes, or one session. Prints what each node has deleted.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "forget",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl forget --client ana"
+)]
+pub(crate) struct Options {
+    /// the client, as `usage` names it
+    #[argh(option, arg_name = "name")]
+    client: Option<String>,
+    /// only this session of yours
+    #[argh(option, arg_name = "id")]
+    session: Option<String>,
+    /// the agent of the session
+    #[argh(option, arg_name = "name")]
+    agent: Option<String>,
+}
+
 /// Deletes the data on all nodes.
-///
-/// # Errors
-/// If the options name neither a client nor a session, or the daemon does not respond or returns an error.
-pub(crate) async fn run(
-    wanted: &ForgetOptions,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let (body, what) = match wanted {
-        ForgetOptions {
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(TIMEOUT)?;
+    let (body, what) = match options {
+        Options {
             client: Some(client),
             session: None,
             agent: None,
@@ -31,7 +49,7 @@ pub(crate) async fn run(
             daemon.delete_client_data(client).await?,
             format!("data of the client {}", one_line(client)),
         ),
-        ForgetOptions {
+        Options {
             client: None,
             session: Some(session),
             agent: Some(agent),
@@ -46,9 +64,9 @@ pub(crate) async fn run(
         }
     };
     let receipt = body.parse()?;
-    let output = CommandOutput::done(match json {
+    let output = CommandOutput::done(match context.json {
         true => body.text()?,
-        false => render(&receipt, &what, wanted.client.is_some()),
+        false => render(&receipt, &what, options.client.is_some()),
     });
     let failed = receipt
         .nodes

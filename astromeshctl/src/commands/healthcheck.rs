@@ -1,38 +1,49 @@
 //! The command `healthcheck`. A daemon is healthy if it responds. Its readiness is printed, but does not change the exit code:
 //! a container must not be restarted because the node is still joining, or has left the mesh for maintenance.
 
-use crate::output::{CommandOutput, Exit};
-use astromesh_client::client::DaemonClient;
+use crate::context::Context;
+use crate::output::{CommandOutput, CommandResult, Exit};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::Readiness;
 use astromesh_core::text::one_line;
 use serde::Serialize;
+use std::time::Duration;
 
-/// The output of `healthcheck --json`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Report {
-    /// Always `true`. For an unhealthy daemon an error is printed instead.
-    pub(crate) healthy: bool,
-    /// The response of `/readyz`. `null` if there was none.
-    pub(crate) readiness: Option<Readiness>,
-}
+/// The default of `--timeout`. It is shorter than the timeout of the health check in the container image.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Exits with 0 if the daemon runs, else with 1. For the HEALTHCHECK of a container.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "healthcheck", help_triggers("-h", "--help"))]
+pub(crate) struct Options {}
 
 /// Checks whether the daemon responds. The exit code is always 0 or 1, because Docker supports no others.
-pub(crate) async fn check(daemon: &DaemonClient, json: bool) -> CommandOutput {
+pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
+    let daemon = context.anonymous_client(TIMEOUT)?;
     if let Err(failure) = daemon.health().await {
         let unhealthy = CommandOutput::from(failure);
-        return CommandOutput {
+        return Ok(CommandOutput {
             exit: Exit::Refused,
             ..unhealthy
-        };
+        });
     }
     let report = Report {
         healthy: true,
         readiness: daemon.readiness().await.ok(),
     };
-    CommandOutput::done(match json {
+    Ok(CommandOutput::done(match context.json {
         true => serde_json::json!(report).to_string(),
         false => render(&report),
-    })
+    }))
+}
+
+/// The output of `healthcheck --json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct Report {
+    /// Always `true`. For an unhealthy daemon an error is printed instead.
+    healthy: bool,
+    /// The response of `/readyz`. `null` if there was none.
+    readiness: Option<Readiness>,
 }
 
 fn render(report: &Report) -> String {

@@ -1,31 +1,66 @@
 //! The commands of `key`: they make the key of a mesh, and tokens for its clients. They do not need a running daemon.
 
-use crate::command::{KeyClientOptions, KeyCommand};
-use crate::output::{CommandError, CommandOutput};
-use crate::settings::CtlEnvironment;
-use maia::key::Key;
+use crate::context::{Context, CtlEnvironment};
+use crate::output::{CommandError, CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
+use maia::key::{Key, Scope};
+use std::collections::BTreeSet;
+
+/// Makes keys for a mesh, and tokens for clients.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "key", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// the command
+    #[argh(subcommand)]
+    command: KeyCommand,
+}
+
+/// The commands of `key`.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand)]
+enum KeyCommand {
+    /// `key new`
+    New(KeyNew),
+    /// `key client`
+    Client(KeyClientOptions),
+}
+
+/// Prints a new key for a mesh. Every program that has it is a member: keep it secret.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "new", help_triggers("-h", "--help"))]
+struct KeyNew {}
+
+/// Prints a token for a client, signed with the key in ASTROMESH_KEY or in the file ASTROMESH_KEY_FILE.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "client",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl key client ci --can run,models"
+)]
+struct KeyClientOptions {
+    /// the name of the client
+    #[argh(positional)]
+    name: String,
+    /// what the client may do: run (agents), models, read (state, events and metrics), users (name its own), manage (models of machines), with commas between them
+    #[argh(option, arg_name = "scopes", from_str_fn(scopes))]
+    can: BTreeSet<Scope>,
+}
 
 /// Prints a new key or token.
-///
-/// # Errors
-/// If the client's name is not valid, or there is no key to sign its token.
-pub(crate) fn run(
-    command: &KeyCommand,
-    environment: &CtlEnvironment,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    Ok(CommandOutput::done(match command {
+pub(super) fn run(options: &Options, context: &Context) -> CommandResult {
+    Ok(CommandOutput::done(match &options.command {
         KeyCommand::New(_) => {
             let key = Key::generate();
-            match json {
+            match context.json {
                 true => serde_json::json!({ "key": key.expose(), "id": key.id().to_string() })
                     .to_string(),
                 false => key.expose(),
             }
         }
         KeyCommand::Client(client) => {
-            let token = token(client, environment)?;
-            match json {
+            let token = token(client, &context.environment)?;
+            match context.json {
                 true => serde_json::json!({ "token": token }).to_string(),
                 false => token,
             }
@@ -43,4 +78,10 @@ fn token(client: &KeyClientOptions, environment: &CtlEnvironment) -> Result<Stri
         name: "NAME",
         why: invalid.reason().to_owned(),
     })
+}
+
+fn scopes(text: &str) -> Result<BTreeSet<Scope>, String> {
+    let scopes = text.split(',').map(|scope| scope.trim().parse());
+    let scopes: Result<_, maia::Invalid> = scopes.collect();
+    scopes.map_err(|invalid| invalid.reason().to_owned())
 }

@@ -1,20 +1,29 @@
 //! `log-level`: how much a running daemon logs.
 
-use crate::output::{CommandError, CommandOutput};
-use astromesh_client::client::DaemonClient;
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::text::one_line;
 
+/// Changes how much the daemon logs, until it is restarted.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "log-level",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl log-level debug"
+)]
+pub(crate) struct Options {
+    /// error, warn, info, debug, trace or off; target=level; or several of them with commas between
+    #[argh(positional)]
+    levels: String,
+}
+
 /// Sets the levels, in the format of `astromeshd --log-level`.
-///
-/// # Errors
-/// If the daemon refuses.
-pub(crate) async fn set(
-    levels: &str,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let set = daemon.set_log_level(levels).await?;
-    Ok(CommandOutput::done(match json {
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
+    let set = daemon.set_log_level(&options.levels).await?;
+    Ok(CommandOutput::done(match context.json {
         true => serde_json::json!(set).to_string(),
         false => format!(
             "{} logs {} now, instead of {}; a restart ends this",

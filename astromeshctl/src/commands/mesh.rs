@@ -15,38 +15,54 @@ mod undrain;
 mod wake;
 mod watch;
 
-use crate::command::MeshCommand;
-use crate::output::{CommandError, CommandOutput};
-use crate::settings::CtlEnvironment;
-use astromesh_client::client::DaemonClient;
+use crate::context::Context;
+use crate::output::CommandResult;
+use argh::{ArgsInfo, FromArgs};
 
-/// Runs a command of `mesh`.
-///
-/// # Errors
-/// If the daemon does not respond, or returns an error.
-pub(crate) async fn run(
-    command: &MeshCommand,
-    daemon: DaemonClient,
-    environment: &CtlEnvironment,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    match command {
-        MeshCommand::Status(wanted) => status::status(*wanted, &daemon, json).await,
-        MeshCommand::Nodes(wanted) => nodes::nodes(wanted, &daemon, json).await,
-        MeshCommand::Top(_) => top::run(&daemon, json).await,
-        MeshCommand::Leave(_) => leave::leave(&daemon.hinting(leave::LEAVING), json).await,
-        MeshCommand::Join(_) => join::join(&daemon, json).await,
-        MeshCommand::Drain(wanted) => drain::start(wanted, &daemon, json).await,
-        MeshCommand::Undrain(wanted) => undrain::end(wanted.who.as_deref(), &daemon, json).await,
-        MeshCommand::Sleep(_) => sleep::announce(true, &daemon, json).await,
-        MeshCommand::Wake(wanted) => match &wanted.who {
-            Some(who) => wake::wake(who, &daemon, json).await,
-            None => sleep::announce(false, &daemon, json).await,
-        },
-        MeshCommand::Watch(_) => watch::run(&daemon, json).await,
-        MeshCommand::Events(wanted) => events::history(wanted.since, &daemon, json).await,
-        MeshCommand::Forget(wanted) => forget::run(&wanted.who, &daemon, json).await,
-        MeshCommand::Remove(wanted) => remove::run(wanted, &daemon, json).await,
-        MeshCommand::Invite(wanted) => invite::run(&daemon, environment, wanted.old, json).await,
+/// Shows the mesh, and manages the node's membership.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "mesh", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// the command
+    #[argh(subcommand)]
+    command: MeshCommand,
+}
+
+/// The commands of `mesh`, in the order of the help.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand)]
+pub(crate) enum MeshCommand {
+    Status(status::Options),
+    Nodes(nodes::Options),
+    Top(top::Options),
+    Leave(leave::Options),
+    Join(join::Options),
+    Drain(drain::Options),
+    Undrain(undrain::Options),
+    Sleep(sleep::Options),
+    Wake(wake::Options),
+    Watch(watch::Options),
+    Events(events::Options),
+    Forget(forget::Options),
+    Remove(remove::Options),
+    Invite(invite::Options),
+}
+
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    match &options.command {
+        MeshCommand::Status(options) => status::run(options, context).await,
+        MeshCommand::Nodes(options) => nodes::run(options, context).await,
+        MeshCommand::Top(options) => top::run(options, context).await,
+        MeshCommand::Leave(options) => leave::run(options, context).await,
+        MeshCommand::Join(options) => join::run(options, context).await,
+        MeshCommand::Drain(options) => drain::run(options, context).await,
+        MeshCommand::Undrain(options) => undrain::run(options, context).await,
+        MeshCommand::Sleep(options) => sleep::run(options, context).await,
+        MeshCommand::Wake(options) => wake::run(options, context).await,
+        MeshCommand::Watch(options) => watch::run(options, context).await,
+        MeshCommand::Events(options) => events::run(options, context).await,
+        MeshCommand::Forget(options) => forget::run(options, context).await,
+        MeshCommand::Remove(options) => remove::run(options, context).await,
+        MeshCommand::Invite(options) => invite::run(options, context).await,
     }
 }

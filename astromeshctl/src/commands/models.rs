@@ -1,26 +1,27 @@
 //! The command `models`: all models, and the servers that have them.
 
-use crate::output::{CommandError, CommandOutput};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::text::{list, style, styled};
 use anstyle::Style;
-use astromesh_client::client::DaemonClient;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{NodeServers, ServerList, ServerOfModel, single_copies, size};
 use astromesh_core::mesh_summary;
 use astromesh_core::text::{excerpt, one_line};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Shows all models with their sizes and the servers that have them, and which models only one machine has.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "models", help_triggers("-h", "--help"))]
+pub(crate) struct Options {}
+
 /// Shows all models.
-///
-/// # Errors
-/// If the daemon does not respond, or returns an error.
-pub(crate) async fn show_all(
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
+pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
     let body = daemon.servers().await?;
     let servers = body.parse()?;
-    if json {
+    if context.json {
         return Ok(CommandOutput::done(body.text()?));
     }
     let footer = format!("As {} sees it", daemon.url());

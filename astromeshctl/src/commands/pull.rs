@@ -1,32 +1,50 @@
 //! The command `pull`: gets a model for machines of the mesh.
 
-use crate::command::PullOptions;
-use crate::output::{CommandError, CommandOutput};
+use crate::context::Context;
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::text::confirm;
-use astromesh_client::client::DaemonClient;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::error::ClientError;
 use astromesh_client::pull;
 use astromesh_core::api::{PullProgress, PullRequest, size};
 use astromesh_core::text::{excerpt, one_line};
 use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
+/// The default of `--timeout`. After a download, Ollama sends nothing while it checks the file.
+const TIMEOUT: Duration = Duration::from_secs(900);
+
+/// Gets a model for a machine of the mesh: for the one with the most room that its owner permits (spec.models.disk), else for this one.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "pull",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl pull qwen3:8b --copies 2"
+)]
+pub(crate) struct Options {
+    /// the model, by its name in Ollama's library
+    #[argh(positional)]
+    model: String,
+    /// a machine that is to have it, also if its owner has set no limit; several with one --on each. If it has the model, it looks for a newer one
+    #[argh(option, arg_name = "name")]
+    on: Vec<String>,
+    /// how many machines are to have it (default 1), so that an answer goes on if one of them breaks down
+    #[argh(option, arg_name = "number")]
+    copies: Option<usize>,
+}
 
 /// Shows the progress until the model is there. On a terminal, it asks about machines whose owners have set no limit.
-///
-/// # Errors
-/// Says why no machine was taken, or what broke off.
-pub(crate) async fn run(
-    wanted: &PullOptions,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(TIMEOUT)?;
     let mut request = PullRequest {
-        model: wanted.model.clone(),
-        on: wanted.on.clone(),
-        copies: wanted.copies,
+        model: options.model.clone(),
+        on: options.on.clone(),
+        copies: options.copies,
         ..PullRequest::default()
     };
     loop {
-        let mut display = Display::new(json);
+        let mut display = Display::new(context.json);
         let end = pull::follow(&request, daemon, |line| display.show(line)).await?;
         display.end();
         let Some(end) = end else {
@@ -36,9 +54,9 @@ pub(crate) async fn run(
         let Some(why) = end.error else {
             return Ok(CommandOutput::silent());
         };
-        let can_ask = !json && io::stdin().is_terminal();
+        let can_ask = !context.json && io::stdin().is_terminal();
         let is_chosen = |machine: &&String| {
-            let (machine, model) = (one_line(machine), one_line(&wanted.model));
+            let (machine, model) = (one_line(machine), one_line(&options.model));
             confirm(&format!(
                 "{machine} has no limit for models. Put {model} there?"
             ))

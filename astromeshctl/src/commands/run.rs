@@ -1,31 +1,72 @@
 //! The command `run`: runs an agent or asks a model, once or in a conversation.
 
-pub(crate) mod agent;
-pub(crate) mod chat;
-pub(crate) mod conversation;
-pub(crate) mod explanation;
-pub(crate) mod model;
-pub(crate) mod screen;
+mod agent;
+mod chat;
+mod conversation;
+mod explanation;
+mod model;
+mod screen;
 
-use crate::command::RunOptions;
-use crate::output::CommandError;
+use crate::context::Context;
+use crate::output::{CommandError, CommandResult};
 use crate::terminal::END_OF_INPUT;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::text::one_line;
 use astromesh_core::text_file;
+use conversation::Conversation;
 use std::io::{self, IsTerminal, Read, Write};
+use std::time::Duration;
+
+/// The default of `--timeout`. Language models are slow.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs an agent, or asks a model, on any node that has it. Prints the answer to stdout, and the node, model and session to stderr. Without a query, a terminal shows a conversation.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "run",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl run echo \"hello, mesh\""
+)]
+pub(crate) struct Options {
+    /// the name of an agent or a model, as `agents list` and `models` show them
+    #[argh(positional)]
+    agent: String,
+    /// the question or task; - stands for standard input, which is also read without a query and a terminal; write -- before a query that begins with a dash
+    #[argh(positional)]
+    query: Vec<String>,
+    /// continue this session
+    #[argh(option, arg_name = "id")]
+    session: Option<String>,
+    /// show which nodes could run it, and why one was chosen
+    #[argh(switch)]
+    explain: bool,
+}
+
+/// Runs one query, or holds a conversation on a terminal.
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let mut conversation = Conversation::new(options.agent.clone(), options.session.clone());
+    if chat::is_wanted(&options.query, context.json) {
+        return chat::hold(conversation, options.explain, &context.client(TIMEOUT)?).await;
+    }
+    // The timeout begins with the daemon, not with a slow program that writes the query.
+    let query = query(options)?;
+    let daemon = context.client(TIMEOUT)?.explaining(options.explain);
+    agent::ask(query, &mut conversation, &daemon, context.json).await
+}
 
 /// Returns the query, from standard input if it is `-`.
 ///
 /// # Errors
 /// If standard input cannot be read, or has no text.
-pub(crate) fn query(run: &RunOptions) -> Result<String, CommandError> {
-    let words = &run.query;
+fn query(options: &Options) -> Result<String, CommandError> {
+    let words = &options.query;
     if words.is_empty() && io::stdin().is_terminal() {
         return Err(CommandError::Setting {
             name: "run",
             why: format!(
                 "the query is missing: astromeshctl run {} \"hello\"",
-                one_line(&run.agent)
+                one_line(&options.agent)
             ),
         });
     }

@@ -1,21 +1,53 @@
 //! The command `service`: installs the node as a service of the system, or removes the service.
 
-use crate::command::ServiceCommand;
-use crate::output::{CommandError, CommandOutput};
+use crate::context::Context;
+use crate::output::{CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_host::service;
 
+/// Starts the node with this machine, or no longer.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "service",
+    help_triggers("-h", "--help"),
+    example = "sudo astromeshctl service install"
+)]
+pub(crate) struct Options {
+    /// the command
+    #[argh(subcommand)]
+    command: ServiceCommand,
+}
+
+/// The commands of `service`.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand)]
+enum ServiceCommand {
+    /// `service install`
+    Install(ServiceInstall),
+    /// `service remove`
+    Remove(ServiceRemove),
+}
+
+/// Has the system start the node, in the mesh of this machine. Use sudo, or a terminal of the administrator.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "install", help_triggers("-h", "--help"))]
+struct ServiceInstall {}
+
+/// Ends that. The node stays a member of its mesh.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "remove", help_triggers("-h", "--help"))]
+struct ServiceRemove {}
+
 /// Installs the service or removes it.
-///
-/// # Errors
-/// Names the file or the program that is in the way.
-pub(crate) fn run(command: &ServiceCommand) -> Result<CommandOutput, CommandError> {
-    match command {
+pub(super) fn run(options: &Options, _: &Context) -> CommandResult {
+    match options.command {
         ServiceCommand::Install(_) => install(),
         ServiceCommand::Remove(_) => remove(),
     }
 }
 
-fn install() -> Result<CommandOutput, CommandError> {
+fn install() -> CommandResult {
     let installation = service::install()?;
     let next = if installation.has_mesh {
         "It is in the mesh of this machine"
@@ -31,7 +63,7 @@ fn install() -> Result<CommandOutput, CommandError> {
     )))
 }
 
-fn remove() -> Result<CommandOutput, CommandError> {
+fn remove() -> CommandResult {
     let state_folder = service::remove()?;
     Ok(CommandOutput::done(format!(
         "The node no longer starts with this machine. Its key and its members are still in {}",

@@ -1,28 +1,39 @@
 //! The command `usage`: who has used how much of the models.
 
-use crate::command::UsageOptions;
-use crate::output::{CommandError, CommandOutput};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::text::{style, styled};
 use anstyle::Style;
-use astromesh_client::client::DaemonClient;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{UsageList, UsageRow, grouped};
 use astromesh_core::spreadsheet::add_line;
 use astromesh_core::text::one_line;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+/// Shows which client has used how much of each model, on all nodes. A day begins at midnight in the time zone of the node.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "usage",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl usage --days 7"
+)]
+pub(crate) struct Options {
+    /// how many days, with today as the last one: 1 (the default) to 400. More than 31 may begin with a whole month
+    #[argh(option, arg_name = "days", from_str_fn(days), default = "1")]
+    days: u32,
+    /// print a table for a spreadsheet: a line for each day or month, node, client and model
+    #[argh(switch)]
+    csv: bool,
+}
+
 /// Shows what each client has used in the last days, today included.
-///
-/// # Errors
-/// If the daemon does not respond, or returns an error; or if two formats are wanted.
-pub(crate) async fn show(
-    wanted: UsageOptions,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let UsageOptions { days, csv } = wanted;
-    if csv && json {
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
+    let Options { days, csv } = *options;
+    if csv && context.json {
         return Err(CommandError::Setting {
             name: "--csv",
             why: "cannot be combined with --json; leave one of them out".to_owned(),
@@ -30,7 +41,7 @@ pub(crate) async fn show(
     }
     let body = daemon.usage(days).await?;
     let usage = body.parse()?;
-    if json {
+    if context.json {
         return Ok(CommandOutput::done(body.text()?));
     }
     let gaps = usage.gaps().map(|gap| format!("! {}", one_line(&gap)));
@@ -124,4 +135,9 @@ fn starts(usage: &UsageList, days: u32) -> impl Iterator<Item = String> {
         let name = one_line(&node.node);
         (since.as_second() > first).then(|| format!("{name} counts since {since}"))
     })
+}
+
+fn days(text: &str) -> Result<u32, String> {
+    let days = text.parse().ok().filter(|days| (1..=400).contains(days));
+    days.ok_or_else(|| "expected a number of days from 1 to 400".to_owned())
 }

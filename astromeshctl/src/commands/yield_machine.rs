@@ -1,8 +1,9 @@
 //! `yield`: the user of this machine needs it. The service of the node sees no programs of users, so this command watches them.
 
-use crate::command::YieldOptions;
-use crate::output::{CommandError, CommandOutput};
+use crate::context::Context;
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::{reader_is_gone, told_to_end};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::drain;
 use astromesh_core::text::one_line;
@@ -12,22 +13,38 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+/// The default of `--timeout`. Model servers free their memory first.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How often the command looks whether the program runs.
 const INTERVAL: Duration = Duration::from_secs(2);
 
+/// Frees this machine now: no new requests, running answers go on elsewhere, and models leave the memory of Ollama.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "yield",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl yield --while factorio"
+)]
+pub(crate) struct Options {
+    /// do it whenever this program runs, until Ctrl-C
+    #[argh(option, long = "while", arg_name = "program")]
+    program: Option<String>,
+    /// give the machine back to the mesh; a restart of the node does that, too
+    #[argh(switch)]
+    end: bool,
+}
+
 /// Frees the machine, or gives it back.
-///
-/// # Errors
-/// If the daemon does not respond or refuses, or the system does not list its programs.
-pub(crate) async fn run(
-    wanted: &YieldOptions,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let Some(program) = &wanted.program else {
-        return Ok(CommandOutput::done(set(!wanted.end, daemon, json).await?));
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(TIMEOUT)?;
+    let Some(program) = &options.program else {
+        return Ok(CommandOutput::done(
+            set(!options.end, daemon, context.json).await?,
+        ));
     };
-    if wanted.end {
+    if options.end {
         return Err(CommandError::Setting {
             name: "--end",
             why: "not possible with --while, which ends with Ctrl-C".to_owned(),
@@ -35,12 +52,12 @@ pub(crate) async fn run(
     }
     let mut is_free = false;
     let ended = tokio::select! {
-        ended = follow(program, &mut is_free, daemon, json) => ended,
+        ended = follow(program, &mut is_free, daemon, context.json) => ended,
         () = reader_is_gone() => Ok(()),
         () = told_to_end() => Ok(()),
     };
     if is_free {
-        print(&set(false, &daemon.again(), json).await?);
+        print(&set(false, &daemon.again(), context.json).await?);
     }
     ended.map(|()| CommandOutput::silent())
 }

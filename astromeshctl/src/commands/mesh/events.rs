@@ -1,21 +1,31 @@
 //! The command `mesh events`: prints past events of the mesh.
 
-use crate::output::{CommandError, CommandOutput};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::event_lines::Printer;
-use astromesh_client::client::DaemonClient;
+use argh::{ArgsInfo, FromArgs};
+use astromesh_core::settings::parse_seconds;
 use jiff::Timestamp;
 
-/// Prints the events of the last `seconds`.
-///
-/// # Errors
-/// Whatever keeps the daemon from answering as it should.
-pub(crate) async fn history(
-    seconds: f64,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let body = daemon.history(seconds).await?;
-    if json {
+/// Prints what happened in the mesh, a line each.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "events",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl mesh events --since 15m"
+)]
+pub(crate) struct Options {
+    /// only events of this time, such as 15m or 2h (default 1h)
+    #[argh(option, arg_name = "time", from_str_fn(span), default = "3_600.0")]
+    since: f64,
+}
+
+/// Prints the events of the time in `--since`.
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
+    let body = daemon.history(options.since).await?;
+    if context.json {
         return Ok(CommandOutput::done(body.text()?));
     }
     let history = body.parse()?;
@@ -29,7 +39,7 @@ pub(crate) async fn history(
         true => CommandOutput::silent().remarking("nothing happened in this time"),
         false => CommandOutput::done(lines.join("\n")),
     };
-    let begin = Timestamp::now().as_millisecond() as f64 / 1_000.0 - seconds;
+    let begin = Timestamp::now().as_millisecond() as f64 / 1_000.0 - options.since;
     Ok(match history.complete_since > begin + 1.0 {
         true => outcome.remarking(format!(
             "{} knows the events since {}",
@@ -38,4 +48,9 @@ pub(crate) async fn history(
         )),
         false => outcome,
     })
+}
+
+fn span(text: &str) -> Result<f64, String> {
+    let seconds = parse_seconds(text.trim()).filter(|seconds| seconds.is_finite());
+    seconds.ok_or_else(|| "expected a time such as 30s, 15m, 2h or 1d".to_owned())
 }

@@ -1,24 +1,28 @@
 //! The command `mesh forget`: removes a dead member from the member list of a node.
 
-use crate::output::{CommandError, CommandOutput};
-use astromesh_client::client::DaemonClient;
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::status::find_member;
 use astromesh_core::text::one_line;
 
-/// Removes the member with the name or id `who`.
-///
-/// # Errors
-/// If there is not exactly one such member, or the daemon refuses because the member is not dead.
-pub(crate) async fn run(
-    who: &str,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
+/// Removes a dead member from this node's member list now, not after 60 s. If it is alive after all, it returns.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "forget", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// the name or id of the member
+    #[argh(positional, arg_name = "name|id")]
+    who: String,
+}
+
+/// Removes the member. The daemon rejects this unless it is dead.
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
     let seen = daemon.status().await?;
-    let member = find_member(who, &seen, daemon)?;
+    let member = find_member(&options.who, &seen, daemon)?;
     let forgotten = daemon.forget_member(&member.node_id).await?;
     let (node_id, name, url) = (&forgotten.node_id, &forgotten.name, daemon.url());
-    Ok(CommandOutput::done(match json {
+    Ok(CommandOutput::done(match context.json {
         true => serde_json::json!({
             "forgotten": true, "node_id": node_id, "name": name, "url": url.as_str()
         })

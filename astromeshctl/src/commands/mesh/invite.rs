@@ -1,8 +1,9 @@
 //! The command `mesh invite`: prints the commands that start another node of the same mesh.
 
-use crate::output::{CommandError, CommandOutput};
-use crate::settings::CtlEnvironment;
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::text::list;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::mesh_of;
 use astromesh_core::api::MemberStatus;
@@ -11,47 +12,27 @@ use astromesh_core::text::one_line;
 use maia::Url;
 use std::io::{self, IsTerminal};
 
-/// Returns a code for people. `None` if the mesh has no key, or the daemon is of a release without codes.
-async fn new_code(daemon: &DaemonClient, old: bool) -> Result<Option<CommandOutput>, CommandError> {
-    let Some(code) = daemon.join_code(old).await? else {
-        return Ok(None);
-    };
-    let mut text = format!(
-        "For {} minutes, other machines can join with:\n\n    astromeshd --join {}",
-        code.seconds / 60,
-        one_line(&code.code)
-    );
-    if !code.others.is_empty() {
-        text += &format!("\n\nIf that fails: {}", list(&code.others, ", "));
-    }
-    let output = CommandOutput::done(text);
-    Ok(Some(match old {
-        true => output.remarking(
-            "astromeshctl: programs that listen in this network can get the key of the mesh with such a code. Newer releases need no --old",
-        ),
-        false => output,
-    }))
+/// Shows a code with which other machines can join for ten minutes. Without a terminal it prints shell commands with the key.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "invite", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// a short code, for a machine with release 0.1.2
+    #[argh(switch)]
+    old: bool,
 }
 
 /// Prints a code for people; an `old` one is for machines with release 0.1.2. Scripts get shell commands for the next machine, with the key.
-///
-/// # Errors
-/// If the daemon does not answer, or the key is not valid, or the mesh has one and this program does not.
-pub(crate) async fn run(
-    daemon: &DaemonClient,
-    environment: &CtlEnvironment,
-    old: bool,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    if !json
-        && (old || io::stdout().is_terminal())
-        && let Some(code) = new_code(daemon, old).await?
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
+    if !context.json
+        && (options.old || io::stdout().is_terminal())
+        && let Some(code) = new_code(daemon, options.old).await?
     {
         return Ok(code);
     }
     let seen = daemon.status().await?;
     let mesh = mesh_of(&seen, daemon)?;
-    let keys = environment.keys()?;
+    let keys = context.environment.keys()?;
     let has_key = |member: &MemberStatus| member.here && !member.keys.is_empty();
     if keys.is_none() && mesh.members.iter().any(has_key) {
         return Err(CommandError::Setting {
@@ -73,7 +54,7 @@ pub(crate) async fn run(
     ];
     // An older release reports no name.
     let variables = variables.into_iter().filter(|(_, value)| !value.is_empty());
-    let outcome = CommandOutput::done(match json {
+    let outcome = CommandOutput::done(match context.json {
         true => {
             let variables: serde_json::Map<_, _> = variables
                 .map(|(name, value)| (name.to_owned(), value.into()))
@@ -98,4 +79,26 @@ pub(crate) async fn run(
     } else {
         outcome
     })
+}
+
+/// Returns a code for people. `None` if the mesh has no key, or the daemon is of a release without codes.
+async fn new_code(daemon: &DaemonClient, old: bool) -> Result<Option<CommandOutput>, CommandError> {
+    let Some(code) = daemon.join_code(old).await? else {
+        return Ok(None);
+    };
+    let mut text = format!(
+        "For {} minutes, other machines can join with:\n\n    astromeshd --join {}",
+        code.seconds / 60,
+        one_line(&code.code)
+    );
+    if !code.others.is_empty() {
+        text += &format!("\n\nIf that fails: {}", list(&code.others, ", "));
+    }
+    let output = CommandOutput::done(text);
+    Ok(Some(match old {
+        true => output.remarking(
+            "astromeshctl: programs that listen in this network can get the key of the mesh with such a code. Newer releases need no --old",
+        ),
+        false => output,
+    }))
 }

@@ -1,13 +1,20 @@
 //! The command `mesh join`: brings a node that left back into the mesh.
 
-use crate::output::{CommandError, CommandOutput};
-use astromesh_client::client::DaemonClient;
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::mesh_summary::count;
 
-pub(crate) async fn join(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
+/// Brings a node that left back into the mesh.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "join", help_triggers("-h", "--help"))]
+pub(crate) struct Options {}
+
+pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
     let nodes = daemon.join().await?;
     let url = daemon.url();
-    Ok(CommandOutput::done(match json {
+    Ok(CommandOutput::done(match context.json {
         true => {
             serde_json::json!({ "url": url.as_str(), "joined": true, "nodes": nodes }).to_string()
         }

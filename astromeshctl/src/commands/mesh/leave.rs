@@ -1,20 +1,28 @@
 //! The command `mesh leave`: takes the node out of the mesh.
 
-use crate::output::{CommandError, CommandOutput};
-use astromesh_client::client::DaemonClient;
+use crate::context::Context;
+use crate::output::{CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::mesh_summary::left_hint;
+use std::time::Duration;
 
-/// The advice if `mesh leave` times out. The daemon continues to leave.
-pub(crate) const LEAVING: &str = "the node may still be leaving: see astromeshctl mesh status";
+/// The default of `--timeout`. The daemon waits up to 25 s for its requests.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) async fn leave(
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
+/// Takes this node out of the mesh, after it has finished its requests.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "leave", help_triggers("-h", "--help"))]
+pub(crate) struct Options {}
+
+pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
+    let daemon = context.client(TIMEOUT)?.hinting(LEAVING);
     daemon.leave().await?;
     let url = daemon.url();
-    Ok(CommandOutput::done(match json {
+    Ok(CommandOutput::done(match context.json {
         true => serde_json::json!({ "url": url.as_str(), "left": true }).to_string(),
         false => left_hint(url.as_str(), url.as_str()),
     }))
 }
+
+/// The advice if `mesh leave` times out. The daemon continues to leave.
+const LEAVING: &str = "the node may still be leaving: see astromeshctl mesh status";

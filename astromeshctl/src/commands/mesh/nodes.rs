@@ -1,43 +1,18 @@
 //! The command `mesh nodes`: a table with the problems below it, or the details of one node.
 
-use crate::command::MeshNodesOptions;
-use crate::output::{CommandError, CommandOutput};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::terminal_width;
 use crate::terminal::text::{list, style, styled, warnings};
 use anstyle::Style;
-use astromesh_client::client::DaemonClient;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::status::{find_member, mesh_of};
 use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus, NodeServers, NodeStatus};
 use astromesh_core::mesh_summary::{
     age, count, departures, has_load, has_machine_load, order, shown_status, status_age,
 };
 use astromesh_core::text::one_line;
-
-pub(crate) async fn nodes(
-    wanted: &MeshNodesOptions,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let seen = daemon.status().await?;
-    let mesh = mesh_of(&seen, daemon)?;
-    if let Some(who) = &wanted.who {
-        let member = find_member(who, &seen, daemon)?;
-        if json {
-            let member = serde_json::to_string(member).expect("a member makes JSON");
-            return Ok(CommandOutput::done(member));
-        }
-        let mut nodes = daemon.servers_or_empty().await.nodes.into_iter();
-        let servers = nodes.find(|node| node.node_id == member.node_id);
-        let text = render_one(member, &servers.unwrap_or_default());
-        return Ok(CommandOutput::done(text));
-    }
-    let width = terminal_width().filter(|_| !wanted.wide);
-    Ok(CommandOutput::done(match json {
-        true => seen.json.clone(),
-        false => render(&seen.status.node, mesh, width),
-    }))
-}
 
 const COLUMNS: [Column; 9] = [
     Column::left("  NAME"),
@@ -66,6 +41,40 @@ const ALL_COLUMNS: [Column; 10] = [
     Column::left("LOAD"),
     Column::left("ID"),
 ];
+
+/// Shows all nodes, those with problems first: status, address, role, version, agents and load.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "nodes", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// show all columns; this is the default without a terminal
+    #[argh(switch)]
+    wide: bool,
+    /// show all details of the node with this name or id
+    #[argh(positional, arg_name = "name|id")]
+    who: Option<String>,
+}
+
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
+    let seen = daemon.status().await?;
+    let mesh = mesh_of(&seen, daemon)?;
+    if let Some(who) = &options.who {
+        let member = find_member(who, &seen, daemon)?;
+        if context.json {
+            let member = serde_json::to_string(member).expect("a member makes JSON");
+            return Ok(CommandOutput::done(member));
+        }
+        let mut nodes = daemon.servers_or_empty().await.nodes.into_iter();
+        let servers = nodes.find(|node| node.node_id == member.node_id);
+        let text = render_one(member, &servers.unwrap_or_default());
+        return Ok(CommandOutput::done(text));
+    }
+    let width = terminal_width().filter(|_| !options.wide);
+    Ok(CommandOutput::done(match context.json {
+        true => seen.json.clone(),
+        false => render(&seen.status.node, mesh, width),
+    }))
+}
 
 /// Formats all members as `node` sees them, with the columns that fit into `width`, or with all if it is `None`.
 fn render(node: &NodeStatus, mesh: &MeshStatus, width: Option<usize>) -> String {

@@ -1,48 +1,59 @@
 //! The command `mesh remove`: shuts a lost machine out of the mesh.
 
-use crate::command::MeshRemoveOptions;
-use crate::output::{CommandError, CommandOutput};
+use crate::context::Context;
+use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::text::{confirm, list};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
 use astromesh_core::api::{RemainingMachine, Removal, RemovalRequest};
 use astromesh_core::text::one_line;
 use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
+/// The default of `--timeout`. A machine that does not answer costs 5 s, and is asked three times.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A machine that is known for a shorter time is marked: a thief can add machines with the lost one.
 const NEW_SECONDS: u64 = 24 * 60 * 60;
 
+/// Shuts out a machine that is lost or sold: all others get a new key, and the old one is revoked for ever.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "remove", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// the name of the machine, or the id of its node
+    #[argh(positional, arg_name = "name|id")]
+    who: String,
+    /// continue even if some machines cannot get the new key: they leave the mesh, too
+    #[argh(switch)]
+    anyway: bool,
+}
+
 /// Gives all other machines a new key. On a terminal, it asks first whether the machines are right.
-///
-/// # Errors
-/// If there is no such machine, or some machines cannot take a new key.
-pub(crate) async fn run(
-    wanted: &MeshRemoveOptions,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    if !json && io::stdin().is_terminal() {
-        let plan = send(wanted, false, daemon).await?;
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(TIMEOUT)?;
+    if !context.json && io::stdin().is_terminal() {
+        let plan = send(options, false, daemon).await?;
         if !is_confirmed(&plan) {
             return Ok(CommandOutput::done("nothing has changed"));
         }
     }
-    let removal = send(wanted, true, &daemon.again()).await?;
-    Ok(CommandOutput::done(match json {
+    let removal = send(options, true, &daemon.again()).await?;
+    Ok(CommandOutput::done(match context.json {
         true => serde_json::json!(removal).to_string(),
         false => render(&removal),
     }))
 }
 
 async fn send(
-    wanted: &MeshRemoveOptions,
+    options: &Options,
     confirmed: bool,
     daemon: &DaemonClient,
 ) -> Result<Removal, ClientError> {
     let request = RemovalRequest {
-        who: wanted.who.clone(),
+        who: options.who.clone(),
         confirmed,
-        anyway: wanted.anyway,
+        anyway: options.anyway,
     };
     daemon.remove_machine(&request).await
 }

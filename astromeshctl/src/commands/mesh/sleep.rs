@@ -1,20 +1,24 @@
 //! The command `mesh sleep`: announces that this machine is about to sleep.
 
-use crate::output::{CommandError, CommandOutput};
-use astromesh_client::client::DaemonClient;
+use crate::context::Context;
+use crate::output::{CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::SleepAnswer;
 use astromesh_core::text::one_line;
+use std::time::Duration;
 
-/// Has the node tell the others that its machine is about to sleep, or awake.
-///
-/// # Errors
-/// If the daemon does not respond, or refuses.
-pub(crate) async fn announce(
-    asleep: bool,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    Ok(render(&daemon.announce_sleep(asleep).await?, json))
+/// The default of `--timeout`. Other nodes take over the answers of this one first.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Tells the other nodes that this machine is about to sleep; they go on with its answers. systemd does it in an installed service.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "sleep", help_triggers("-h", "--help"))]
+pub(crate) struct Options {}
+
+/// Has the node tell the others that its machine is about to sleep.
+pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(TIMEOUT)?;
+    Ok(render(&daemon.announce_sleep(true).await?, context.json))
 }
 
 /// Says whether the machine sleeps now.

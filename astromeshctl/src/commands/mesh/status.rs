@@ -3,30 +3,54 @@
 mod all_views;
 mod overview;
 
-use crate::command::MeshStatusOptions;
-use crate::output::{CommandError, CommandOutput, Exit};
-use astromesh_client::client::DaemonClient;
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult, Exit};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::member_views;
 use astromesh_client::status::{alive, mesh_of, trouble, wait_for};
 use astromesh_core::api::MeshStatus;
 use astromesh_core::mesh_summary::count;
 use std::time::Duration;
 
-pub(crate) async fn status(
-    wanted: MeshStatusOptions,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let seen = match wanted.wait {
-        Some(nodes) => wait_for(nodes, wanted.check, daemon).await?,
+/// The default of `--timeout`. With `--wait`, nodes may still be starting.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Shows the number of nodes, the leader, and all problems.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "status", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// exit with 4 unless this node has joined and all members are alive
+    #[argh(switch)]
+    check: bool,
+    /// wait until this number of nodes is alive (with --check also until there are no problems); exit with 4 after --timeout
+    #[argh(option, arg_name = "nodes", from_str_fn(node_count))]
+    wait: Option<usize>,
+    /// exit with 4 unless exactly this number of nodes is alive
+    #[argh(option, arg_name = "nodes", from_str_fn(node_count))]
+    expect: Option<usize>,
+    /// ask every member, and show those that see another mesh
+    #[argh(switch)]
+    all: bool,
+}
+
+/// Shows the status. The exit code is 4 if a condition of the options is not met.
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let timeout = if options.wait.is_some() {
+        WAIT_TIMEOUT
+    } else {
+        DEFAULT_TIMEOUT
+    };
+    let daemon = &context.client(timeout)?;
+    let seen = match options.wait {
+        Some(nodes) => wait_for(nodes, options.check, daemon).await?,
         None => daemon.status().await?,
     };
     let mesh = mesh_of(&seen, daemon)?;
-    let views = match wanted.all {
+    let views = match options.all {
         true => member_views::ask_all(mesh, daemon).await,
         false => Vec::new(),
     };
-    let outcome = CommandOutput::done(match (json, wanted.all) {
+    let outcome = CommandOutput::done(match (context.json, options.all) {
         (true, false) => seen.json.clone(),
         (true, true) => all_views::to_json(&views),
         (false, false) => overview::render(&seen.status, mesh),
@@ -35,17 +59,19 @@ pub(crate) async fn status(
             format!("{overview}\n\n{}", all_views::render(mesh, &views))
         }
     });
-    let shortfall = wanted
+    let shortfall = options
         .wait
         .and_then(|nodes| too_few(mesh, nodes, daemon.patience()));
     let unexpected = || {
-        let (alive, expected) = (alive(mesh), wanted.expect?);
+        let (alive, expected) = (alive(mesh), options.expect?);
         let why = format!("{} alive, {expected} expected", count(alive as u64, "node"));
         (alive != expected).then_some(why)
     };
     let trouble = || {
         let disagreement = || member_views::disagreement(mesh, &views);
-        trouble(mesh).or_else(disagreement).filter(|_| wanted.check)
+        trouble(mesh)
+            .or_else(disagreement)
+            .filter(|_| options.check)
     };
     Ok(match shortfall.or_else(unexpected).or_else(trouble) {
         Some(why) => outcome.but(Exit::NotAlive, &why),
@@ -58,4 +84,11 @@ fn too_few(mesh: &MeshStatus, nodes: usize, patience: Duration) -> Option<String
     let (alive, waited) = (alive(mesh), patience.as_secs_f64());
     (alive < nodes)
         .then(|| format!("{alive} of {nodes} nodes alive after {waited}s; --timeout waits longer"))
+}
+
+fn node_count(text: &str) -> Result<usize, String> {
+    text.parse()
+        .ok()
+        .filter(|&nodes| nodes > 0)
+        .ok_or_else(|| "expected a number of nodes, from 1".to_owned())
 }

@@ -1,9 +1,11 @@
 //! `mesh top`: the requests in flight at each node, now and in the last ten minutes.
 
-use crate::output::{CommandError, CommandOutput};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::terminal_size;
 use crate::terminal::text::{style, warnings};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
 use astromesh_core::api::{MemberStatus, MeshStatus};
@@ -19,24 +21,28 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// How many samples the daemon keeps, and how many of them one character stands for.
 const SAMPLES: usize = 60;
+
 const SAMPLES_IN_ONE: usize = 2;
 
 /// Erases the terminal.
 const ERASE: &str = "\x1b[H\x1b[2J";
 
+/// Shows the busiest nodes, with their requests in the last ten minutes, until Ctrl-C. Prints them once without a terminal.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "top", help_triggers("-h", "--help"))]
+pub(crate) struct Options {}
+
 /// Shows the busiest nodes until Ctrl-C. Without a terminal, or with `json`, it prints them once.
-///
-/// # Errors
-/// If the daemon does not respond, or returns an error.
-pub(crate) async fn run(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
+pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
     tokio::select! {
-        shown = show(daemon, json) => shown,
+        shown = show(daemon, context.json) => shown,
         // If the signal is not available, the system ends the program.
         Ok(()) = tokio::signal::ctrl_c() => Ok(CommandOutput::silent()),
     }
 }
 
-async fn show(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
+async fn show(daemon: &DaemonClient, json: bool) -> CommandResult {
     loop {
         let daemon = daemon.again();
         let body = daemon.status_with_recent_load().await?;

@@ -1,21 +1,25 @@
 //! The command `mesh undrain`: a drained node gets requests again.
 
-use crate::output::{CommandError, CommandOutput};
-use astromesh_client::client::DaemonClient;
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::drain;
 use astromesh_core::text::one_line;
 
-/// Lets a node have requests again. `who` is its name or id; without it, the node that answers is meant.
-///
-/// # Errors
-/// If there is no such node, or the daemon refuses.
-pub(crate) async fn end(
-    who: Option<&str>,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    let (drained, _) = drain::send(who, None, false, daemon).await?;
-    Ok(CommandOutput::done(match json {
+/// Sends requests to a drained node again.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "undrain", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// its name or its id; this node by default
+    #[argh(positional, arg_name = "name|id")]
+    who: Option<String>,
+}
+
+/// Lets a node have requests again.
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
+    let (drained, _) = drain::send(options.who.as_deref(), None, false, daemon).await?;
+    Ok(CommandOutput::done(match context.json {
         true => serde_json::json!(drained).to_string(),
         false => format!("{} gets requests again", one_line(&drained.name)),
     }))

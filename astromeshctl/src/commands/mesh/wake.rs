@@ -1,17 +1,32 @@
 //! The command `mesh wake`: wakes another machine, or announces that this one is awake again.
 
 use crate::commands::mesh::sleep::render;
-use crate::output::{CommandError, CommandOutput};
-use astromesh_client::client::DaemonClient;
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::CommandResult;
+use argh::{ArgsInfo, FromArgs};
+use std::time::Duration;
 
-/// Wakes another machine.
-///
-/// # Errors
-/// If nobody knows it, or it does not wake up.
-pub(crate) async fn wake(
-    who: &str,
-    daemon: &DaemonClient,
-    json: bool,
-) -> Result<CommandOutput, CommandError> {
-    Ok(render(&daemon.wake(who).await?, json))
+/// The default of `--timeout`. The daemon waits up to 120 s for the other machine.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(130);
+
+/// Wakes a machine that is asleep or off, and waits until its node is back.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "wake", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// its name; without it, the command tells the other nodes that this machine is awake again
+    #[argh(positional, arg_name = "name")]
+    who: Option<String>,
+}
+
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let answer = match &options.who {
+        Some(who) => context.client(WAKE_TIMEOUT)?.wake(who).await?,
+        None => {
+            context
+                .client(DEFAULT_TIMEOUT)?
+                .announce_sleep(false)
+                .await?
+        }
+    };
+    Ok(render(&answer, context.json))
 }

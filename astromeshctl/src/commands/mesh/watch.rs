@@ -1,21 +1,26 @@
 //! The command `mesh watch`: prints the events of the mesh until Ctrl-C.
 
-use crate::output::{CommandError, CommandOutput};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::event_lines::Printer;
 use crate::terminal::reader_is_gone;
+use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::events::{Subscription, Update};
 use astromesh_core::text::printable;
 use std::io::{self, ErrorKind, Write};
 use tokio::task::spawn_blocking;
 
+/// Prints the events of the mesh until Ctrl-C. --timeout applies only to connecting.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "watch", help_triggers("-h", "--help"))]
+pub(crate) struct Options {}
+
 /// Prints events until Ctrl-C, or until stdout is closed.
-///
-/// # Errors
-/// If the first connection fails, or the daemon rejects a later one.
-pub(crate) async fn run(daemon: &DaemonClient, json: bool) -> Result<CommandOutput, CommandError> {
+pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
+    let daemon = &context.client(DEFAULT_TIMEOUT)?;
     tokio::select! {
-        watched = watch(daemon, json) => watched?,
+        watched = watch(daemon, context.json) => watched?,
         () = reader_is_gone() => {}
         // If the signal is not available, the events decide when this ends.
         Ok(()) = tokio::signal::ctrl_c() => {}

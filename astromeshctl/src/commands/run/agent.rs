@@ -2,7 +2,7 @@
 
 use crate::commands::run::conversation::Conversation;
 use crate::commands::run::{explanation, model, screen};
-use crate::output::{CommandError, CommandOutput};
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonAnswer, DaemonClient, StreamAnswer};
 use astromesh_client::error::ClientError;
@@ -16,12 +16,12 @@ use percent_encoding::percent_decode;
 ///
 /// # Errors
 /// If the daemon does not respond, no available node hosts the agent, or the run fails.
-pub(crate) async fn ask(
+pub(super) async fn ask(
     query: String,
     conversation: &mut Conversation,
     daemon: &DaemonClient,
     json: bool,
-) -> Result<CommandOutput, CommandError> {
+) -> CommandResult {
     if !conversation.messages.is_empty() {
         return model::ask(&query, conversation, daemon, json).await;
     }

@@ -2,14 +2,14 @@
 
 use crate::commands::run::conversation::Conversation;
 use crate::commands::run::{agent, screen};
-use crate::output::{CommandError, CommandOutput, deliver};
+use crate::output::{CommandError, CommandOutput, CommandResult, deliver};
 use astromesh_client::client::DaemonClient;
 use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::signal::ctrl_c;
 use tokio::task::spawn_blocking;
 
 /// Whether somebody sits at a terminal and has not asked anything yet.
-pub(crate) fn is_wanted(query: &[String], json: bool) -> bool {
+pub(super) fn is_wanted(query: &[String], json: bool) -> bool {
     query.is_empty() && !json && screen::is_live() && io::stdin().is_terminal()
 }
 
@@ -17,11 +17,11 @@ pub(crate) fn is_wanted(query: &[String], json: bool) -> bool {
 ///
 /// # Errors
 /// If the terminal cannot be read.
-pub(crate) async fn hold(
+pub(super) async fn hold(
     mut conversation: Conversation,
     explain: bool,
     daemon: &DaemonClient,
-) -> Result<CommandOutput, CommandError> {
+) -> CommandResult {
     // If stderr is closed, nobody reads this.
     let _ = writeln!(io::stderr(), "/bye ends the conversation");
 

@@ -4,18 +4,18 @@ use serde_json::Value;
 
 /// What the next question belongs to.
 #[derive(Debug)]
-pub(crate) struct Conversation {
+pub(super) struct Conversation {
     /// The name of the agent or model that answers.
-    pub(crate) agent: String,
+    pub(super) agent: String,
     /// The session, if an agent answers.
-    pub(crate) session: Option<String>,
+    pub(super) session: Option<String>,
     /// The questions and answers so far, if a model answers.
-    pub(crate) messages: Vec<Value>,
+    pub(super) messages: Vec<Value>,
 }
 
 impl Conversation {
     /// Continues this session, or begins a conversation.
-    pub(crate) fn new(agent: String, session: Option<String>) -> Self {
+    pub(super) fn new(agent: String, session: Option<String>) -> Self {
         Self {
             agent,
             session,

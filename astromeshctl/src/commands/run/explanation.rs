@@ -15,7 +15,7 @@ const COLUMNS: [Column; 3] = [
 ];
 
 /// Renders the explanation in the headers of a response, if there is one.
-pub(crate) fn render(headers: &HeaderMap) -> Option<String> {
+pub(super) fn render(headers: &HeaderMap) -> Option<String> {
     let json: Vec<u8> = percent_decode(headers.get(EXPLAIN_HEADER)?.as_bytes()).collect();
     let choices: Vec<ChoiceReason> = serde_json::from_slice(&json).ok()?;
     if choices.is_empty() {

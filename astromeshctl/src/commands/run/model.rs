@@ -2,7 +2,7 @@
 
 use crate::commands::run::conversation::Conversation;
 use crate::commands::run::screen;
-use crate::output::{CommandError, CommandOutput};
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonClient, StreamAnswer};
 use astromesh_core::api::{INFERENCE_NODE_HEADER, ROUTED_TO_HEADER};
@@ -17,12 +17,12 @@ use tokio::time::Instant;
 ///
 /// # Errors
 /// If the daemon does not respond, or returns an error, or the answer ends before it is complete.
-pub(crate) async fn ask(
+pub(super) async fn ask(
     query: &str,
     conversation: &mut Conversation,
     daemon: &DaemonClient,
     as_json: bool,
-) -> Result<CommandOutput, CommandError> {
+) -> CommandResult {
     let mut messages = conversation.messages.clone();
     messages.push(json!({"role": "user", "content": query}));
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::io::{self, IsTerminal, Write};
 
 /// Whether answers are shown while they arrive.
-pub(crate) fn is_live() -> bool {
+pub(super) fn is_live() -> bool {
     io::stdout().is_terminal()
 }
 
@@ -18,7 +18,7 @@ pub(crate) fn is_live() -> bool {
 ///
 /// # Errors
 /// If it ends before it is complete, or the terminal cannot be written.
-pub(crate) async fn read(
+pub(super) async fn read(
     events: EventStream,
     is_run: bool,
 ) -> Result<StreamedAnswer, CommandError> {
@@ -97,7 +97,7 @@ impl Screen {
 }
 
 /// Describes a tool call: `called http_request {"url":…} (52 ms)`. Returns `None` for other steps.
-pub(crate) fn tool_step(step: &Value) -> Option<String> {
+pub(super) fn tool_step(step: &Value) -> Option<String> {
     const LONGEST: usize = 120;
     let tool = step.get("tool")?.as_str()?;
     let shown = |name: &str| {

@@ -15,7 +15,7 @@ const COLUMNS: [Column; 4] = [
 ];
 
 /// Formats a table with a line for each member.
-pub(crate) fn render(mesh: &MeshStatus, views: &[MemberView]) -> String {
+pub(super) fn render(mesh: &MeshStatus, views: &[MemberView]) -> String {
     let rows: Vec<TableRow> = views.iter().map(|view| row(mesh, view)).collect();
     let verdict = match disagreement(mesh, views) {
         Some(disagreement) => styled(style("suspect"), &format!("! {disagreement}")),
@@ -25,7 +25,7 @@ pub(crate) fn render(mesh: &MeshStatus, views: &[MemberView]) -> String {
 }
 
 /// Formats the responses of all members as JSON.
-pub(crate) fn to_json(views: &[MemberView]) -> String {
+pub(super) fn to_json(views: &[MemberView]) -> String {
     let views = views.iter().map(|view| {
         let (mesh, error) = (view.mesh.as_ref().ok(), view.mesh.as_ref().err());
         serde_json::json!({ "name": view.name, "url": view.url, "mesh": mesh, "error": error })

@@ -6,7 +6,7 @@ use astromesh_core::mesh_summary::{age, count, has_load, tally};
 use astromesh_core::text::one_line;
 
 /// Formats the mesh as `node` sees it.
-pub(crate) fn render(status: &SystemStatus, mesh: &MeshStatus) -> String {
+pub(super) fn render(status: &SystemStatus, mesh: &MeshStatus) -> String {
     let node = &status.node;
     let leader = mesh.leader.as_ref().map_or("none".to_owned(), leader);
     let mut lines = vec![

@@ -1,9 +1,7 @@
-//! The URL of the daemon, its key, and the timeout: from the command line, the environment, the configuration file of the
-//! local daemon, or the defaults.
+//! What each command gets beside its own options: the global options, and the environment with the URL and the key of the daemon.
 
-use crate::command::{CommandLine, CtlCommand, MeshCommand};
 use crate::output::CommandError;
-use astromesh_client::client::Credentials;
+use astromesh_client::client::{Credentials, DaemonClient};
 use astromesh_core::error::ConfigError;
 use astromesh_core::http::chain;
 use astromesh_core::settings::{Flags, MeshKey, Settings};
@@ -17,24 +15,85 @@ use std::time::Duration;
 /// The default port of the daemon.
 const PORT: u16 = 8000;
 
+/// The default of `--timeout`, for commands that the daemon answers at once.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The global options and the environment.
+#[derive(Debug)]
+pub(crate) struct Context {
+    /// `--url`
+    pub(crate) url: Option<String>,
+    /// `--timeout`
+    pub(crate) timeout: Option<Duration>,
+    /// `--json`
+    pub(crate) json: bool,
+    pub(crate) environment: CtlEnvironment,
+}
+
+impl Context {
+    /// Returns a client for the daemon. Its timeout begins now, and is `default_timeout` unless `--timeout` is given.
+    ///
+    /// # Errors
+    /// [`CommandError::Setting`], with the option or variable that is wrong.
+    pub(crate) fn client(&self, default_timeout: Duration) -> Result<DaemonClient, CommandError> {
+        let timeout = self.timeout.unwrap_or(default_timeout);
+        Ok(DaemonClient::new(
+            self.daemon_url()?,
+            timeout,
+            credentials(&self.environment)?,
+        ))
+    }
+
+    /// As [`Context::client`], but without the key or a token.
+    pub(crate) fn anonymous_client(
+        &self,
+        default_timeout: Duration,
+    ) -> Result<DaemonClient, CommandError> {
+        let timeout = self.timeout.unwrap_or(default_timeout);
+        Ok(DaemonClient::new(
+            self.daemon_url()?,
+            timeout,
+            Credentials::default(),
+        ))
+    }
+
+    /// Returns the URL from `--url`, else from `ASTROMESH_URL`, else that of the daemon on this machine.
+    fn daemon_url(&self) -> Result<Url, CommandError> {
+        let environment = &self.environment;
+        if let Some(text) = &self.url {
+            return read_url("--url", text);
+        }
+        if let Some(text) = &environment.url {
+            return read_url("ASTROMESH_URL", text);
+        }
+        let port = environment.port.as_deref().map(read_port).transpose()?;
+        let local = environment.local.as_ref().map(|settings| &settings.api);
+        let host = local.map(|api| api.host).filter(|ip| !ip.is_unspecified());
+        Ok(Url::from_parts(
+            Host::Ip(host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))),
+            port.or(local.map(|api| api.port)).unwrap_or(PORT),
+        ))
+    }
+}
+
 /// The variables and files that the command line uses.
 #[derive(Debug)]
-pub struct CtlEnvironment {
+pub(crate) struct CtlEnvironment {
     /// `ASTROMESH_URL`
-    pub url: Option<String>,
+    pub(crate) url: Option<String>,
     /// `ASTROMESH_PORT`: the port of the daemon on this machine. Not used if `ASTROMESH_AUTO_CONFIG` is `false`.
-    pub port: Option<String>,
+    pub(crate) port: Option<String>,
     /// The key of the mesh, from the same variable or file as for the daemon.
-    pub key: Result<Option<MeshKey>, ConfigError>,
+    pub(crate) key: Result<Option<MeshKey>, ConfigError>,
     /// `ASTROMESH_TOKEN`: a client token, for machines without the key.
-    pub token: Option<String>,
+    pub(crate) token: Option<String>,
     /// The settings that a daemon would have with this environment. `None` if they are not valid.
-    pub local: Option<Settings>,
+    pub(crate) local: Option<Settings>,
 }
 
 impl CtlEnvironment {
     /// Reads the environment of this process.
-    pub fn of_process() -> Self {
+    pub(crate) fn of_process() -> Self {
         let daemons = astromesh_core::settings::Environment::of_process("localhost");
         let read = |name| daemons.get(name).map(str::to_owned);
         let is_automatic =
@@ -64,7 +123,7 @@ impl CtlEnvironment {
 ///
 /// # Errors
 /// [`CommandError::Setting`] if the token cannot be one.
-pub(crate) fn credentials(environment: &CtlEnvironment) -> Result<Credentials, CommandError> {
+fn credentials(environment: &CtlEnvironment) -> Result<Credentials, CommandError> {
     if let Ok(Some(key)) = &environment.key {
         let (key, token) = (Some(key.tls()), None);
         return Ok(Credentials { key, token });
@@ -80,65 +139,6 @@ pub(crate) fn credentials(environment: &CtlEnvironment) -> Result<Credentials, C
     };
     let token = environment.token.as_ref().map(header).transpose()?;
     Ok(Credentials { key: None, token })
-}
-
-/// Returns the URL of the daemon.
-///
-/// # Errors
-/// [`CommandError::Setting`], with the option or variable that is wrong.
-pub(crate) fn url(line: &CommandLine, environment: &CtlEnvironment) -> Result<Url, CommandError> {
-    if let Some(text) = &line.url {
-        return read_url("--url", text);
-    }
-    if let Some(text) = &environment.url {
-        return read_url("ASTROMESH_URL", text);
-    }
-    let port = environment.port.as_deref().map(read_port).transpose()?;
-    let local = environment.local.as_ref().map(|settings| &settings.api);
-    let host = local.map(|api| api.host).filter(|ip| !ip.is_unspecified());
-    Ok(Url::from_parts(
-        Host::Ip(host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))),
-        port.or(local.map(|api| api.port)).unwrap_or(PORT),
-    ))
-}
-
-/// Returns the timeout of the command.
-pub(crate) fn timeout(line: &CommandLine) -> Duration {
-    line.timeout
-        .unwrap_or(Duration::from_secs(match &line.command {
-            CtlCommand::Mesh(mesh) => match &mesh.command {
-                MeshCommand::Status(status) if status.wait.is_some() => 60,
-                MeshCommand::Drain(drain) if drain.wait => 600,
-                // The daemon waits up to 25 s for its requests.
-                MeshCommand::Leave(_) => 30,
-                // A machine that does not answer costs 5 s, and is asked three times.
-                MeshCommand::Remove(_) => 20,
-                // Other nodes take over its answers first.
-                MeshCommand::Sleep(_) => 15,
-                // The daemon gives up after 120 s.
-                MeshCommand::Wake(wake) if wake.who.is_some() => 130,
-                _ => 5,
-            },
-            // As for `mesh sleep`.
-            CtlCommand::Doctor(doctor) if doctor.sleep => 15,
-            CtlCommand::Agents(_)
-            | CtlCommand::Models(_)
-            | CtlCommand::Usage(_)
-            | CtlCommand::Doctor(_)
-            | CtlCommand::LogLevel(_) => 5,
-            // Model servers free their memory first.
-            CtlCommand::Yield(_) => 10,
-            // The daemon waits up to 10 s for other nodes, and these write to their disks.
-            CtlCommand::Forget(_) | CtlCommand::Batch(_) => 30,
-            // After a download, Ollama says nothing while it checks the file.
-            CtlCommand::Pull(_) => 900,
-            // Language models are slow.
-            CtlCommand::Run(_) => 120,
-            CtlCommand::Healthcheck(_)
-            | CtlCommand::Completion(_)
-            | CtlCommand::Key(_)
-            | CtlCommand::Service(_) => 2,
-        }))
 }
 
 fn read_url(name: &'static str, text: &str) -> Result<Url, CommandError> {
