@@ -27,7 +27,7 @@ pub(crate) struct Context {
     pub(crate) timeout: Option<Duration>,
     /// `--json`
     pub(crate) json: bool,
-    pub(crate) environment: CtlEnvironment,
+    pub(crate) environment: Environment,
 }
 
 impl Context {
@@ -78,7 +78,7 @@ impl Context {
 
 /// The variables and files that the command line uses.
 #[derive(Debug)]
-pub(crate) struct CtlEnvironment {
+pub(crate) struct Environment {
     /// `ASTROMESH_URL`
     pub(crate) url: Option<String>,
     /// `ASTROMESH_PORT`: the port of the daemon on this machine. Not used if `ASTROMESH_AUTO_CONFIG` is `false`.
@@ -91,7 +91,7 @@ pub(crate) struct CtlEnvironment {
     pub(crate) local: Option<Settings>,
 }
 
-impl CtlEnvironment {
+impl Environment {
     /// Reads the environment of this process.
     pub(crate) fn of_process() -> Self {
         let daemons = astromesh_core::settings::Environment::of_process("localhost");
@@ -123,7 +123,7 @@ impl CtlEnvironment {
 ///
 /// # Errors
 /// [`CommandError::Setting`] if the token cannot be one.
-fn credentials(environment: &CtlEnvironment) -> Result<Credentials, CommandError> {
+fn credentials(environment: &Environment) -> Result<Credentials, CommandError> {
     if let Ok(Some(key)) = &environment.key {
         let (key, token) = (Some(key.tls()), None);
         return Ok(Credentials { key, token });

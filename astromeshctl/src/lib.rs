@@ -10,9 +10,9 @@ mod output;
 mod terminal;
 
 use crate::commands::CommandLine;
-use crate::context::{Context, CtlEnvironment};
+use crate::context::{Context, Environment};
 use crate::hints::hint;
-use crate::output::{CommandError, CommandOutput, CommandResult, Exit, deliver};
+use crate::output::{CommandError, CommandOutput, CommandResult, Exit, print_output};
 use astromesh_client::error::ClientError;
 use astromesh_core::arguments::{self, Parsed};
 use astromesh_core::text::printable;
@@ -22,7 +22,8 @@ use std::process::ExitCode;
 /// The program. The container image also calls it from `astromeshd`, to have one file for both.
 pub fn main() -> ExitCode {
     // A panic is a bug. Its message is on stderr already, but the exit code has to be one of the documented ones.
-    let exit = std::panic::catch_unwind(|| deliver(&run().unwrap_or_else(CommandOutput::from)));
+    let exit =
+        std::panic::catch_unwind(|| print_output(&run().unwrap_or_else(CommandOutput::from)));
     ExitCode::from(exit.unwrap_or(Exit::Refused).code())
 }
 
@@ -36,7 +37,7 @@ fn run() -> CommandResult {
         url: line.url,
         timeout: line.timeout,
         json: line.json,
-        environment: CtlEnvironment::of_process(),
+        environment: Environment::of_process(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -169,7 +169,7 @@ impl CommandError {
 }
 
 /// Prints the outcome. Colours are removed unless stdout is a terminal.
-pub(crate) fn deliver(outcome: &CommandOutput) -> Exit {
+pub(crate) fn print_output(outcome: &CommandOutput) -> Exit {
     let printed = outcome.answer.as_deref().map_or(Ok(()), |answer| {
         let mut stdout = anstream::stdout().lock();
         writeln!(stdout, "{answer}").and_then(|()| stdout.flush())

@@ -1,6 +1,6 @@
 //! The routes of the HTTP API, as methods of [`DaemonClient`].
 
-use crate::client::{DaemonAnswer, DaemonClient, StreamAnswer};
+use crate::client::{DaemonClient, QueryResponse, Response};
 use crate::error::ClientError;
 use astromesh_core::api::{
     AgentList, DataToDelete, DeletionReceipt, DeletionRequest, ForgetRequest, Forgotten,
@@ -96,7 +96,7 @@ impl DaemonClient {
         &self,
         agent: &str,
         request: &RunRequest,
-    ) -> Result<StreamAnswer, ClientError> {
+    ) -> Result<QueryResponse, ClientError> {
         let path = format!("/v1/agents/{}/run", utf8_percent_encode(agent, PATH));
         self.post_query(&path, to_json(request), request.stream)
             .await
@@ -108,7 +108,7 @@ impl DaemonClient {
         model: &str,
         messages: &[Value],
         stream: bool,
-    ) -> Result<StreamAnswer, ClientError> {
+    ) -> Result<QueryResponse, ClientError> {
         let mut request = json!({"model": model, "messages": messages});
         if stream {
             request["stream"] = true.into();
@@ -161,7 +161,7 @@ impl DaemonClient {
         if status == "ok" {
             Ok(())
         } else {
-            Err(self.strange(&format!("status {status:?}")))
+            Err(self.unexpected_response(&format!("status {status:?}")))
         }
     }
 
@@ -233,15 +233,15 @@ impl DaemonClient {
         path: &str,
         body: Vec<u8>,
         stream: bool,
-    ) -> Result<StreamAnswer, ClientError> {
+    ) -> Result<QueryResponse, ClientError> {
         if stream {
             self.post_for_stream(path, body).await
         } else {
-            self.post(path, body).await.map(StreamAnswer::Whole)
+            self.post(path, body).await.map(QueryResponse::Whole)
         }
     }
 
-    fn receipt(&self, answer: DaemonAnswer) -> Result<Json<'_, DeletionReceipt>, ClientError> {
+    fn receipt(&self, answer: Response) -> Result<Json<'_, DeletionReceipt>, ClientError> {
         if matches!(answer.status, 404 | 405) {
             let (url, feature) = (self.url().clone(), "delete data");
             return Err(ClientError::Unsupported { url, feature });
@@ -249,7 +249,7 @@ impl DaemonClient {
         self.json(answer)
     }
 
-    fn json<T>(&self, answer: DaemonAnswer) -> Result<Json<'_, T>, ClientError> {
+    fn json<T>(&self, answer: Response) -> Result<Json<'_, T>, ClientError> {
         Ok(Json {
             daemon: self,
             body: self.success(answer)?,

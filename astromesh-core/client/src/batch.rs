@@ -17,10 +17,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How often the state of a batch is requested.
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the daemon may be away while this program waits.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// How long the daemon may be unreachable while the client waits.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The key in the metadata of a batch by which the same command finds it again.
 const CONTENT: &str = "content";
@@ -120,7 +120,7 @@ pub fn time_left(batch: &Batch) -> Option<i64> {
 ///
 /// # Errors
 /// If the daemon does not respond, or rejects the file.
-pub async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, ClientError> {
+pub async fn submit(input: &Input, daemon: &DaemonClient) -> Result<Batch, ClientError> {
     let requests = input.requests();
     let content = hmac_digits(b"batch", requests.as_bytes());
     let known = list(daemon, 10_000).await?.parse()?;
@@ -141,10 +141,13 @@ pub async fn begin(input: &Input, daemon: &DaemonClient) -> Result<Batch, Client
         completion_window: "24h",
         metadata: BTreeMap::from([(CONTENT, &*content)]),
     };
-    let batch = daemon.again().post_json("/v1/batches", &new).await?;
+    let batch = daemon
+        .with_new_deadline()
+        .post_json("/v1/batches", &new)
+        .await?;
     // The batch has its own copy.
     daemon
-        .again()
+        .with_new_deadline()
         .delete(&format!("/v1/files/{}", file.id))
         .await?;
     Ok(batch)
@@ -165,13 +168,13 @@ pub async fn wait(
         "validating" | "in_progress" | "finalizing"
     ) {
         on_progress(&batch);
-        sleep(INTERVAL).await;
-        let daemon = daemon.again();
+        sleep(POLL_INTERVAL).await;
+        let daemon = daemon.with_new_deadline();
         let answer = get(&daemon, &batch.id).await;
         match answer.and_then(|answer| answer.parse()) {
             Ok(answer) => (batch, last_answer) = (answer, Instant::now()),
             // The node may be starting again.
-            Err(_) if last_answer.elapsed() < PATIENCE => {}
+            Err(_) if last_answer.elapsed() < OUTAGE_TIMEOUT => {}
             Err(error) => return Err(error),
         }
     }
@@ -183,12 +186,12 @@ pub async fn wait(
 ///
 /// # Errors
 /// If a download fails.
-pub async fn text_of_results(daemon: &DaemonClient, id: &str) -> Result<String, ClientError> {
+pub async fn download_results(daemon: &DaemonClient, id: &str) -> Result<String, ClientError> {
     let digits = id.trim_start_matches("batch_");
     let mut text = String::new();
     for kind in ["output", "errors"] {
         let path = format!("/v1/files/file-{kind}-{digits}/content");
-        text += &daemon.text(&daemon.again().download(&path).await?)?;
+        text += &daemon.text(&daemon.with_new_deadline().download(&path).await?)?;
     }
     Ok(text)
 }

@@ -12,7 +12,7 @@ use maia::tokio::Tls;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 
 /// How often `--wait` requests the status.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,7 +33,7 @@ const CLIENT: HeaderValue =
 #[derive(Debug)]
 pub struct DaemonClient {
     url: Url,
-    patience: Duration,
+    timeout: Duration,
     deadline: Instant,
     hint: &'static str,
     /// Whether requests ask for the header that explains the choice of a node.
@@ -52,7 +52,7 @@ pub struct Credentials {
 
 /// A response with any status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DaemonAnswer {
+pub struct Response {
     /// The HTTP status.
     pub status: u16,
     /// Its headers.
@@ -63,11 +63,11 @@ pub struct DaemonAnswer {
 
 /// The response to a request for a stream.
 #[derive(Debug)]
-pub enum StreamAnswer {
+pub enum QueryResponse {
     /// The headers and the stream.
     Events(HeaderMap, Box<EventStream>),
     /// An error, or the response of a server that does not stream.
-    Whole(DaemonAnswer),
+    Whole(Response),
 }
 
 /// Server-sent events, which are read while they arrive.
@@ -76,13 +76,13 @@ pub struct EventStream {
     stream: Stream,
     parser: Parser,
     /// The longest silence.
-    patience: Duration,
+    timeout: Duration,
     url: Url,
 }
 
 /// The response of `GET /v1/system/status`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Seen {
+pub struct StatusResponse {
     /// The parsed body.
     pub status: SystemStatus,
     /// The original body.
@@ -90,12 +90,12 @@ pub struct Seen {
 }
 
 impl DaemonClient {
-    /// Makes a client for the daemon at `url`. `patience` is the timeout of all its requests together.
-    pub fn new(url: Url, patience: Duration, credentials: Credentials) -> Self {
+    /// Makes a client for the daemon at `url`. `timeout` is the timeout of all its requests together.
+    pub fn new(url: Url, timeout: Duration, credentials: Credentials) -> Self {
         Self {
             url,
-            patience,
-            deadline: Instant::now() + patience,
+            timeout,
+            deadline: Instant::now() + timeout,
             explains: false,
             hint: "--timeout sets a longer time",
             credentials,
@@ -103,12 +103,12 @@ impl DaemonClient {
     }
 
     /// Sets the advice that is printed after a timeout.
-    pub fn hinting(self, hint: &'static str) -> Self {
+    pub fn with_timeout_hint(self, hint: &'static str) -> Self {
         Self { hint, ..self }
     }
 
     /// The same daemon, which explains its choices of nodes.
-    pub fn explaining(self, explains: bool) -> Self {
+    pub fn with_explanations(self, explains: bool) -> Self {
         Self { explains, ..self }
     }
 
@@ -118,14 +118,14 @@ impl DaemonClient {
     }
 
     /// The same daemon, with a timeout of its own that is not longer than the time left.
-    pub(crate) fn within(&self, patience: Duration) -> Self {
-        let patience = patience.min(self.time_left());
-        Self::new(self.url.clone(), patience, self.credentials.clone())
+    pub(crate) fn within(&self, timeout: Duration) -> Self {
+        let timeout = timeout.min(self.time_left());
+        Self::new(self.url.clone(), timeout, self.credentials.clone())
     }
 
     /// The same daemon with a new deadline.
-    pub fn again(&self) -> Self {
-        Self::new(self.url.clone(), self.patience, self.credentials.clone())
+    pub fn with_new_deadline(&self) -> Self {
+        Self::new(self.url.clone(), self.timeout, self.credentials.clone())
     }
 
     /// Returns the URL of the daemon.
@@ -134,8 +134,8 @@ impl DaemonClient {
     }
 
     /// Returns the timeout of all requests together.
-    pub fn patience(&self) -> Duration {
-        self.patience
+    pub fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// Returns the time until the deadline.
@@ -147,7 +147,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response, or it is not the expected one.
-    pub async fn status(&self) -> Result<Seen, ClientError> {
+    pub async fn status(&self) -> Result<StatusResponse, ClientError> {
         self.status_within(self.time_left()).await
     }
 
@@ -155,20 +155,23 @@ impl DaemonClient {
     ///
     /// # Errors
     /// As [`DaemonClient::status`].
-    pub(crate) async fn status_within(&self, patience: Duration) -> Result<Seen, ClientError> {
+    pub(crate) async fn status_within(
+        &self,
+        timeout: Duration,
+    ) -> Result<StatusResponse, ClientError> {
         let answer = self
-            .ask(Method::GET, "/v1/system/status", None, patience)
+            .ask(Method::GET, "/v1/system/status", None, timeout)
             .await?;
         let json = self.text(&self.success(answer)?)?;
         let status = self.read(json.as_bytes())?;
-        Ok(Seen { status, json })
+        Ok(StatusResponse { status, json })
     }
 
     /// Sends `GET path`.
     ///
     /// # Errors
     /// If there is no response.
-    pub(crate) async fn get(&self, path: &str) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn get(&self, path: &str) -> Result<Response, ClientError> {
         self.ask(Method::GET, path, None, self.time_left()).await
     }
 
@@ -176,7 +179,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub(crate) async fn delete(&self, path: &str) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn delete(&self, path: &str) -> Result<Response, ClientError> {
         self.ask(Method::DELETE, path, None, self.time_left()).await
     }
 
@@ -184,11 +187,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub(crate) async fn post(
-        &self,
-        path: &str,
-        body: Vec<u8>,
-    ) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn post(&self, path: &str, body: Vec<u8>) -> Result<Response, ClientError> {
         self.ask(Method::POST, path, Some(body), self.time_left())
             .await
     }
@@ -197,7 +196,7 @@ impl DaemonClient {
     ///
     /// # Errors
     /// If there is no response.
-    pub(crate) async fn upload(&self, path: &str, file: &str) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn upload(&self, path: &str, file: &str) -> Result<Response, ClientError> {
         // A line of JSON cannot begin like this.
         let mark = "--end-of-part";
         let disposition = "Content-Disposition: form-data; name=";
@@ -217,23 +216,25 @@ impl DaemonClient {
     /// If the answer is an error, breaks off, or pauses for longer than the timeout.
     pub(crate) async fn download(&self, path: &str) -> Result<Vec<u8>, ClientError> {
         let request = self.request(Method::GET, path, None)?;
-        let client = Client::with_key(self.patience, self.credentials.key.clone());
-        let failure = |error| self.failure(error, self.patience);
+        let client = Client::with_key(self.timeout, self.credentials.key.clone());
+        let failure = |error| self.failure(error, self.timeout);
         let stream = client.open_request(&self.url, request).await;
         let mut stream = stream.map_err(failure)?;
         let mut body = Vec::new();
         loop {
-            let after = self.patience;
-            let part = timeout(after, stream.next()).await.unwrap_or_else(|_| {
-                let url = self.url.clone();
-                Err(CallError::TimedOut { url, after })
-            });
+            let after = self.timeout;
+            let part = time::timeout(after, stream.next())
+                .await
+                .unwrap_or_else(|_| {
+                    let url = self.url.clone();
+                    Err(CallError::TimedOut { url, after })
+                });
             match part.map_err(failure)? {
                 Some(part) => body.extend_from_slice(&part),
                 None => break,
             }
         }
-        self.success(DaemonAnswer {
+        self.success(Response {
             status: stream.status().as_u16(),
             headers: stream.headers().clone(),
             body,
@@ -249,19 +250,19 @@ impl DaemonClient {
         &self,
         path: &str,
         body: Vec<u8>,
-    ) -> Result<StreamAnswer, ClientError> {
+    ) -> Result<QueryResponse, ClientError> {
         let stream = self.open(path, body).await?;
         if stream.status() == 200 && stream.is_of_type("text/event-stream") {
             let headers = stream.headers().clone();
             let events = EventStream {
                 stream,
                 parser: Parser::default(),
-                patience: self.patience,
+                timeout: self.timeout,
                 url: self.url.clone(),
             };
-            return Ok(StreamAnswer::Events(headers, Box::new(events)));
+            return Ok(QueryResponse::Events(headers, Box::new(events)));
         }
-        Ok(StreamAnswer::Whole(self.whole(stream).await?))
+        Ok(QueryResponse::Whole(self.whole(stream).await?))
     }
 
     /// Sends `POST path` with a JSON body, and returns the response while it arrives. It may have any status. The timeout is for its
@@ -271,18 +272,18 @@ impl DaemonClient {
     /// If the response does not begin within the timeout.
     pub(crate) async fn open(&self, path: &str, body: Vec<u8>) -> Result<Stream, ClientError> {
         let request = self.request(Method::POST, path, Some(body))?;
-        let client = Client::with_key(self.patience, self.credentials.key.clone());
+        let client = Client::with_key(self.timeout, self.credentials.key.clone());
         let stream = client.open_request(&self.url, request).await;
-        stream.map_err(|error| self.failure(error, self.patience))
+        stream.map_err(|error| self.failure(error, self.timeout))
     }
 
     /// Reads the rest of a response that is no stream.
     ///
     /// # Errors
     /// If it does not arrive within the timeout.
-    pub(crate) async fn whole(&self, stream: Stream) -> Result<DaemonAnswer, ClientError> {
+    pub(crate) async fn whole(&self, stream: Stream) -> Result<Response, ClientError> {
         let answer = stream.whole().await;
-        let answer = answer.map_err(|error| self.failure(error, self.patience))?;
+        let answer = answer.map_err(|error| self.failure(error, self.timeout))?;
         Ok(answer.into())
     }
 
@@ -300,8 +301,8 @@ impl DaemonClient {
         if let Some(id) = id {
             headers.insert("last-event-id", id);
         }
-        let client = Client::with_key(self.patience, self.credentials.key.clone());
-        let failure = |error| self.failure(error, self.patience);
+        let client = Client::with_key(self.timeout, self.credentials.key.clone());
+        let failure = |error| self.failure(error, self.timeout);
         let stream = client.open(&self.url, "/v1/mesh/events", headers).await;
         let stream = stream.map_err(failure)?;
         if stream.status() != 200 {
@@ -310,14 +311,14 @@ impl DaemonClient {
         } else if stream.is_of_type("text/event-stream") {
             return Ok(stream);
         }
-        Err(self.strange("expected server-sent events"))
+        Err(self.unexpected_response("expected server-sent events"))
     }
 
     /// Returns the body of a successful response.
     ///
     /// # Errors
     /// The message of the daemon, if the response is an error.
-    pub fn success(&self, answer: DaemonAnswer) -> Result<Vec<u8>, ClientError> {
+    pub fn success(&self, answer: Response) -> Result<Vec<u8>, ClientError> {
         let url = || self.url.clone();
         match answer.status {
             200 => Ok(answer.body),
@@ -331,7 +332,7 @@ impl DaemonClient {
                     detail,
                 },
             }),
-            other => Err(self.strange(&format!("status {other}"))),
+            other => Err(self.unexpected_response(&format!("status {other}"))),
         }
     }
 
@@ -341,7 +342,7 @@ impl DaemonClient {
     /// If it is not the expected JSON.
     pub fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ClientError> {
         serde_json::from_slice(body)
-            .map_err(|error| self.strange(&format!("{error} in {}", shown(body))))
+            .map_err(|error| self.unexpected_response(&format!("{error} in {}", shown(body))))
     }
 
     /// Converts a body to text.
@@ -351,12 +352,12 @@ impl DaemonClient {
     pub fn text(&self, body: &[u8]) -> Result<String, ClientError> {
         let text = std::str::from_utf8(body);
         text.map(str::to_owned)
-            .map_err(|_| self.strange("its body is not UTF-8"))
+            .map_err(|_| self.unexpected_response("its body is not UTF-8"))
     }
 
     /// Makes the error for an unexpected response.
-    pub fn strange(&self, why: &str) -> ClientError {
-        ClientError::Strange {
+    pub fn unexpected_response(&self, why: &str) -> ClientError {
+        ClientError::UnexpectedResponse {
             url: self.url.clone(),
             why: one_line(why),
         }
@@ -374,7 +375,7 @@ impl DaemonClient {
             .header(CONTENT_TYPE, "application/json")
             .header(CLIENT_HEADER, CLIENT)
             .body(body.map_or_else(empty, full))
-            .map_err(|error| self.strange(&format!("{path} is not a path: {error}")))?;
+            .map_err(|error| self.unexpected_response(&format!("{path} is not a path: {error}")))?;
         if self.explains {
             let wanted = HeaderValue::from_static("true");
             request.headers_mut().insert(EXPLAIN_HEADER, wanted);
@@ -388,19 +389,19 @@ impl DaemonClient {
         method: Method,
         path: &str,
         body: Option<Vec<u8>>,
-        patience: Duration,
-    ) -> Result<DaemonAnswer, ClientError> {
-        self.send(self.request(method, path, body)?, patience).await
+        timeout: Duration,
+    ) -> Result<Response, ClientError> {
+        self.send(self.request(method, path, body)?, timeout).await
     }
 
     async fn send(
         &self,
         request: Request<Body>,
-        patience: Duration,
-    ) -> Result<DaemonAnswer, ClientError> {
-        let client = Client::with_key(patience, self.credentials.key.clone());
+        timeout: Duration,
+    ) -> Result<Response, ClientError> {
+        let client = Client::with_key(timeout, self.credentials.key.clone());
         let answer = client.send_request(&self.url, request).await;
-        let answer = answer.map_err(|error| self.failure(error, patience))?;
+        let answer = answer.map_err(|error| self.failure(error, timeout))?;
         Ok(answer.into())
     }
 
@@ -410,7 +411,7 @@ impl DaemonClient {
         token.map(|token| (AUTHORIZATION, token.clone()))
     }
 
-    fn failure(&self, error: CallError, patience: Duration) -> ClientError {
+    fn failure(&self, error: CallError, timeout: Duration) -> ClientError {
         let url = self.url.clone();
         match error {
             CallError::NotReachable(cause) => ClientError::Unreachable {
@@ -421,9 +422,9 @@ impl DaemonClient {
                 url,
                 // Users know the value of --timeout, not the part that was left for this request.
                 after: if self.time_left().is_zero() {
-                    self.patience
+                    self.timeout
                 } else {
-                    patience
+                    timeout
                 },
                 hint: self.hint,
             },
@@ -431,7 +432,7 @@ impl DaemonClient {
                 url,
                 why: excerpt(&reason),
             },
-            other => self.strange(&other.to_string()),
+            other => self.unexpected_response(&other.to_string()),
         }
     }
 }
@@ -447,27 +448,29 @@ impl EventStream {
     /// # Errors
     /// If the connection breaks, is silent for too long, or sends something else.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<SseEvent>>, ClientError> {
-        let Self { patience, url, .. } = self;
+        let Self { timeout, url, .. } = self;
         let incomplete = ClientError::StreamInterrupted;
-        let bytes = match timeout(*patience, self.stream.next()).await {
+        let bytes = match time::timeout(*timeout, self.stream.next()).await {
             Ok(Ok(Some(bytes))) => bytes,
             Ok(Ok(None)) => return Ok(None),
             Ok(Err(_)) => return Err(incomplete(format!("the connection to {url} broke"))),
             Err(_) => {
-                let seconds = patience.as_secs_f64();
+                let seconds = timeout.as_secs_f64();
                 let why = format!("{url} sent nothing for {seconds}s; --timeout waits longer");
                 return Err(incomplete(why));
             }
         };
         let events = self.parser.take(&bytes);
-        events.map(Some).map_err(|error| ClientError::Strange {
-            url: url.clone(),
-            why: error.to_string(),
-        })
+        events
+            .map(Some)
+            .map_err(|error| ClientError::UnexpectedResponse {
+                url: url.clone(),
+                why: error.to_string(),
+            })
     }
 }
 
-impl From<Answer> for DaemonAnswer {
+impl From<Answer> for Response {
     fn from(answer: Answer) -> Self {
         Self {
             status: answer.status.as_u16(),

@@ -2,7 +2,7 @@
 
 mod sleep_trial;
 
-use crate::client::{DaemonClient, Seen};
+use crate::client::{DaemonClient, StatusResponse};
 use crate::error::ClientError;
 use crate::member_views::{self, MemberView};
 use astromesh_core::api::{MeshStatus, MeshTimes, ServerList, Withheld};
@@ -80,7 +80,7 @@ async fn ready(daemon: &DaemonClient) -> Result<Check, ClientError> {
 }
 
 /// The node's warnings: ignored settings, limits of the system, and changes that need a restart.
-fn settings(seen: &Seen) -> Check {
+fn settings(seen: &StatusResponse) -> Check {
     let node = &seen.status.node;
     let waiting = node.needs_restart.iter();
     let waiting = waiting.map(|key| format!("{key} has changed: restart the node to apply it"));
@@ -92,7 +92,7 @@ fn settings(seen: &Seen) -> Check {
 }
 
 /// Whether the certificate for HTTPS, if there is one, is valid for some time.
-fn certificate(seen: &Seen) -> Option<Check> {
+fn certificate(seen: &StatusResponse) -> Option<Check> {
     /// Programs that renew certificates do so a month before the end.
     const SOON: f64 = 14.0 * 86_400.0;
     let node = &seen.status.node;
@@ -117,7 +117,7 @@ fn certificate(seen: &Seen) -> Option<Check> {
 }
 
 /// The agents of the node that are unavailable, and the errors in the agent files of all members.
-fn agents(seen: &Seen, views: &[MemberView]) -> Check {
+fn agents(seen: &StatusResponse, views: &[MemberView]) -> Check {
     let node = &seen.status.node;
     let problem = |agent: &Withheld| format!("{} is unavailable: {}", agent.name, agent.reason);
     let problems = node.withheld.iter().map(problem);
@@ -131,7 +131,7 @@ fn agents(seen: &Seen, views: &[MemberView]) -> Check {
     }
 }
 
-fn models(seen: &Seen, servers: &ServerList) -> Check {
+fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
     let providers = &seen.status.providers;
     let problems = providers.iter().filter_map(|provider| {
         let trouble = provider.trouble.as_ref()?;
@@ -160,7 +160,7 @@ fn models(seen: &Seen, servers: &ServerList) -> Check {
 }
 
 /// Checks that the advertised address leads to this node.
-fn address(seen: &Seen, mesh: &MeshStatus, views: &[MemberView]) -> Check {
+fn address(seen: &StatusResponse, mesh: &MeshStatus, views: &[MemberView]) -> Check {
     let url = &seen.status.node.url;
     let own = views.iter().find(|view| view.url == *url);
     let problem = match own.map(|view| &view.mesh) {

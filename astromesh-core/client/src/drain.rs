@@ -46,8 +46,8 @@ pub async fn send(
 pub async fn wait_until_idle(daemon: &DaemonClient) -> Result<u32, ClientError> {
     let mut was_idle = false;
     loop {
-        let patience = daemon.time_left().min(POLL_TIMEOUT);
-        let requests = daemon.status_within(patience).await?.status.requests;
+        let timeout = daemon.time_left().min(POLL_TIMEOUT);
+        let requests = daemon.status_within(timeout).await?.status.requests;
         let running = requests.active.saturating_add(requests.forwarded);
         // Another node may have sent one before it knew.
         if running == 0 && was_idle || daemon.time_left() <= 2 * POLL_INTERVAL {

@@ -68,7 +68,7 @@ pub enum ClientError {
     #[error(
         "unexpected response from {url}: {why}; is it another program? (--url or ASTROMESH_URL names another)"
     )]
-    Strange {
+    UnexpectedResponse {
         /// The server.
         url: Url,
         /// The cause.
@@ -100,7 +100,7 @@ pub enum ClientError {
 
 impl ClientError {
     /// Whether a retry may succeed, because the daemon may be starting or busy.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::TimedOut { .. } | Self::Broken { .. } => true,
             Self::Refused { status, .. } => *status >= 500,

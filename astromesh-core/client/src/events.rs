@@ -14,10 +14,10 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The pause before the next attempt to connect.
-const PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a connection may be silent before it is closed. The daemon sends at least a comment every 15 s.
-const SILENCE: Duration = Duration::from_secs(45);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// A subscription to the events of a mesh.
 #[derive(Debug)]
@@ -71,14 +71,15 @@ impl<'a> Subscription<'a> {
             let Some((stream, parser)) = &mut self.connection else {
                 return self.reconnect().await;
             };
-            let bytes = match timeout(SILENCE, stream.next()).await {
+            let bytes = match timeout(IDLE_TIMEOUT, stream.next()).await {
                 Ok(Ok(Some(bytes))) => bytes,
                 Ok(Ok(None)) => break format!("{url} ended the stream"),
                 Ok(Err(error)) => break one_line(&error.to_string()),
-                Err(_) => break format!("{url} sent nothing for {}s", SILENCE.as_secs()),
+                Err(_) => break format!("{url} sent nothing for {}s", IDLE_TIMEOUT.as_secs()),
             };
             let messages = parser.take(&bytes);
-            let messages = messages.map_err(|_| daemon.strange("expected server-sent events"))?;
+            let messages =
+                messages.map_err(|_| daemon.unexpected_response("expected server-sent events"))?;
             self.pending.extend(messages);
         };
         self.connection = None;
@@ -87,13 +88,13 @@ impl<'a> Subscription<'a> {
 
     async fn reconnect(&mut self) -> Result<Update, ClientError> {
         loop {
-            sleep(PAUSE).await;
+            sleep(RECONNECT_DELAY).await;
             match self.daemon.follow(self.last_id.as_deref()).await {
                 Ok(stream) => {
                     self.connection = Some((stream, Parser::default()));
                     return Ok(Update::Reconnected);
                 }
-                Err(error) if error.may_pass() => {}
+                Err(error) if error.is_transient() => {}
                 Err(error) => return Err(error),
             }
         }

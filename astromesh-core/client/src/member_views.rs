@@ -156,8 +156,8 @@ pub fn leader(mesh: &MeshStatus) -> String {
 /// Returns the status of the daemon's node, and those of all members. `None` if the daemon does not respond, or the token does not
 /// permit it.
 pub async fn ask_nodes(daemon: &DaemonClient) -> Option<(NodeStatus, Vec<MemberView>)> {
-    const PATIENCE: Duration = Duration::from_secs(2);
-    let daemon = daemon.within(PATIENCE);
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    let daemon = daemon.within(TIMEOUT);
     let status = daemon.status().await.ok()?.status;
     let views = match &status.mesh {
         Some(mesh) => ask_all(mesh, &daemon).await,

@@ -25,14 +25,14 @@ pub async fn follow(
             // 401 stays an error, so that the caller can say what is wrong with its key.
             Ok(line) if line.error.is_some() && answer.status != 401 => Ok(Some(line)),
             _ => Err(match daemon.success(answer) {
-                Ok(_) => daemon.strange("it has no lines"),
+                Ok(_) => daemon.unexpected_response("it has no lines"),
                 Err(error) => error,
             }),
         };
     }
     let mut lines = JsonLines::default();
     loop {
-        let silence = daemon.patience();
+        let silence = daemon.timeout();
         let data = match timeout(silence, stream.next()).await {
             Ok(data) => data.map_err(|error| incomplete(&error.to_string()))?,
             Err(_) => {
@@ -47,7 +47,7 @@ pub async fn follow(
         lines.add(data.as_deref().unwrap_or_default());
         while let Some(line) = lines
             .take::<PullProgress>(data.is_none())
-            .map_err(|error| daemon.strange(&error))?
+            .map_err(|error| daemon.unexpected_response(&error))?
         {
             on_progress(&line);
             if line.error.is_some() || line.status == "success" {

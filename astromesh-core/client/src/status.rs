@@ -1,6 +1,6 @@
 //! The status of a mesh as one node reports it: its members, its first problem, and waiting until it is complete.
 
-use crate::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, Seen};
+use crate::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, StatusResponse};
 use crate::error::ClientError;
 use astromesh_core::api::{MemberStatus, MeshStatus};
 use astromesh_core::mesh_summary::{count, is_alone};
@@ -16,9 +16,10 @@ pub async fn wait_for(
     nodes: usize,
     check: bool,
     daemon: &DaemonClient,
-) -> Result<Seen, ClientError> {
+) -> Result<StatusResponse, ClientError> {
     // A node without a mesh will not get one, so it is not waited for.
-    let as_wanted = |mesh: &MeshStatus| alive(mesh) >= nodes && !(check && trouble(mesh).is_some());
+    let as_wanted =
+        |mesh: &MeshStatus| alive(mesh) >= nodes && !(check && first_problem(mesh).is_some());
     let mut last = None;
     loop {
         let look = daemon
@@ -30,7 +31,7 @@ pub async fn wait_for(
             Ok(seen) => last = Some(seen),
             // The last request had less time than usual, so its timeout does not mean that the daemon is down.
             Err(failure @ ClientError::TimedOut { .. }) if over => return last.ok_or(failure),
-            Err(failure) if over || !failure.may_pass() => return Err(failure),
+            Err(failure) if over || !failure.is_transient() => return Err(failure),
             Err(_) => (),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -41,7 +42,10 @@ pub async fn wait_for(
 ///
 /// # Errors
 /// If the mesh is off on this node.
-pub fn mesh_of<'a>(seen: &'a Seen, daemon: &DaemonClient) -> Result<&'a MeshStatus, ClientError> {
+pub fn mesh_of<'a>(
+    seen: &'a StatusResponse,
+    daemon: &DaemonClient,
+) -> Result<&'a MeshStatus, ClientError> {
     seen.status
         .mesh
         .as_ref()
@@ -59,7 +63,7 @@ pub fn alive(mesh: &MeshStatus) -> usize {
 }
 
 /// Describes the most important problem of the mesh, if it has one.
-pub fn trouble(mesh: &MeshStatus) -> Option<String> {
+pub fn first_problem(mesh: &MeshStatus) -> Option<String> {
     let (members, alive) = (mesh.members.len(), alive(mesh));
     if mesh.left {
         Some("this node has left the mesh".to_owned())
@@ -97,7 +101,7 @@ pub fn trouble(mesh: &MeshStatus) -> Option<String> {
 /// If there is none or more than one.
 pub fn find_member<'a>(
     who: &str,
-    seen: &'a Seen,
+    seen: &'a StatusResponse,
     daemon: &DaemonClient,
 ) -> Result<&'a MemberStatus, ClientError> {
     let mesh = mesh_of(seen, daemon)?;

@@ -63,12 +63,12 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         return use_batch(what, options, daemon, context.json).await;
     }
     let input = read_input(what, options)?;
-    let batch = wait_with_progress(daemon, batch::begin(&input, daemon).await?).await?;
+    let batch = wait_with_progress(daemon, batch::submit(&input, daemon).await?).await?;
     if let Some(errors) = &batch.errors {
-        batch::discard(&daemon.again(), &batch.id).await?;
+        batch::discard(&daemon.with_new_deadline(), &batch.id).await?;
         return Err(invalid(what, errors));
     }
-    let results = batch::text_of_results(daemon, &batch.id).await?;
+    let results = batch::download_results(daemon, &batch.id).await?;
     let answers = input.with_answers(results, daemon)?;
     let answers = answers.strip_suffix('\n').unwrap_or(&answers);
     Ok(remark_on_failures(CommandOutput::done(answers), &batch))
@@ -96,7 +96,7 @@ async fn use_batch(
     } else if json {
         return Ok(CommandOutput::done(body.text()?));
     }
-    let text = batch::text_of_results(daemon, id).await?;
+    let text = batch::download_results(daemon, id).await?;
     let output = CommandOutput::done(text.trim_end());
     Ok(remark_on_failures(output, &batch))
 }

@@ -1,6 +1,6 @@
 //! The commands of `key`: they make the key of a mesh, and tokens for its clients. They do not need a running daemon.
 
-use crate::context::{Context, CtlEnvironment};
+use crate::context::{Context, Environment};
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
 use maia::key::{Key, Scope};
@@ -68,7 +68,7 @@ pub(super) fn run(options: &Options, context: &Context) -> CommandResult {
     }))
 }
 
-fn token(client: &KeyClientOptions, environment: &CtlEnvironment) -> Result<String, CommandError> {
+fn token(client: &KeyClientOptions, environment: &Environment) -> Result<String, CommandError> {
     let keys = environment.keys()?.ok_or_else(|| CommandError::Setting {
         name: "ASTROMESH_KEY",
         why: "is not set; set it or ASTROMESH_KEY_FILE as on the nodes".to_owned(),

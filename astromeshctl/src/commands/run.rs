@@ -51,7 +51,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     }
     // The timeout begins with the daemon, not with a slow program that writes the query.
     let query = query(options)?;
-    let daemon = context.client(TIMEOUT)?.explaining(options.explain);
+    let daemon = context.client(TIMEOUT)?.with_explanations(options.explain);
     agent::ask(query, &mut conversation, &daemon, context.json).await
 }
 

@@ -57,7 +57,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         () = told_to_end() => Ok(()),
     };
     if is_free {
-        print(&set(false, &daemon.again(), context.json).await?);
+        print(&set(false, &daemon.with_new_deadline(), context.json).await?);
     }
     ended.map(|()| CommandOutput::silent())
 }
@@ -79,7 +79,7 @@ async fn follow(
                 why: reason,
             })?;
         if runs != *is_free {
-            let text = set(runs, &daemon.again(), json).await?;
+            let text = set(runs, &daemon.with_new_deadline(), json).await?;
             *is_free = runs;
             print(&text);
         }

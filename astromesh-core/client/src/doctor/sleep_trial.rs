@@ -37,7 +37,7 @@ pub(super) async fn run(
     daemon.success(daemon.post("/v1/mesh/sleep", request).await?)?;
     let slept = clock.await.expect("it does not panic");
     let awake_after = begun.elapsed().unwrap_or_default();
-    daemon.again().announce_sleep(false).await?;
+    daemon.with_new_deadline().announce_sleep(false).await?;
 
     let expected = Duration::from_secs(wake_after.into());
     Ok(match slept {

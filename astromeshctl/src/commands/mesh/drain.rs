@@ -55,7 +55,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     });
     Ok(match options.wait && running > 0 {
         true => {
-            let waited = daemon.patience().as_secs_f64();
+            let waited = daemon.timeout().as_secs_f64();
             let why =
                 format!("{requests} still running after {waited:.0}s; --timeout waits longer");
             outcome.but(Exit::NotAlive, &why)

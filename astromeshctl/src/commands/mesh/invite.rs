@@ -42,7 +42,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     }
     // The URL becomes part of a shell command, so it must be nothing else.
     let seed = Url::new(&seen.status.node.url);
-    let seed = seed.map_err(|invalid| daemon.strange(&invalid.to_string()))?;
+    let seed = seed.map_err(|invalid| daemon.unexpected_response(&invalid.to_string()))?;
     let variables = [
         ("ASTROMESH_MESH_ENABLED", "true".to_owned()),
         ("ASTROMESH_SEEDS", seed.to_string()),

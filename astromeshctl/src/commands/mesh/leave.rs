@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Options {}
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
-    let daemon = context.client(TIMEOUT)?.hinting(LEAVING);
+    let daemon = context.client(TIMEOUT)?.with_timeout_hint(LEAVING);
     daemon.leave().await?;
     let url = daemon.url();
     Ok(CommandOutput::done(match context.json {

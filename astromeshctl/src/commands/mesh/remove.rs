@@ -38,7 +38,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
             return Ok(CommandOutput::done("nothing has changed"));
         }
     }
-    let removal = send(options, true, &daemon.again()).await?;
+    let removal = send(options, true, &daemon.with_new_deadline()).await?;
     Ok(CommandOutput::done(match context.json {
         true => serde_json::json!(removal).to_string(),
         false => render(&removal),

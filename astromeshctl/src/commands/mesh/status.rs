@@ -7,7 +7,7 @@ use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult, Exit};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::member_views;
-use astromesh_client::status::{alive, mesh_of, trouble, wait_for};
+use astromesh_client::status::{alive, first_problem, mesh_of, wait_for};
 use astromesh_core::api::MeshStatus;
 use astromesh_core::mesh_summary::count;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     });
     let shortfall = options
         .wait
-        .and_then(|nodes| too_few(mesh, nodes, daemon.patience()));
+        .and_then(|nodes| too_few(mesh, nodes, daemon.timeout()));
     let unexpected = || {
         let (alive, expected) = (alive(mesh), options.expect?);
         let why = format!("{} alive, {expected} expected", count(alive as u64, "node"));
@@ -69,7 +69,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     };
     let trouble = || {
         let disagreement = || member_views::disagreement(mesh, &views);
-        trouble(mesh)
+        first_problem(mesh)
             .or_else(disagreement)
             .filter(|_| options.check)
     };
@@ -80,8 +80,8 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
 }
 
 /// Returns the error of `--wait`, if too few nodes are alive.
-fn too_few(mesh: &MeshStatus, nodes: usize, patience: Duration) -> Option<String> {
-    let (alive, waited) = (alive(mesh), patience.as_secs_f64());
+fn too_few(mesh: &MeshStatus, nodes: usize, timeout: Duration) -> Option<String> {
+    let (alive, waited) = (alive(mesh), timeout.as_secs_f64());
     (alive < nodes)
         .then(|| format!("{alive} of {nodes} nodes alive after {waited}s; --timeout waits longer"))
 }

@@ -44,7 +44,7 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
 
 async fn show(daemon: &DaemonClient, json: bool) -> CommandResult {
     loop {
-        let daemon = daemon.again();
+        let daemon = daemon.with_new_deadline();
         let body = daemon.status_with_recent_load().await?;
         let status = body.parse()?;
         let url = daemon.url().clone();

@@ -4,7 +4,7 @@ use crate::commands::run::conversation::Conversation;
 use crate::commands::run::{explanation, model, screen};
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use astromesh_client::answer_stream::StreamedAnswer;
-use astromesh_client::client::{DaemonAnswer, DaemonClient, StreamAnswer};
+use astromesh_client::client::{DaemonClient, QueryResponse, Response};
 use astromesh_client::error::ClientError;
 use astromesh_client::member_views;
 use astromesh_core::api::{AGENT_SERVER_HEADER, ROUTED_TO_HEADER, RunAnswer, RunRequest};
@@ -36,15 +36,15 @@ pub(super) async fn ask(
     };
     let answer = daemon.run_agent(&conversation.agent, &request).await?;
     let headers = match &answer {
-        StreamAnswer::Events(headers, _) => headers.clone(),
-        StreamAnswer::Whole(answer) => answer.headers.clone(),
+        QueryResponse::Events(headers, _) => headers.clone(),
+        QueryResponse::Whole(answer) => answer.headers.clone(),
     };
     let explanation = explanation::render(&headers);
     let ran_by = headers.get(ROUTED_TO_HEADER);
     let server = headers.get(AGENT_SERVER_HEADER);
     let mut result = match answer {
-        StreamAnswer::Events(_, events) => screen::read(*events, true).await,
-        StreamAnswer::Whole(answer) => read_whole(answer, daemon, json),
+        QueryResponse::Events(_, events) => screen::read(*events, true).await,
+        QueryResponse::Whole(answer) => read_whole(answer, daemon, json),
     };
     if let (Some(server), Err(CommandError::Client(ClientError::Refused { status, detail, .. }))) =
         (server, &result)
@@ -106,7 +106,7 @@ pub(super) async fn ask(
 
 /// Reads a response that is no stream.
 fn read_whole(
-    answer: DaemonAnswer,
+    answer: Response,
     daemon: &DaemonClient,
     as_json: bool,
 ) -> Result<StreamedAnswer, CommandError> {

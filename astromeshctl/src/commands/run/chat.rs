@@ -2,7 +2,7 @@
 
 use crate::commands::run::conversation::Conversation;
 use crate::commands::run::{agent, screen};
-use crate::output::{CommandError, CommandOutput, CommandResult, deliver};
+use crate::output::{CommandError, CommandOutput, CommandResult, print_output};
 use astromesh_client::client::DaemonClient;
 use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::signal::ctrl_c;
@@ -26,11 +26,11 @@ pub(super) async fn hold(
     let _ = writeln!(io::stderr(), "/bye ends the conversation");
 
     while let Some(query) = next_question().await? {
-        let daemon = daemon.again().explaining(explain);
+        let daemon = daemon.with_new_deadline().with_explanations(explain);
         let answer = agent::ask(query, &mut conversation, &daemon, false);
         tokio::select! {
             answer = answer => {
-                deliver(&answer.unwrap_or_else(CommandOutput::from));
+                print_output(&answer.unwrap_or_else(CommandOutput::from));
             }
             // Only the answer ends.
             _ = ctrl_c() => end_line(),

@@ -4,7 +4,7 @@ use crate::commands::run::conversation::Conversation;
 use crate::commands::run::screen;
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use astromesh_client::answer_stream::StreamedAnswer;
-use astromesh_client::client::{DaemonClient, StreamAnswer};
+use astromesh_client::client::{DaemonClient, QueryResponse};
 use astromesh_core::api::{INFERENCE_NODE_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::text::{one_line, printable};
 use http::HeaderMap;
@@ -31,8 +31,8 @@ pub(super) async fn ask(
         .chat(&conversation.agent, &messages, !as_json)
         .await?;
     let is_model = match &answer {
-        StreamAnswer::Whole(answer) => !matches!(answer.status, 404 | 403),
-        StreamAnswer::Events(..) => true,
+        QueryResponse::Whole(answer) => !matches!(answer.status, 404 | 403),
+        QueryResponse::Events(..) => true,
     };
     if is_model && conversation.session.is_some() {
         return Err(CommandError::Setting {
@@ -44,8 +44,8 @@ pub(super) async fn ask(
         });
     }
     let (headers, answer) = match answer {
-        StreamAnswer::Events(headers, events) => (headers, screen::read(*events, false).await?),
-        StreamAnswer::Whole(answer) => {
+        QueryResponse::Events(headers, events) => (headers, screen::read(*events, false).await?),
+        QueryResponse::Whole(answer) => {
             let headers = answer.headers.clone();
             let body = daemon.success(answer)?;
             (headers, read_whole(&body, daemon, as_json)?)
@@ -85,7 +85,8 @@ fn read_whole(
             let answer = answer?;
             let text = answer.pointer("/choices/0/message/content");
             let text = text.and_then(Value::as_str);
-            let text = text.ok_or_else(|| daemon.strange("expected the answer of a model"))?;
+            let text =
+                text.ok_or_else(|| daemon.unexpected_response("expected the answer of a model"))?;
             (printable(text), text.to_owned())
         }
     };
