@@ -1,7 +1,7 @@
 //! The command line, a small shell: it loads the settings with figment, calls a node over `hyper`, and prints the result.
 //!
 //! `astromesh_client` knows the HTTP API of a node, and `astromesh_host` the operating system. This package has only the options and the
-//! output of the `commands`. It runs no node: of `maia` it uses the keys, the URLs and the paths.
+//! output of the `commands`. It runs no node: of `maia` it uses only keys and URLs.
 
 mod commands;
 mod context;
@@ -32,7 +32,7 @@ fn run() -> CommandResult {
         Parsed::Run(line) => line,
         Parsed::Say(text) => return Ok(CommandOutput::done(text)),
     };
-    // The figment loader of the daemon reads its profile and variables, so the address and the key of the local node are known.
+    // figment loads the profile and the variables as it does for the daemon, which gives the address and the key of the local node.
     let context = Context {
         url: line.url,
         timeout: line.timeout,

@@ -132,7 +132,7 @@ pub(crate) enum CommandError {
     Service(#[from] ServiceError),
     /// The daemon did not do what the command asked for.
     #[error("{why}")]
-    Unclear {
+    Failed {
         /// The error message.
         why: String,
     },
@@ -161,7 +161,7 @@ impl CommandError {
             Self::Client(ClientError::MeshOff { .. }) => Exit::MeshOff,
             Self::Client(_)
             | Self::Service(_)
-            | Self::Unclear { .. }
+            | Self::Failed { .. }
             | Self::Start(_)
             | Self::Unwritable { .. } => Exit::Refused,
         }

@@ -28,11 +28,16 @@ const CONTENT: &str = "content";
 /// What the daemon says of a batch.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Batch {
+    /// The id, which begins with `batch_`.
     pub id: String,
+    /// The status, as in OpenAI's API: `in_progress`, `completed`, `failed` and others.
     pub status: String,
+    /// When it was submitted, in Unix seconds.
     pub created_at: i64,
+    /// What is wrong with the input, if the daemon has rejected it.
     #[serde(default)]
     pub errors: Option<BatchErrors>,
+    /// The progress.
     pub request_counts: Counts,
     #[serde(default)]
     metadata: Option<BTreeMap<String, String>>,
@@ -41,27 +46,34 @@ pub struct Batch {
 /// Why the daemon rejected the input of a batch.
 #[derive(Clone, Debug, Deserialize)]
 pub struct BatchErrors {
+    /// The errors.
     pub data: Vec<BatchError>,
 }
 
 /// An error in the input.
 #[derive(Clone, Debug, Deserialize)]
 pub struct BatchError {
+    /// The line of the file, if the error is in one.
     pub line: Option<u32>,
+    /// The cause, not escaped.
     pub message: String,
 }
 
 /// How many requests a batch has, and how many have ended.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Counts {
+    /// All requests.
     pub total: u32,
+    /// The requests that have an answer.
     pub completed: u32,
+    /// The requests that have failed.
     pub failed: u32,
 }
 
 /// A list of batches.
 #[derive(Debug, Deserialize)]
 pub struct Page {
+    /// The batches.
     pub data: Vec<Batch>,
 }
 
@@ -178,7 +190,6 @@ pub async fn wait(
             Err(error) => return Err(error),
         }
     }
-
     Ok(batch)
 }
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 ///
 /// # Errors
 /// If there is no such node, or it rejects the request.
-pub async fn send(
+pub async fn set(
     who: Option<&str>,
     reason: Option<&str>,
     now: bool,

@@ -19,7 +19,7 @@ pub async fn wait_for(
 ) -> Result<StatusResponse, ClientError> {
     // A node without a mesh will not get one, so it is not waited for.
     let as_wanted =
-        |mesh: &MeshStatus| alive(mesh) >= nodes && !(check && first_problem(mesh).is_some());
+        |mesh: &MeshStatus| count_alive(mesh) >= nodes && !(check && first_problem(mesh).is_some());
     let mut last = None;
     loop {
         let look = daemon
@@ -55,7 +55,7 @@ pub fn mesh_of<'a>(
 }
 
 /// Counts the members that are alive.
-pub fn alive(mesh: &MeshStatus) -> usize {
+pub fn count_alive(mesh: &MeshStatus) -> usize {
     mesh.members
         .iter()
         .filter(|member| member.status == "alive")
@@ -64,7 +64,7 @@ pub fn alive(mesh: &MeshStatus) -> usize {
 
 /// Describes the most important problem of the mesh, if it has one.
 pub fn first_problem(mesh: &MeshStatus) -> Option<String> {
-    let (members, alive) = (mesh.members.len(), alive(mesh));
+    let (members, alive) = (mesh.members.len(), count_alive(mesh));
     if mesh.left {
         Some("this node has left the mesh".to_owned())
     } else if mesh.unreached {

@@ -1,6 +1,6 @@
 //! The node as a service: the system starts the node of this machine, with the mesh that it has joined.
 //!
-//! Each system has a [`Plan`], which says what is copied where and which programs run. Carrying it out is the same everywhere.
+//! Each system has a `Plan`, which says what is copied where and which programs run. Carrying it out is the same everywhere.
 
 mod plan;
 

@@ -53,7 +53,7 @@ pub(crate) struct Options {
     delete: bool,
 }
 
-/// Runs the command.
+/// Submits a file and prints its answers, or shows or changes the batches that exist.
 pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(TIMEOUT)?;
     let Some(what) = &options.what else {

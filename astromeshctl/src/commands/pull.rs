@@ -65,7 +65,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         let chosen: Vec<String> = undecided.filter(is_chosen).cloned().collect();
         if chosen.is_empty() {
             let why = excerpt(&why);
-            return Err(CommandError::Unclear { why });
+            return Err(CommandError::Failed { why });
         }
         request.on.extend(chosen);
     }

@@ -91,7 +91,7 @@ async fn follow(
 async fn set(is_free: bool, daemon: &DaemonClient, json: bool) -> Result<String, CommandError> {
     // The others are not told for which program.
     let reason = is_free.then_some("its user needs it");
-    let (drained, _) = drain::send(None, reason, is_free, daemon).await?;
+    let (drained, _) = drain::set(None, reason, is_free, daemon).await?;
     let name = one_line(&drained.name);
     Ok(match (json, is_free) {
         (true, _) => serde_json::json!(drained).to_string(),

@@ -40,7 +40,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     };
     let daemon = &context.client(timeout)?;
     let (mut drained, daemon) =
-        drain::send(options.who.as_deref(), Some(&options.reason), false, daemon).await?;
+        drain::set(options.who.as_deref(), Some(&options.reason), false, daemon).await?;
     if options.wait {
         drained.active_requests = drain::wait_until_idle(&daemon).await?;
     }

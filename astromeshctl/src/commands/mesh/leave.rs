@@ -6,6 +6,9 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_core::mesh_summary::left_hint;
 use std::time::Duration;
 
+/// The advice if `mesh leave` times out. The daemon continues to leave.
+const LEAVING: &str = "the node may still be leaving: see astromeshctl mesh status";
+
 /// The default of `--timeout`. The daemon waits up to 25 s for its requests.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -23,6 +26,3 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
         false => left_hint(url.as_str(), url.as_str()),
     }))
 }
-
-/// The advice if `mesh leave` times out. The daemon continues to leave.
-const LEAVING: &str = "the node may still be leaving: see astromeshctl mesh status";

@@ -22,7 +22,7 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
 }
 
 /// Says whether the machine sleeps now.
-pub(crate) fn render(answer: &SleepAnswer, json: bool) -> CommandOutput {
+pub(super) fn render(answer: &SleepAnswer, json: bool) -> CommandOutput {
     let name = one_line(&answer.name);
     CommandOutput::done(match (json, answer.asleep) {
         (true, _) => serde_json::json!(answer).to_string(),

@@ -7,7 +7,7 @@ use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult, Exit};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::member_views;
-use astromesh_client::status::{alive, first_problem, mesh_of, wait_for};
+use astromesh_client::status::{count_alive, first_problem, mesh_of, wait_for};
 use astromesh_core::api::MeshStatus;
 use astromesh_core::mesh_summary::count;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         .wait
         .and_then(|nodes| too_few(mesh, nodes, daemon.timeout()));
     let unexpected = || {
-        let (alive, expected) = (alive(mesh), options.expect?);
+        let (alive, expected) = (count_alive(mesh), options.expect?);
         let why = format!("{} alive, {expected} expected", count(alive as u64, "node"));
         (alive != expected).then_some(why)
     };
@@ -81,7 +81,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
 
 /// Returns the error of `--wait`, if too few nodes are alive.
 fn too_few(mesh: &MeshStatus, nodes: usize, timeout: Duration) -> Option<String> {
-    let (alive, waited) = (alive(mesh), timeout.as_secs_f64());
+    let (alive, waited) = (count_alive(mesh), timeout.as_secs_f64());
     (alive < nodes)
         .then(|| format!("{alive} of {nodes} nodes alive after {waited}s; --timeout waits longer"))
 }

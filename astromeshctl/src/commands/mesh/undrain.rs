@@ -18,7 +18,7 @@ pub(crate) struct Options {
 /// Lets a node have requests again.
 pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
-    let (drained, _) = drain::send(options.who.as_deref(), None, false, daemon).await?;
+    let (drained, _) = drain::set(options.who.as_deref(), None, false, daemon).await?;
     Ok(CommandOutput::done(match context.json {
         true => serde_json::json!(drained).to_string(),
         false => format!("{} gets requests again", one_line(&drained.name)),

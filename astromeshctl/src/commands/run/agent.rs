@@ -25,7 +25,6 @@ pub(super) async fn ask(
     if !conversation.messages.is_empty() {
         return model::ask(&query, conversation, daemon, json).await;
     }
-
     // The agent's own server gets the request as it is, and may stream in a form that programs behind a pipe do not expect.
     let is_live = !json && screen::is_live();
     let request = RunRequest {

@@ -24,7 +24,6 @@ pub(super) async fn hold(
 ) -> CommandResult {
     // If stderr is closed, nobody reads this.
     let _ = writeln!(io::stderr(), "/bye ends the conversation");
-
     while let Some(query) = next_question().await? {
         let daemon = daemon.with_new_deadline().with_explanations(explain);
         let answer = agent::ask(query, &mut conversation, &daemon, false);

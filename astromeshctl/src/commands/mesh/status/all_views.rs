@@ -3,7 +3,7 @@
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::text::{style, styled};
 use astromesh_client::member_views::{MemberView, difference, disagreement, leader};
-use astromesh_client::status::alive;
+use astromesh_client::status::count_alive;
 use astromesh_core::api::MeshStatus;
 use astromesh_core::text::one_line;
 
@@ -36,7 +36,7 @@ pub(super) fn to_json(views: &[MemberView]) -> String {
 fn row(mesh: &MeshStatus, view: &MemberView) -> TableRow {
     let difference = difference(mesh, view);
     let (alive, leader) = match &view.mesh {
-        Ok(seen) => (alive(seen).to_string(), leader(seen)),
+        Ok(seen) => (count_alive(seen).to_string(), leader(seen)),
         Err(_) => ("-".to_owned(), "-".to_owned()),
     };
     let status = if difference.is_some() {
