@@ -550,7 +550,7 @@ async fn divert_pulls(listener: TcpListener, usual: SocketAddr, for_pulls: Socke
 async fn a_pull_is_not_obeyed_by_another_machine_at_the_address() {
     let library = library();
     let desk = Machine::start("desk", &library, "", "", &[]).await;
-    let other = Machine::start("other", &library, "", "", &[&desk]).await;
+    let other = Machine::start("other", &library, "disk: 1GB", "", &[&desk]).await;
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let ollama = Ollama::start(&library).await;
     let spec = format!(
