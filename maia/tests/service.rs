@@ -165,6 +165,23 @@ async fn each_member_is_chosen_once_for_a_request_and_one_key_stays_at_one() {
     assert_eq!(chosen.len(), 1, "{chosen:?}");
 }
 
+/// This node wins each tie, so that it would get all requests.
+#[tokio::test]
+async fn a_member_that_rejects_what_the_others_accept_is_avoided() {
+    let [ana, _bob, _eve] = start_three(None).await;
+    let mut rejected = 0;
+    for _ in 0..150 {
+        let member = choose(&ana.mesh).await.expect("three members");
+        if member.is_local {
+            rejected += 1;
+            member.rejected();
+        } else {
+            member.answered();
+        }
+    }
+    assert!(rejected <= 20, "{rejected}");
+}
+
 /// The members of three requests that are in flight at the same time.
 async fn choose_three(mesh: &Mesh) -> Vec<Choice> {
     let mut chosen = Vec::new();

@@ -61,7 +61,7 @@ impl Selector for Conversation {
             return LeastConnections.select(request, available, rng);
         };
         if self.is_new {
-            let rank = |member: &Candidate<'_>| (member.pressure(), member.swap);
+            let rank = |member: &Candidate<'_>| (member.turn(), member.pressure(), member.swap);
             let least = least(available.iter().copied(), rank);
             return least
                 .into_iter()
@@ -83,5 +83,9 @@ impl Selector for Conversation {
         };
         let member = members.max_by_key(rank);
         member.or_else(|| LeastConnections.select(request, available, rng))
+    }
+
+    fn follows_key(&self) -> bool {
+        !self.is_new
     }
 }

@@ -10,7 +10,7 @@ const WINDOW: u32 = u32::BITS;
 const SEVERAL: u32 = 3;
 
 /// How long failures are recent.
-const RECENT: Duration = Duration::from_secs(600);
+pub(super) const RECENT: Duration = Duration::from_secs(600);
 
 /// The requests to a member that failed, as this node saw them, and why it gets no requests. See [`MemberLoad::failed`].
 ///
@@ -45,6 +45,11 @@ impl Failures {
 
     pub(super) fn add(&mut self, reason: &str) {
         self.push(1);
+        self.count(reason);
+    }
+
+    /// Counts a failure that is not among the recent ones, because a replica has it among its own.
+    pub(super) fn count(&mut self, reason: &str) {
         self.total += 1;
         reason.clone_into(&mut self.last);
     }

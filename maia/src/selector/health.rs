@@ -1,4 +1,5 @@
-//! The health of members: failing and slow members get no requests for a while.
+//! Outlier ejection: failing and slow members get no requests for a while. The same rules apply to a whole member and to each of its
+//! replicas.
 //!
 //! A member is unreachable as soon as a connection to it fails. A member is ejected if its answers take much longer
 //! than those of the others. Latency is compared with what is usual for the same capability, so that a slow agent does
@@ -82,7 +83,7 @@ pub enum Outcome {
     /// The client gave up after this time, before the answer began. One says nothing about the member. If several in a row
     /// have waited much longer than usual, the member counts as one that never answers.
     Abandoned(Duration),
-    /// The outcome says nothing about the member, for example because the request was invalid.
+    /// The outcome says nothing about the member, for example because it was full, and another member got the request.
     Ignored,
 }
 
@@ -178,6 +179,31 @@ impl HealthMonitor {
         }
     }
 
+    /// The member refused the probe. If that `is_inconclusive`, the next pause is no longer than the last one.
+    pub(super) fn probe_refused(&mut self, is_inconclusive: bool) {
+        if self.health == Health::Probing {
+            self.pause(Health::Ejected);
+            self.failed_probes -= u32::from(is_inconclusive);
+        }
+    }
+
+    /// Ejects a healthy member for this reason.
+    pub(super) fn eject(&mut self, reason: String) {
+        if self.health == Health::Healthy {
+            self.pause(Health::Ejected);
+            self.log.get_or_insert_default().ejection = Some(reason);
+        }
+    }
+
+    /// A replica on the member got a request, so the connection works.
+    pub(super) fn replica_answered(&mut self, is_success: bool) {
+        if self.health == Health::Probing {
+            self.recover();
+        } else if let (true, Some(log)) = (is_success, &mut self.log) {
+            log.add_success();
+        }
+    }
+
     /// A request to the member has ended.
     pub(super) fn answered(&mut self, outcome: Outcome, baseline: &LatencyBaseline) {
         let is_probe = self.health == Health::Probing;
@@ -218,8 +244,14 @@ impl HealthMonitor {
     }
 
     /// Compares the member with the `median` of all members. Ejects it if it is slow, and ends its pause if that is
-    /// over. `answers` is the number of answers of all members together.
-    pub(super) fn review(&mut self, now: Instant, answers: u64, median: Option<f32>) {
+    /// over and it `may_probe`. `answers` is the number of answers of all members together.
+    pub(super) fn review(
+        &mut self,
+        now: Instant,
+        answers: u64,
+        median: Option<f32>,
+        may_probe: bool,
+    ) {
         if let Some(log) = &mut self.log {
             log.review(now);
         }
@@ -228,7 +260,7 @@ impl HealthMonitor {
             self.pause(Health::Ejected);
         } else if matches!(self.health, Health::Ejected | Health::Unreachable) {
             let (since, before) = *self.paused.get_or_insert((now, answers));
-            if self.is_over(now.since(since), answers.saturating_sub(before)) {
+            if may_probe && self.is_over(now.since(since), answers.saturating_sub(before)) {
                 self.health = Health::HalfOpen;
             }
         }
@@ -265,6 +297,12 @@ impl HealthMonitor {
             ..Self::default()
         };
     }
+}
+
+/// The lower median, if there are two or more.
+pub(super) fn median(mut latencies: Vec<f32>) -> Option<f32> {
+    latencies.sort_unstable_by(f32::total_cmp);
+    (latencies.len() > 1).then(|| latencies[(latencies.len() - 1) / 2])
 }
 
 /// Locks `mutex`. No code here panics while it holds a lock, so the value of a poisoned one is still valid.

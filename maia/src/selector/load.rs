@@ -7,7 +7,9 @@
 
 use crate::id::NodeId;
 use crate::selector::failures::Failures;
-use crate::selector::health::{Health, HealthMonitor, LatencyBaseline, Outcome, locked};
+use crate::selector::health::{Health, HealthMonitor, LatencyBaseline, Outcome, locked, median};
+use crate::selector::kinds::Kinds;
+use crate::selector::replicas::{ReplicaStatus, Replicas};
 use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -15,9 +17,12 @@ use std::sync::{Arc, Mutex};
 
 /// The load and the health of all members, by id. An entry exists as long as a routing table or a request uses it.
 #[derive(Debug, Default)]
-pub struct LoadTracker(Mutex<BTreeMap<NodeId, Arc<MemberLoad>>>);
+pub struct LoadTracker {
+    members: Mutex<BTreeMap<NodeId, Arc<MemberLoad>>>,
+    kinds: Mutex<Kinds>,
+}
 
-/// The load and the health of one member.
+/// The load of one member, and its health for all kinds of requests.
 #[derive(Debug, Default)]
 pub struct MemberLoad {
     /// The upper half is the number of requests from other nodes as of the last report, the lower half the number from
@@ -57,16 +62,37 @@ const FROM_HERE: u64 = u32::MAX as u64;
 impl LoadTracker {
     /// The load of the member with this id.
     pub fn member(&self, id: &NodeId) -> Arc<MemberLoad> {
-        Arc::clone(locked(&self.0).entry(id.clone()).or_default())
+        Arc::clone(locked(&self.members).entry(id.clone()).or_default())
     }
 
-    /// Ejects members that are too slow, and makes those half-open whose pause is over. [`RoutingTable::update`] does this
+    /// The replicas for a kind of request that is narrower than a service, such as `model "small"`: see
+    /// [`Candidates::with_replicas`](crate::selector::Candidates::with_replicas). The name is for people, too.
+    ///
+    /// The tracker keeps 1,024 such kinds, and 16,384 replicas of all kinds, agents and services. Beyond that, it forgets the kinds that
+    /// were not used for the longest time, beginning with those whose replicas are all healthy.
+    pub fn replicas(&self, kind: &str) -> Arc<Replicas> {
+        locked(&self.kinds).named(kind)
+    }
+
+    /// The replicas that have failed a request or were ejected, for the kinds of requests that were sent in the last ten minutes.
+    pub fn failing_replicas(&self) -> Vec<ReplicaStatus> {
+        let kinds = locked(&self.kinds);
+        kinds.all().flat_map(|kind| kind.failing()).collect()
+    }
+
+    /// New replicas for an agent or a service in a routing table.
+    pub(super) fn offered_replicas(&self, kind: String) -> Arc<Replicas> {
+        locked(&self.kinds).add_offered(kind)
+    }
+
+    /// Ejects members and replicas that are too slow, and makes those half-open whose pause is over. [`RoutingTable::update`] does this
     /// for every view; call it more often to notice slow members sooner. Returns the ids of unreachable members. A health
     /// check may readmit them sooner: [`MemberLoad::connection_succeeded`].
     ///
     /// [`RoutingTable::update`]: crate::selector::RoutingTable::update
     pub fn review(&self, now: Instant) -> Vec<NodeId> {
-        let members = locked(&self.0);
+        locked(&self.kinds).review(now);
+        let members = locked(&self.members);
         let (mut answers, mut latencies) = (0, Vec::new());
         for load in members.values() {
             let monitor = locked(&load.monitor);
@@ -77,7 +103,7 @@ impl LoadTracker {
         let median = median(latencies);
         let mut unreachable = Vec::new();
         for (id, load) in &*members {
-            load.change_health(|monitor| monitor.review(now, answers, median));
+            load.change_health(|monitor| monitor.review(now, answers, median, true));
             if load.health() == Health::Unreachable {
                 unreachable.push(id.clone());
             }
@@ -85,9 +111,9 @@ impl LoadTracker {
         unreachable
     }
 
-    /// The ids of all members that are not healthy.
+    /// The ids of all members that are not healthy as a whole. [`LoadTracker::failing_replicas`] has the others.
     pub fn unhealthy(&self) -> Vec<NodeId> {
-        let members = locked(&self.0);
+        let members = locked(&self.members);
         let unhealthy = members
             .iter()
             .filter(|(_, load)| load.health() != Health::Healthy);
@@ -96,7 +122,7 @@ impl LoadTracker {
 
     /// The members that failed a request, each with its failures.
     pub fn failures(&self) -> Vec<(NodeId, Failures)> {
-        let members = locked(&self.0);
+        let members = locked(&self.members);
         let failures = members
             .iter()
             .map(|(id, load)| (id.clone(), load.failures()));
@@ -107,12 +133,19 @@ impl LoadTracker {
 
     /// The requests that this node has in flight, to all members together.
     pub fn total(&self) -> u32 {
-        locked(&self.0).values().map(|load| load.from_here()).sum()
+        locked(&self.members)
+            .values()
+            .map(|load| load.from_here())
+            .sum()
     }
 
     /// Removes members that neither a routing table nor a request uses.
     pub(super) fn prune(&self) {
-        locked(&self.0).retain(|_, load| Arc::strong_count(load) > 1);
+        let mut members = locked(&self.members);
+        members.retain(|_, load| Arc::strong_count(load) > 1);
+        for replicas in locked(&self.kinds).all() {
+            replicas.retain(|id| members.contains_key(id));
+        }
     }
 }
 
@@ -141,7 +174,7 @@ impl MemberLoad {
         Running(Arc::clone(self))
     }
 
-    /// Its health.
+    /// Its health as a whole. [`Candidate::health`](crate::selector::Candidate::health) includes that for one kind of request.
     pub fn health(&self) -> Health {
         Health::ALL[usize::from(self.health.load(Ordering::Acquire))]
     }
@@ -214,13 +247,27 @@ impl MemberLoad {
     }
 
     /// The member answered a request. `baseline` is that of the [`Candidates`](crate::selector::Candidates) it was chosen
-    /// from.
+    /// from. The outcome counts for all agents and services of the member; with a
+    /// [`ReplicaRequest`](crate::selector::ReplicaRequest), it counts for one.
     pub fn answered(&self, outcome: Outcome, baseline: &LatencyBaseline) {
         let is_reachable = matches!(outcome, Outcome::Success(_) | Outcome::Ignored);
         if is_reachable && self.is_delayed() {
             self.set_delayed(false);
         }
         self.change_health(|monitor| monitor.answered(outcome, baseline));
+    }
+
+    /// A request to one of the member's replicas has ended. If it failed, this is the reason.
+    pub(super) fn replica_answered(&self, outcome: Outcome, reason: Option<&str>) {
+        if matches!(outcome, Outcome::Success(_) | Outcome::Ignored) && self.is_delayed() {
+            self.set_delayed(false);
+        }
+        self.change_health(|monitor| {
+            monitor.replica_answered(matches!(outcome, Outcome::Success(_)));
+            if let Some(reason) = reason {
+                monitor.log.get_or_insert_default().count(reason);
+            }
+        });
     }
 
     /// A request to the member failed for this reason, which [`MemberLoad::failures`] repeats. Whether that changes its health is up
@@ -287,10 +334,4 @@ impl Drop for RequestGuard {
             self.load.change_health(HealthMonitor::abandon_probe);
         }
     }
-}
-
-/// The lower median, if there are two or more.
-fn median(mut latencies: Vec<f32>) -> Option<f32> {
-    latencies.sort_unstable_by(f32::total_cmp);
-    (latencies.len() > 1).then(|| latencies[(latencies.len() - 1) / 2])
 }

@@ -2,12 +2,14 @@
 
 use crate::id::Label;
 use crate::message::Status;
+use crate::selector::comparison::Turn;
 use crate::selector::health::{Health, LatencyBaseline};
 use crate::selector::least;
 use crate::selector::load::{LoadTracker, MemberLoad};
+use crate::selector::replicas::{Replicas, Standing};
 use crate::time::Instant;
 use crate::view::{Capability, Member, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -38,7 +40,7 @@ type Groups = BTreeMap<Label, Group>;
 struct Group {
     /// Places among the members of the view.
     places: Arc<[u32]>,
-    baseline: Arc<LatencyBaseline>,
+    replicas: Arc<Replicas>,
 }
 
 /// The members that can run one kind of request. Clones are cheap. Load and health are always current.
@@ -55,7 +57,7 @@ pub struct Candidates {
 pub struct Candidate<'a> {
     /// The member, as of the last view.
     pub member: &'a Member,
-    /// Its load and health, as of now.
+    /// Its load and the health of the whole member, as of now.
     pub load: &'a Arc<MemberLoad>,
     /// How certain it is that the member is alive.
     pub trust: Trust,
@@ -69,6 +71,10 @@ pub struct Candidate<'a> {
     /// What others lose if the member runs the request, such as a model in its memory. Decides among equally busy members; the
     /// lowest number comes first. Usually 0.
     pub swap: u8,
+    /// How its replica for this kind of request does.
+    standing: Standing,
+    /// How many other members could take the request.
+    pub(super) alternatives: u16,
 }
 
 /// How certain it is that a member is alive. The best comes first.
@@ -102,8 +108,8 @@ impl RoutingTable {
         if !has_same_routes {
             let members = view.members.iter();
             routes.loads = members.map(|one| self.loads.member(one.id())).collect();
-            let agents = groups(view, &last.agents, |member| member.agents());
-            let services = groups(view, &last.services, |member| member.services());
+            let agents = self.groups(view, &last.agents, "agent", Member::agents);
+            let services = self.groups(view, &last.services, "service", Member::services);
             (routes.agents, routes.services) = (Arc::new(agents), Arc::new(services));
         }
         routes.view = Arc::clone(view);
@@ -151,6 +157,40 @@ impl RoutingTable {
         routes.loads.first().cloned()
     }
 
+    /// Groups the members that take requests by their labels. A group keeps its replicas on the members that are still in it.
+    fn groups(
+        &self,
+        view: &View,
+        before: &Groups,
+        noun: &str,
+        labels: impl Fn(&Member) -> &[Label],
+    ) -> Groups {
+        let mut places: BTreeMap<&Label, Vec<u32>> = BTreeMap::new();
+        let members = (0..).zip(&view.members);
+        for (place, member) in members.filter(|(_, member)| member.takes_requests()) {
+            for label in labels(member) {
+                places.entry(label).or_default().push(place);
+            }
+        }
+        let group = |(label, places): (&Label, Vec<u32>)| {
+            let replicas = match before.get(label) {
+                Some(before) => Arc::clone(&before.replicas),
+                None => self.loads.offered_replicas(format!("{noun} \"{label}\"")),
+            };
+            // A member that offers it again, for example after a repair, begins as healthy.
+            if replicas.is_any_impaired() {
+                let ids = places
+                    .iter()
+                    .map(|place| view.members[*place as usize].id());
+                let ids: BTreeSet<_> = ids.collect();
+                replicas.retain(|id| ids.contains(id));
+            }
+            let places = places.into();
+            (label.clone(), Group { places, replicas })
+        };
+        places.into_iter().map(group).collect()
+    }
+
     fn routes(&self) -> Routes {
         let routes = self.routes.read();
         routes.unwrap_or_else(PoisonError::into_inner).clone()
@@ -182,24 +222,16 @@ fn is_same_report(one: &Member, other: &Member) -> bool {
         && (Arc::ptr_eq(&one.record, &other.record) || is_same_incarnation())
 }
 
-/// Groups the members that take requests by their labels. A group keeps its baseline.
-fn groups(view: &View, before: &Groups, labels: impl Fn(&Member) -> &[Label]) -> Groups {
-    let mut places: BTreeMap<&Label, Vec<u32>> = BTreeMap::new();
-    let members = (0..).zip(&view.members);
-    for (place, member) in members.filter(|(_, member)| member.takes_requests()) {
-        for label in labels(member) {
-            places.entry(label).or_default().push(place);
+/// Ends the wait of members whose requests would go to one that must warm up. One bad request is no reason to load a model elsewhere.
+fn avoid_warm_up(members: &mut [Candidate<'_>]) {
+    let is_waiting = |member: &Candidate<'_>| member.standing.turn == Turn::Waiting;
+    let others = members.iter().filter(|member| !is_waiting(member));
+    let warm_up = others.map(|member| member.warm_up).min().unwrap_or(0);
+    for member in members.iter_mut().filter(|member| is_waiting(member)) {
+        if member.warm_up < warm_up && !member.standing.is_persistent {
+            member.standing.turn = Turn::Free;
         }
     }
-    let group = |(label, places): (&Label, Vec<u32>)| {
-        let baseline = before.get(label).map(|before| Arc::clone(&before.baseline));
-        let group = Group {
-            places: places.into(),
-            baseline: baseline.unwrap_or_default(),
-        };
-        (label.clone(), group)
-    };
-    places.into_iter().map(group).collect()
 }
 
 impl Deref for Candidate<'_> {
@@ -211,6 +243,7 @@ impl Deref for Candidate<'_> {
 }
 
 impl<'a> Candidate<'a> {
+    #[inline]
     fn new(member: &'a Member, load: &'a Arc<MemberLoad>) -> Self {
         let trust = match (member.confirmed || member.is_local, member.status) {
             (false, _) => Trust::Unverified,
@@ -225,12 +258,36 @@ impl<'a> Candidate<'a> {
             servers: 1,
             warm_up: 0,
             swap: 0,
+            standing: Standing::default(),
+            alternatives: 0,
+        }
+    }
+
+    /// Its health for this kind of request: that of the whole member, or that of its replica, whichever is worse.
+    #[inline]
+    pub fn health(&self) -> Health {
+        match (self.load.health(), self.standing.health) {
+            (member, Health::Healthy) => member,
+            (Health::Healthy | Health::HalfOpen, replica) => replica,
+            (member, _) => member,
+        }
+    }
+
+    /// Whether it should get the next request that no affinity key assigns to a member. A [`Selector`](crate::selector::Selector)
+    /// compares this before the load, because a member that refuses requests at once always looks idle.
+    #[inline]
+    pub fn turn(&self) -> Turn {
+        match (self.health(), self.standing.turn) {
+            (Health::HalfOpen, _) => Turn::Due,
+            (_, Turn::Due) if self.load.is_full() => Turn::Free,
+            (_, turn) => turn,
         }
     }
 
     /// A lower value is better.
+    #[inline]
     fn fitness(&self, ignores_ejection: bool) -> (u8, Trust, u8) {
-        let health = match self.load.health() {
+        let health = match self.health() {
             _ if self.load.is_delayed() => 2,
             Health::Healthy | Health::HalfOpen => 0,
             Health::Ejected if ignores_ejection => 0,
@@ -263,13 +320,36 @@ impl<'a> Candidate<'a> {
 impl Candidates {
     /// All candidates, in the order of the view.
     pub fn iter(&self) -> impl Iterator<Item = Candidate<'_>> {
+        let impaired = self.group.replicas.impaired();
+        self.members().map(move |mut member| {
+            if let Ok(found) = impaired.binary_search_by(|(id, _)| id.cmp(member.id())) {
+                member.standing = impaired[found].1;
+            }
+            member
+        })
+    }
+
+    /// All candidates, as if no replica were impaired.
+    fn members(&self) -> impl Iterator<Item = Candidate<'_>> {
         let places = self.group.places.iter().map(|place| *place as usize);
         places.map(|place| Candidate::new(&self.view.members[place], &self.loads[place]))
     }
 
+    /// The same members, with their health for a narrower kind of request, such as those for one model: see
+    /// [`LoadTracker::replicas`].
+    #[must_use]
+    pub fn with_replicas(mut self, replicas: Arc<Replicas>) -> Self {
+        self.group.replicas = replicas;
+        self
+    }
+
+    pub(super) fn replicas(&self) -> &Arc<Replicas> {
+        &self.group.replicas
+    }
+
     /// The usual latency of this kind of request.
     pub fn baseline(&self) -> &Arc<LatencyBaseline> {
-        &self.group.baseline
+        self.group.replicas.baseline()
     }
 
     /// The best candidates, of those that `is_allowed` accepts, for a [`Selector`](crate::selector::Selector): alive
@@ -287,10 +367,20 @@ impl Candidates {
         &'a self,
         suits: impl Fn(&mut Candidate<'a>) -> bool,
     ) -> Vec<Candidate<'a>> {
-        let suitable = || {
-            let members = self.iter();
-            members.filter_map(|mut member| suits(&mut member).then_some(member))
-        };
+        if !self.group.replicas.is_any_impaired() {
+            return self.best(|| self.members(), suits);
+        }
+        let mut best = self.best(|| self.iter(), suits);
+        avoid_warm_up(&mut best);
+        best
+    }
+
+    fn best<'a, I: Iterator<Item = Candidate<'a>>>(
+        &self,
+        members: impl Fn() -> I,
+        suits: impl Fn(&mut Candidate<'a>) -> bool,
+    ) -> Vec<Candidate<'a>> {
+        let suitable = || members().filter_map(|mut member| suits(&mut member).then_some(member));
         let best = least(suitable(), |member| member.fitness(false));
         if best.len() * 2 >= self.group.places.len() || !self.are_most_unhealthy() {
             return best;
@@ -301,7 +391,7 @@ impl Candidates {
     fn are_most_unhealthy(&self) -> bool {
         let alive = self.iter().filter(|member| member.trust == Trust::Alive);
         let (healthy, unhealthy): (Vec<_>, Vec<_>) =
-            alive.partition(|member| member.load.health() == Health::Healthy);
+            alive.partition(|member| member.health() == Health::Healthy);
         unhealthy.len() > healthy.len()
     }
 }

@@ -1,7 +1,10 @@
 //! The members that are tried for one request.
 
 use crate::id::NodeId;
+use crate::record::Fingerprint;
 use crate::rng::Rng;
+use crate::selector::replica_request::ReplicaRequest;
+use crate::selector::replicas::Placement;
 use crate::selector::{Candidate, Candidates, RequestInfo, Selector};
 
 /// Chooses one member after the other for a request, until one has run it. No member is chosen twice.
@@ -63,9 +66,32 @@ impl<S: Selector> Selection<S> {
     ) -> Option<Candidate<'a>> {
         let tried = &self.tried;
         let suitable = candidates.suitable(|member| !tried.contains(member.id()) && suits(member));
-        let chosen = self.selector.select(request, &suitable, &mut self.rng)?;
+        let mut chosen = self.selector.select(request, &suitable, &mut self.rng)?;
+        chosen.alternatives = u16::try_from(suitable.len().saturating_sub(1)).unwrap_or(u16::MAX);
         self.tried.push(chosen.id().clone());
         Some(chosen)
+    }
+
+    /// The request is sent to the member that [`Selection::next`] has `chosen` from `candidates`. Report its outcome to the result. To count
+    /// it as in flight, also call [`MemberLoad::begin`](crate::selector::MemberLoad::begin).
+    pub fn begin(
+        &self,
+        candidates: &Candidates,
+        request: &RequestInfo<'_>,
+        chosen: &Candidate<'_>,
+    ) -> ReplicaRequest {
+        let key = request.affinity_key.filter(|_| self.selector.follows_key());
+        let hash = |key| {
+            let mut hash = Fingerprint::default();
+            hash.text(key);
+            hash.finish()
+        };
+        let placement = Placement {
+            key: key.map(hash),
+            turn: chosen.turn(),
+            alternatives: chosen.alternatives,
+        };
+        ReplicaRequest::new(candidates.replicas(), chosen.id(), chosen.load, placement)
     }
 
     /// Whether this member has been chosen.
