@@ -76,8 +76,8 @@ spec:
     # Any nodes of the mesh, through which this one joins: http://host:port, or srv://name for SRV records. None by
     # default. [ASTROMESH_SEEDS]
     seeds: ["http://10.0.0.1:8000", "http://10.0.0.2:8000"]
-    # A file in which the node keeps the addresses of the members. When it starts, these are seeds, too. None by
-    # default.
+    # A file in which the node keeps the addresses of the members. When it starts, these are seeds, too. `mesh leave`
+    # empties the file. None by default.
     seeds_file: /var/lib/astromesh/members
     # Whether the node looks in its own networks for members that are missing, because they may have new addresses. This
     # needs a key. By default, a node with a `seeds_file` looks.

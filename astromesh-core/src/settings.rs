@@ -317,7 +317,8 @@ struct MeshSection {
     advertise: Option<Url>,
     /// Any nodes of the mesh, through which this one joins: http://host:port, or srv://name for SRV records. None by default.
     seeds: Vec<String>,
-    /// A file in which the node keeps the addresses of the members. When it starts, these are seeds, too. None by default.
+    /// A file in which the node keeps the addresses of the members. When it starts, these are seeds, too. `mesh leave` empties
+    /// the file. None by default.
     seeds_file: Option<PathBuf>,
     /// Whether the node looks in its own networks for members that are missing, because they may have new addresses. This needs a key. By
     /// default, a node with a `seeds_file` looks.

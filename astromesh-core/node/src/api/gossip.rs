@@ -101,7 +101,7 @@ async fn enabled(
     let written = |response: hyper::Response<Vec<u8>>| response.map(full);
     let answer = match endpoint {
         Endpoint::Leave if is_own && is_administrator => {
-            let left = leave_and_join::leave(app, leave_and_join::DRAIN_TIMEOUT).await;
+            let left = leave_and_join::leave_for_good(app).await;
             left.map(|()| json(StatusCode::OK, &serde_json::json!({ "status": "ok" })))
         }
         Endpoint::Join if is_own && is_administrator => {

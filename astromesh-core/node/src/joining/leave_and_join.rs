@@ -25,6 +25,19 @@ pub(crate) async fn leave(app: &Arc<App>, limit: Duration) -> Option<()> {
     leaving.await.unwrap_or(None)
 }
 
+/// As [`leave`], on the request of an operator: the node also forgets the addresses of the members. A node that only stops keeps them.
+pub(crate) async fn leave_for_good(app: &Arc<App>) -> Option<()> {
+    let app = Arc::clone(app);
+    let leaving = tokio::spawn(async move {
+        drain_and_leave(&app, DRAIN_TIMEOUT).await?;
+        if let Some(path) = &app.settings.mesh.as_ref()?.seeds_file {
+            app.mesh.as_ref()?.forget_seeds(path);
+        }
+        Some(())
+    });
+    leaving.await.unwrap_or(None)
+}
+
 async fn drain_and_leave(app: &App, limit: Duration) -> Option<()> {
     let (mesh, lifecycle) = (app.mesh.as_ref()?, &app.router.lifecycle);
     let _guard = app.membership_change.lock().await;
