@@ -540,6 +540,10 @@ pub struct RoutingStatus {
     /// Why it was last ejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The kinds of requests for which it is ejected, such as `agent "coder"`; at most eight. It still gets other requests. Absent if it
+    /// is healthy, or ejected as a whole.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ejected_for: Vec<String>,
     /// The number of failed requests to it.
     pub failures: u64,
     /// How many recent requests failed, and why. Absent if it is ejected, or if there were not several failures.

@@ -391,7 +391,10 @@ fn routing_problem(member: &MemberStatus) -> Option<Problem> {
     let since = member.routing.since_seconds?;
     let (reason, age) = (member.routing.reason.as_deref()?, age(since));
     if is_ejected(member) {
-        let text = format!("{name} ejected for {age}: {reason}; tested until it recovers");
+        let mut text = format!("{name} ejected for {age}: {reason}; tested until it recovers");
+        if !member.routing.ejected_for.is_empty() {
+            text += "; it still gets other requests";
+        }
         return Some(warning(text));
     }
     let text = || format!("{name} healthy again for {age}; it was ejected: {reason}");

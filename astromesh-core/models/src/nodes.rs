@@ -6,16 +6,13 @@
 pub(crate) mod model_list;
 pub(crate) mod route;
 
-use crate::ModelRequest;
 use crate::fit::NodeFit;
 use crate::fit::history::{PauseState, ServerHistory};
 use crate::fit::names::{self, NameMatch};
 use crate::fit::vectors::VectorSources;
 use crate::request::Wanted;
-use astromesh_core::model_api::ModelApi;
 use astromesh_router::OtherNodes;
 use maia::NodeId;
-use maia::selector::LatencyBaseline;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -41,9 +38,6 @@ pub(crate) struct NodeFits {
 pub(crate) struct ModelNodes {
     recent: Mutex<Recent>,
     histories: Remembered<NodeId, ServerHistory>,
-    /// The usual latency of requests with this API, with or without a stream, for this model. Nodes are only compared by requests of one
-    /// kind: a large model is slower than a small one, and a whole answer begins later than a stream.
-    latencies: Remembered<(ModelApi, bool, String), LatencyBaseline>,
 }
 
 /// What is remembered under names that others choose.
@@ -138,11 +132,5 @@ impl ModelNodes {
     /// How earlier requests to a node ended.
     pub(crate) fn history(&self, id: &NodeId) -> Arc<ServerHistory> {
         self.histories.get(id.clone())
-    }
-
-    /// The usual latency of requests like this one.
-    pub(crate) fn latency(&self, request: &ModelRequest) -> Arc<LatencyBaseline> {
-        let kind = (request.api, request.is_stream, request.model.clone());
-        self.latencies.get(kind)
     }
 }

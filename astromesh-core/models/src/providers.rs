@@ -104,6 +104,7 @@ impl Providers {
         let listed = self.fit(&wanted).map(|fit| fit.best.name);
         let worst = listed.map_or(worst, |name| name.min(worst));
         let mut obstacles = Obstacles::new(headers);
+        let candidates = self.servers.candidates(request);
         let mut selection = self.servers.select(request, rng);
         let mut queued = Duration::ZERO;
         let home = self.home_of_voice(request, &wanted, worst, &model_use.client);
@@ -111,7 +112,9 @@ impl Providers {
             let is_away = home.is_some_and(|home| home != server.id().as_str());
             self.suits(request, &wanted, worst, is_away, server)
         };
-        while let Some(server) = self.servers.next(&mut selection, request, suits) {
+        while let Some((server, outcome)) =
+            Servers::next(&mut selection, &candidates, request, suits)
+        {
             let Some(provider) = self.provider(&server) else {
                 break;
             };
@@ -150,6 +153,7 @@ impl Providers {
                     None => continue,
                 },
             };
+            outcome.answered(response.status());
             if response.status().is_success() {
                 let (last, server) = (&self.servers.conversations, server.id().clone());
                 response = response_id::remember(last, request, server, response);
@@ -366,7 +370,11 @@ impl Providers {
     /// The model servers of this node, by the last list of each.
     pub fn servers(&self) -> Vec<ModelServer> {
         let providers = self.providers.iter().zip(self.servers.loads());
-        let servers = providers.map(|(provider, (_, requests))| provider.as_server(requests));
+        let servers = providers.map(|(provider, (name, requests))| {
+            let mut server = provider.as_server(requests);
+            server.trouble = server.trouble.or_else(|| self.servers.ejection(name));
+            server
+        });
         let echo = self.has_echo.then(|| ModelServer {
             name: ECHO.to_owned(),
             apis: echo::APIS.map(|api| api.name().to_owned()).to_vec(),
@@ -378,10 +386,14 @@ impl Providers {
 
     /// The state of each provider, for `/v1/system/status`.
     pub fn status(&self) -> Vec<ProviderStatus> {
-        self.providers
-            .iter()
-            .map(|provider| provider.status())
-            .collect()
+        let statuses = self.providers.iter().map(|provider| {
+            let mut status = provider.status();
+            status.trouble = status
+                .trouble
+                .or_else(|| self.servers.ejection(provider.name()));
+            status
+        });
+        statuses.collect()
     }
 }
 

@@ -3,7 +3,7 @@
 use astromesh_core::api::{CandidateStatus, ChoiceReason};
 use astromesh_core::http::response::header_text;
 use hyper::header::HeaderValue;
-use maia::selector::{Candidate, Health, Trust};
+use maia::selector::{Candidate, Health, Trust, Turn};
 use maia::view::{Member, Status};
 
 /// The most candidates that are named, and the most attempts that are explained: they must fit into a header.
@@ -58,11 +58,12 @@ impl Explanation {
 }
 
 fn state(member: &Candidate<'_>) -> &'static str {
-    match (member.trust, member.load.health()) {
+    match (member.trust, member.health()) {
         (Trust::Suspect, _) => "suspect",
         (Trust::Unverified, _) => "unverified",
         (Trust::Alive, Health::Healthy) if member.load.is_delayed() => "connecting",
         (Trust::Alive, Health::Healthy) if member.load.is_full() => "full",
+        (Trust::Alive, Health::Healthy) if member.turn() == Turn::Waiting => "waiting",
         (Trust::Alive, Health::Healthy) => "healthy",
         (Trust::Alive, Health::HalfOpen) => "half-open",
         (Trust::Alive, Health::Ejected) => "ejected",

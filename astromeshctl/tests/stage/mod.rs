@@ -259,6 +259,7 @@ pub fn ejected(name: &str, reason: &str) -> MemberStatus {
             state: "ejected".to_owned(),
             since_seconds: Some(12.0),
             reason: Some(reason.to_owned()),
+            ejected_for: Vec::new(),
             failures: 5,
             failing: None,
         },

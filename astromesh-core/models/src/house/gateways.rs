@@ -95,7 +95,9 @@ impl House {
             let places = 0..gateway.providers.len();
             places.map(move |place| (gateway, place))
         });
+        let start = Instant::now();
         let check = async |(gateway, place): (&Providers, usize)| loop {
+            gateway.servers.review(start.elapsed());
             let (provider, is_busy) = gateway.checks().nth(place).expect("it is one of them");
             provider.check_health(&gateway.client, is_busy).await;
             sleep(CHECK_INTERVAL).await;

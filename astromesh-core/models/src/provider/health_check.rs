@@ -1,7 +1,7 @@
 //! Whether a model server is healthy, also while nobody asks it anything.
 
 use super::Provider;
-use super::lists::overdue;
+use super::lists::{LIST_TIMEOUT, overdue};
 use crate::fit::history::{Cause, NewPause};
 use crate::fit::verdict;
 use crate::provider::client::ProviderClient;
@@ -61,8 +61,10 @@ impl Provider {
                 list = Ok(Err(ListError::Unreachable(reason)));
             }
         }
+        // No request waits for the result at an idle server, so it gets as long as for any other list.
+        let limit = if is_busy { CHECK_TIMEOUT } else { LIST_TIMEOUT };
         if matches!(list, Err(_) | Ok(Err(ListError::Unreachable(_)))) {
-            list = timeout(CHECK_TIMEOUT, self.list(client)).await;
+            list = timeout(limit, self.list(client)).await;
         }
         if is_busy {
             // Some servers do one thing at a time, and say nothing while they work on a request.
@@ -75,7 +77,7 @@ impl Provider {
                 self.answers_while_busy.store(true, Ordering::Relaxed);
             }
         }
-        let list = list.unwrap_or_else(|_| Err(overdue(CHECK_TIMEOUT)));
+        let list = list.unwrap_or_else(|_| Err(overdue(limit)));
         let unreachable = match &list {
             Err(ListError::Unreachable(reason)) => Some(reason.clone()),
             _ => None,

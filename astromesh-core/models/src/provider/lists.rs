@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 const MAX_LIST_BYTES: usize = 4 * 1_024 * 1_024;
 

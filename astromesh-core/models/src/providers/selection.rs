@@ -1,15 +1,18 @@
 //! The model servers of this node as candidates for a request. The one with the fewest requests in flight gets it, and a
-//! conversation stays at its server.
+//! conversation stays at its server. A server that refuses requests which the others accept is ejected for such requests.
 
 use crate::ModelRequest;
 use astromesh_router::RecentSessions;
+use hyper::StatusCode;
 use maia::selector::{
-    Candidate, Candidates, Conversation, LoadTracker, RequestInfo, RoutingTable, Selection,
+    Candidate, Candidates, Conversation, Health, LoadTracker, Outcome, ReplicaRequest, RequestInfo,
+    RoutingTable, Selection,
 };
 use maia::view::{Capability, Member, View};
-use maia::{Host, Identity, Label, NodeId, Rng, Url};
+use maia::{Host, Identity, Instant, Label, NodeId, Rng, Url};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The requests in flight at each server, and where conversations are.
 #[derive(Debug, Default)]
@@ -17,6 +20,28 @@ pub(crate) struct Servers {
     all: Candidates,
     loads: Arc<LoadTracker>,
     pub(crate) conversations: Arc<RecentSessions>,
+}
+
+/// Takes the status with which a server answers a request. Only successes and refusals count: the history of the provider deals with
+/// failures, and with clients that leave.
+pub(crate) struct ServerRequest(ReplicaRequest);
+
+impl ServerRequest {
+    /// The client gets an answer with this status.
+    pub(crate) fn answered(&self, status: StatusCode) {
+        if status.is_success() {
+            // Without a latency, no server is ejected for being slow: the machines of one mesh may differ a lot.
+            self.0.answered(Outcome::Success(Duration::ZERO));
+        } else {
+            self.0.refused(&format!("HTTP {status}"));
+        }
+    }
+}
+
+impl Drop for ServerRequest {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
 }
 
 impl Servers {
@@ -52,6 +77,12 @@ impl Servers {
         servers.map(|server| (server.member.id().as_str(), server.load.from_here()))
     }
 
+    /// The servers, with their health for such requests.
+    pub(crate) fn candidates(&self, request: &ModelRequest) -> Candidates {
+        let replicas = self.loads.replicas(&request.kind());
+        self.all.clone().with_replicas(replicas)
+    }
+
     /// Begins the selection of a server for a request.
     pub(crate) fn select(&self, request: &ModelRequest, rng: Rng) -> Selection<Conversation> {
         Selection::new(request.conversation.selector(&self.conversations), rng)
@@ -59,15 +90,33 @@ impl Servers {
 
     /// Chooses the next server. `suits` is that of [`Selection::next`].
     pub(crate) fn next<'a>(
-        &'a self,
         selection: &mut Selection<Conversation>,
+        candidates: &'a Candidates,
         request: &ModelRequest,
         suits: impl Fn(&mut Candidate<'a>) -> bool,
-    ) -> Option<Candidate<'a>> {
+    ) -> Option<(Candidate<'a>, ServerRequest)> {
         let request = RequestInfo {
             affinity_key: request.conversation.affinity_key.as_deref(),
         };
-        selection.next(&self.all, &request, suits)
+        let server = selection.next(candidates, &request, suits)?;
+        let sent = selection.begin(candidates, &request, &server);
+        Some((server, ServerRequest(sent)))
+    }
+
+    /// Lets ejected servers be tested when their pause is over. `uptime` is the time since any fixed moment.
+    pub(crate) fn review(&self, uptime: Duration) {
+        self.loads.review(Instant::after_start(uptime));
+    }
+
+    /// Why the server with this name is ejected for some requests, if it is.
+    pub(crate) fn ejection(&self, name: &str) -> Option<String> {
+        let mut replicas = self.loads.failing_replicas().into_iter();
+        let replica =
+            replicas.find(|it| it.member.as_str() == name && it.health != Health::Healthy)?;
+        Some(format!(
+            "is ejected for {}: {}",
+            replica.kind, replica.failures.ejection?
+        ))
     }
 
     /// Whether another server stores the conversation that the request continues.
