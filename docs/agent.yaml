@@ -20,6 +20,10 @@ spec:
     # A path that must answer GET with 2xx. By default `url` is requested, and any status but 502, 503 and 504 is
     # healthy.
     health: /healthz
+    # How long a health check may take. With a longer time, a server that hangs gets runs for longer. 5 s by default.
+    health_timeout: 5s
+    # The time between two health checks. 1 s by default.
+    health_interval: 1s
 ---
 # This one is a model with tools:
 apiVersion: astromesh/v1

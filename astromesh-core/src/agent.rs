@@ -44,11 +44,32 @@ pub enum AgentKind {
     Http {
         /// The `http` URL that requests are posted to.
         url: Uri,
-        /// The path of its health check. `None`: `url` is requested, and every status but 502, 503 and 504 is healthy.
-        health: Option<PathAndQuery>,
+        /// Its health check.
+        health: HealthCheck,
     },
     /// A model on one of the mesh's inference nodes.
     Llm(Box<Llm>),
+}
+
+/// How the server of an agent is checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HealthCheck {
+    /// The path that must answer with 2xx. `None`: the agent's URL is requested, and every status but 502, 503 and 504 is healthy.
+    pub path: Option<PathAndQuery>,
+    /// How long one check may take.
+    pub timeout: Duration,
+    /// The time from the end of one check to the next.
+    pub interval: Duration,
+}
+
+impl Default for HealthCheck {
+    fn default() -> Self {
+        Self {
+            path: None,
+            timeout: Duration::from_secs(5),
+            interval: Duration::from_secs(1),
+        }
+    }
 }
 
 /// How a model runs an agent.
@@ -179,6 +200,12 @@ struct HttpSection {
     url: HttpUrl,
     /// A path that must answer GET with 2xx. By default `url` is requested, and any status but 502, 503 and 504 is healthy.
     health: Option<String>,
+    /// How long a health check may take. With a longer time, a server that hangs gets runs for longer. 5 s by default.
+    #[serde(default, deserialize_with = "optional_duration")]
+    health_timeout: Option<Duration>,
+    /// The time between two health checks. 1 s by default.
+    #[serde(default, deserialize_with = "optional_duration")]
+    health_interval: Option<Duration>,
 }
 
 impl Agent {
@@ -212,9 +239,14 @@ impl Agent {
                 };
                 let health = server.health.as_ref();
                 let health = health.map(|text| file.parse("spec.http.health", text, path));
+                let usual = HealthCheck::default();
                 AgentKind::Http {
                     url: server.url.0,
-                    health: health.transpose()?,
+                    health: HealthCheck {
+                        path: health.transpose()?,
+                        timeout: server.health_timeout.unwrap_or(usual.timeout),
+                        interval: server.health_interval.unwrap_or(usual.interval),
+                    },
                 }
             }
             (None, Some(ModelSection { primary })) => {

@@ -94,7 +94,23 @@ fn an_agent_file_with_a_server_is_parsed() {
         panic!("the agent must have a server");
     };
     assert_eq!(url.to_string(), "http://127.0.0.1:9000/run?fast=1");
-    assert_eq!(health.expect("it was set").path(), "/healthz");
+    assert_eq!(health.path.expect("it was set").path(), "/healthz");
+    assert_eq!(
+        (health.timeout.as_secs(), health.interval.as_secs()),
+        (5, 1)
+    );
+}
+
+#[test]
+fn the_health_check_has_a_timeout_and_an_interval() {
+    let agent = agent("  http: {url: 'http://a', health_timeout: 20, health_interval: 1m}\n");
+    let AgentKind::Http { health, .. } = agent.kind else {
+        panic!("the agent must have a server");
+    };
+    assert_eq!(
+        (health.timeout.as_secs(), health.interval.as_secs()),
+        (20, 60)
+    );
 }
 
 #[test]

@@ -47,7 +47,13 @@ async fn pass_on(
     let mut sent = Some(Vec::new());
     let error = loop {
         let data = match body.frame().await {
-            None => return Ok(()),
+            None => {
+                let rest = events.finish();
+                if !rest.is_empty() {
+                    drop(client.send(Ok(Frame::data(rest))));
+                }
+                return Ok(());
+            }
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(error)) => break error,
         };

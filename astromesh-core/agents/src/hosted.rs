@@ -32,7 +32,7 @@ pub struct HostedAgents {
     pub(crate) memory: Arc<AgentMemory>,
     /// For agents with a server of their own.
     client: Pool,
-    /// Notified when a run finds that an agent's server cannot be reached.
+    /// Notified when a check or a run finds that an agent has become available or unavailable.
     pub(crate) availability_changed: Notify,
 }
 

@@ -1,6 +1,7 @@
 //! The agents of this node at one moment. A changed agent file leads to a new registry; runs go on with the agent that they
 //! began with.
 
+use crate::agent_server::Server;
 use crate::http_agent::HttpAgent;
 use crate::llm_agent::LlmAgent;
 use crate::memory::AgentMemory;
@@ -10,11 +11,10 @@ use astromesh_core::api::{AgentServer, Withheld};
 use astromesh_core::http::Pool;
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::settings::{Environment, Service, Settings};
-use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use maia::Label;
+use maia::{Label, Url};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -120,27 +120,17 @@ impl AgentRegistry {
         agents.map(|(name, agent)| agent.server(name)).collect()
     }
 
-    /// Checks all agents that have a server of their own. Agents at one server share a check. Returns whether the list of
-    /// available agents has changed.
-    pub async fn check_health(&self) -> bool {
-        let mut servers = BTreeMap::<_, Vec<_>>::new();
-        for (name, agent) in &self.agents {
-            if let Runner::Http(http) = &agent.runner {
-                let agents = servers.entry(http.checked_url()).or_default();
-                agents.push((name, http, agent.active_runs()));
-            }
-        }
-        let checks = servers.into_values().map(|agents| async move {
-            let is_busy = agents.iter().any(|(_, _, active_runs)| *active_runs > 0);
-            let (_, server, _) = agents.first()?;
-            let result = server.check(is_busy).await?;
-            let mut has_changed = false;
-            for (name, http, _) in agents {
-                has_changed |= http.record(name, result.clone());
-            }
-            Some(has_changed)
-        });
-        join_all(checks).await.contains(&Some(true))
+    /// The agents that have a server of their own.
+    pub(crate) fn http_servers(&self) -> impl Iterator<Item = (&Label, &Server)> {
+        let agents = self.agents.iter();
+        agents.filter_map(|(name, agent)| Some((name, agent.http_server()?)))
+    }
+
+    /// Whether any agent has a run at this host and port.
+    pub(crate) fn has_runs_at(&self, address: &Url) -> bool {
+        let running = self.agents.values().filter(|agent| agent.active_runs() > 0);
+        let mut servers = running.filter_map(|agent| agent.http_server());
+        servers.any(|server| server.address == *address)
     }
 }
 
@@ -204,8 +194,12 @@ impl RegisteredAgent {
 
     /// Why the agent is unavailable, if it is.
     fn error(&self) -> Option<String> {
+        self.http_server()?.error()
+    }
+
+    fn http_server(&self) -> Option<&Server> {
         match &self.runner {
-            Runner::Http(agent) => agent.error(),
+            Runner::Http(agent) => Some(&agent.server),
             Runner::Echo | Runner::Llm(_) => None,
         }
     }
@@ -223,8 +217,8 @@ impl Runner {
         };
         match &spec.kind {
             AgentKind::Http { url, health } => {
-                let agent = HttpAgent::new(url, health.as_ref(), client.clone())?;
-                Ok(Self::Http(Box::new(agent)))
+                let server = Server::new(url, health.clone(), client.clone())?;
+                Ok(Self::Http(Box::new(HttpAgent::new(server))))
             }
             AgentKind::Llm(llm) => {
                 if !llm.tools.is_empty() && !settings.services.contains(&Service::Tools) {

@@ -22,8 +22,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The longest header of a response, and the longest line between the chunks of a body.
 const MAX_HEADER_BYTES: usize = 64 * 1_024;
 
-/// The most fields in the header of a response.
-const MAX_FIELDS: usize = 100;
+/// The most fields in the header of a response: the 100 that an agent's server may send, and those that nodes add.
+const MAX_FIELDS: usize = 128;
 
 /// The usual length of the header of a request.
 const HEADER_BYTES: usize = 1_024;

@@ -2,13 +2,16 @@
 //! connection for dead: many close it after 60 s.
 
 use super::body::{Body, BoxError, read_bounded};
-use super::response::{Response, disable_buffering, is_event_stream};
+use super::response::{Response, disable_buffering, is_event_stream, is_json};
 use crate::event_splitter::{Delimiter, EventEnds};
 use futures_util::future::BoxFuture;
-use hyper::StatusCode;
+use futures_util::{StreamExt, TryStreamExt, future, stream};
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Bytes, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
+use std::mem::{replace, take};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -101,7 +104,7 @@ fn is_stream(response: &Response) -> bool {
 enum Source {
     Response(BoxFuture<'static, Response>),
     Events(Body),
-    /// A response that is no stream. It becomes the only event.
+    /// An error. It becomes the only event.
     Whole(BoxFuture<'static, Bytes>),
     Ended,
 }
@@ -127,9 +130,12 @@ impl KeptAliveBody {
             self.source = match &mut self.source {
                 Source::Response(response) => {
                     let response = ready!(response.as_mut().poll(context));
-                    match is_stream(&response) {
-                        true => Source::Events(response.into_body()),
-                        false => Source::Whole(Box::pin(event(response, self.format))),
+                    if is_stream(&response) {
+                        Source::Events(response.into_body())
+                    } else if response.status().is_success() {
+                        Source::Events(as_events(response))
+                    } else {
+                        Source::Whole(Box::pin(error_event(response, self.format)))
                     }
                 }
                 Source::Events(body) => return Pin::new(body).poll_frame(context),
@@ -181,27 +187,63 @@ impl hyper::body::Body for KeptAliveBody {
     }
 }
 
-/// Makes an event of a response whose status comes too late.
-async fn event(response: Response, format: StreamFormat) -> Bytes {
+/// Makes events of a success of another content type, which comes too late to tell the client its type. A JSON value becomes one event,
+/// and otherwise each line does.
+fn as_events(response: Response) -> Body {
+    let is_one_value = is_json(response.headers());
+    let mut is_in_event = false;
+    // `None` marks the end.
+    let parts = response.into_body().into_data_stream().map(Some);
+    let events = parts.chain(stream::iter([None])).map(move |part| {
+        let (part, mut events) = (part.transpose()?, Vec::new());
+        let ends_event = part.is_none() || !is_one_value;
+        for byte in part.as_deref().unwrap_or(b"\n") {
+            if !is_line_break(*byte) {
+                if !replace(&mut is_in_event, true) {
+                    events.extend_from_slice(b"data: ");
+                }
+                events.push(*byte);
+            } else if ends_event && take(&mut is_in_event) {
+                events.extend_from_slice(b"\n\n");
+            }
+        }
+        Ok::<_, BoxError>(Bytes::from(events))
+    });
+    Body::new(StreamBody::new(
+        events
+            .try_filter(|events| future::ready(!events.is_empty()))
+            .map_ok(Frame::data),
+    ))
+}
+
+/// Makes an event of an error whose status comes too late.
+async fn error_event(response: Response, format: StreamFormat) -> Bytes {
     let (status, body) = (response.status(), response.into_body());
     let body = read_bounded(body, MAX_ERROR_BYTES).await;
-    let body: Option<Value> = body
-        .ok()
-        .and_then(|body| serde_json::from_slice(&body).ok());
-    let body = body.unwrap_or_else(|| json!({"error": {"message": status.to_string()}}));
-    let start = match status {
-        StatusCode::OK => "",
-        _ => format.error,
-    };
-    format!("{start}data: {body}\n\n").into()
+    let mut body = Vec::from(body.unwrap_or_default());
+    if serde_json::from_slice::<IgnoredAny>(&body).is_err() {
+        body = json!({"error": {"message": status.to_string()}})
+            .to_string()
+            .into();
+    }
+    // In JSON, a line break is only white space.
+    body.retain(|byte| !is_line_break(*byte));
+    [format.error.as_bytes(), b"data: ", &body, b"\n\n"]
+        .concat()
+        .into()
+}
+
+fn is_line_break(byte: u8) -> bool {
+    matches!(byte, b'\r' | b'\n')
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::full;
     use crate::http::response::{error_response, event_stream, json as json_response};
-    use futures_util::{FutureExt, stream};
-    use http_body_util::BodyExt;
+    use futures_util::FutureExt;
+    use hyper::StatusCode;
 
     /// What a client gets, and after how many seconds.
     async fn received(response: Response) -> Vec<(u64, String)> {
@@ -269,6 +311,31 @@ mod tests {
         let response = kept_alive(response, Some(StreamFormat::COMMENTS)).await;
         let expected = [(24, "data: 1"), (48, ""), (72, "data: 2")];
         assert_eq!(received(response).await, texts(&expected));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_success_of_another_type_keeps_its_text() {
+        for (kind, body, expected) in [
+            (
+                "application/json",
+                "{\"z\":\n 1.10,\"a\":1e999}\n",
+                "data: {\"z\": 1.10,\"a\":1e999}\n\n",
+            ),
+            (
+                "application/jsonl",
+                "{\"a\":1}\r\n{\"a\":2}",
+                "data: {\"a\":1}\n\ndata: {\"a\":2}\n\n",
+            ),
+        ] {
+            let response = async move {
+                sleep(Duration::from_secs(30)).await;
+                let response = hyper::Response::builder().header(CONTENT_TYPE, kind);
+                response.body(full(body)).expect("it is valid")
+            };
+            let response = kept_alive(response, Some(StreamFormat::COMMENTS)).await;
+            let received = response.into_body().collect().await.expect("it is whole");
+            assert_eq!(received.to_bytes(), format!(": keep-alive\n\n{expected}"));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,0 +1,198 @@
+//! The server of an agent: its address, its health check, and what checks and runs have found out about it.
+
+use astromesh_core::agent::HealthCheck;
+use astromesh_core::http::{HttpError, Pool, chain, empty, read_bounded};
+use hyper::{Request, StatusCode, Uri};
+use maia::{Label, Url};
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// A server that handles one request at a time does not answer checks during a run. After this time without any response, it
+/// counts as hung.
+const MAX_BUSY_TIME: Duration = Duration::from_secs(60);
+
+/// The response to a check is read up to this length, so that its connection can be used again.
+const MAX_PROBE_BYTES: usize = 64 * 1_024;
+
+/// The server of one agent.
+#[derive(Debug)]
+pub(crate) struct Server {
+    pub(crate) client: Pool,
+    /// Host and port.
+    pub(crate) address: Url,
+    /// The path that gets the runs.
+    pub(crate) path: Uri,
+    pub(crate) health: HealthCheck,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The result of the last check, or of a later run that could not connect. `None` before the first check.
+    result: Option<Result<(), Unhealthy>>,
+    /// When the server last responded to a check or a run.
+    responded_at: Instant,
+}
+
+/// Why a server gets no runs.
+#[derive(Clone, Debug)]
+pub(crate) enum Unhealthy {
+    /// No connection could be opened, for this reason.
+    Unreachable(String),
+    /// It accepts connections, and failed its check for this reason.
+    CheckFailed(String),
+}
+
+impl Server {
+    /// The server that gets runs at `uri`.
+    pub(crate) fn new(uri: &Uri, health: HealthCheck, client: Pool) -> Result<Self, String> {
+        let authority = uri
+            .authority()
+            .ok_or_else(|| format!("{uri}: expected a URL with a host"))?;
+        let port = authority.port_u16().unwrap_or(80);
+        let address = Url::new(&format!("http://{}:{port}", authority.host()));
+        let path = uri.path_and_query().cloned();
+        Ok(Self {
+            client,
+            address: address.map_err(|error| format!("{uri}: {error}"))?,
+            path: path.map_or_else(|| Uri::from_static("/"), Uri::from),
+            health,
+            state: Mutex::new(State {
+                result: None,
+                responded_at: Instant::now(),
+            }),
+        })
+    }
+
+    /// The URL that gets the runs.
+    pub(crate) fn url(&self) -> String {
+        format!("{}{}", self.address, self.path)
+    }
+
+    /// Why the agent is unavailable, if it is.
+    pub(crate) fn error(&self) -> Option<String> {
+        let (Unhealthy::Unreachable(reason) | Unhealthy::CheckFailed(reason)) = self.unhealthy()?;
+        Some(format!(
+            "its server at {} does not answer: {reason}",
+            self.url()
+        ))
+    }
+
+    /// Whether a check has had a result.
+    pub(crate) fn is_checked(&self) -> bool {
+        self.state.lock().result.is_some()
+    }
+
+    /// Returns why the server must not get a run now. A server that could not be reached is checked first: it may have started since
+    /// the last check, and a refused connection costs no time.
+    pub(crate) async fn check_before_run(&self) -> Result<(), Unhealthy> {
+        match self.unhealthy() {
+            None => Ok(()),
+            Some(Unhealthy::Unreachable(_)) => {
+                // Few runs need it, and it needs much room.
+                Box::pin(self.check_once(false)).await.unwrap_or(Ok(()))
+            }
+            Some(failed) => Err(failed),
+        }
+    }
+
+    /// Checks the server, which `is_busy` if it is running agents. A failed check is repeated once. Returns `None` if the check says
+    /// nothing.
+    pub(crate) async fn check(&self, is_busy: impl Fn() -> bool) -> Option<Result<(), Unhealthy>> {
+        match self.check_once(is_busy()).await {
+            Some(Err(_)) => self.check_once(is_busy()).await,
+            result => result,
+        }
+    }
+
+    /// The server has responded to a run.
+    pub(crate) fn responded(&self) {
+        self.state.lock().responded_at = Instant::now();
+    }
+
+    /// Records the result of a check or a run. Returns whether the agent `name` has become available or unavailable.
+    pub(crate) fn record(&self, name: &Label, result: Result<(), Unhealthy>) -> bool {
+        let is_available = result.is_ok();
+        if is_available {
+            self.responded();
+        }
+        let before = self.state.lock().result.replace(result);
+        if is_available == before.is_none_or(|before| before.is_ok()) {
+            return false;
+        }
+        match self.error() {
+            Some(error) => log::warn!("agent {name} is unavailable: {error}"),
+            None => log::info!("agent {name} is available again"),
+        }
+        true
+    }
+
+    /// The path that a check requests.
+    pub(crate) fn checked_path(&self) -> Uri {
+        let path = self.health.path.clone();
+        path.map_or_else(|| self.path.clone(), Uri::from)
+    }
+
+    fn unhealthy(&self) -> Option<Unhealthy> {
+        self.state.lock().result.clone()?.err()
+    }
+
+    async fn check_once(&self, is_busy: bool) -> Option<Result<(), Unhealthy>> {
+        let is_hung = || self.state.lock().responded_at.elapsed() >= MAX_BUSY_TIME;
+        let limit = self.health.timeout;
+        let reason = match timeout(limit, self.request_health()).await {
+            Ok(Ok(status)) if self.is_healthy(status) => return Some(Ok(())),
+            Ok(Ok(status)) => format!("status {}", status.as_u16()),
+            Ok(Err(HttpError::NotSent(cause))) if cause.is_shortage() => return None,
+            Ok(Err(HttpError::NotSent(cause))) => {
+                return Some(Err(Unhealthy::Unreachable(chain(&cause))));
+            }
+            Ok(Err(error)) => chain(&error),
+            Err(_) if is_busy && !is_hung() => return None,
+            Err(_) => format!("no answer within {limit:?} (spec.http.health_timeout)"),
+        };
+        Some(Err(Unhealthy::CheckFailed(reason)))
+    }
+
+    async fn request_health(&self) -> Result<StatusCode, HttpError> {
+        let mut request = Request::new(empty());
+        *request.uri_mut() = self.checked_path();
+        let response = self.client.send(&self.address, request).await?;
+        let status = response.status();
+        drop(read_bounded(response.into_body(), MAX_PROBE_BYTES).await);
+        Ok(status)
+    }
+
+    fn is_healthy(&self, status: StatusCode) -> bool {
+        match self.health.path {
+            Some(_) => status.is_success(),
+            // A proxy says with these that the server behind it is down.
+            None => !matches!(status.as_u16(), 502..=504),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use astromesh_core::http::{PoolSettings, Reach};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_never_answers_is_unavailable_even_during_runs() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+        let address = listener.as_ref().expect("a free port").local_addr();
+        let uri = format!("http://{}/run", address.expect("it listens"));
+        let client = Pool::new(PoolSettings::new(Reach::Anywhere));
+        let server = Server::new(&uri.parse().expect("a URL"), HealthCheck::default(), client);
+        let server = server.expect("valid");
+        assert!(server.check(|| true).await.is_none(), "it is busy");
+        tokio::time::advance(MAX_BUSY_TIME).await;
+        assert!(
+            server
+                .check(|| true)
+                .await
+                .is_some_and(|result| result.is_err())
+        );
+    }
+}
