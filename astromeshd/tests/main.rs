@@ -8,6 +8,8 @@
 // The longest tests first, because the harness goes through the modules by name.
 mod a_year;
 mod abilities;
+mod agent_answers;
+mod agent_checks;
 mod agent_pictures;
 mod agent_runs;
 mod batches;
@@ -56,9 +58,11 @@ mod redis_server;
 mod released;
 mod reload;
 mod removal;
+mod replica_health;
 mod rolling;
 mod running;
 mod seeds;
+mod seeds_file;
 mod servers;
 mod sessions;
 mod shared_sessions;

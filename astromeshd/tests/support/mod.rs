@@ -1,5 +1,6 @@
 //! Starts daemons inside the test process and sends requests to them.
 
+pub(crate) mod agent_nodes;
 pub(crate) mod backend;
 #[cfg(unix)]
 pub(crate) mod browser;

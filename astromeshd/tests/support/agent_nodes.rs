@@ -1,0 +1,50 @@
+//! Nodes whose agents have servers of their own.
+
+use super::mock_server::MockServer;
+use super::{QUICK, eventually, member, settings_in, write_agent};
+use astromeshd::Daemon;
+use tempfile::TempDir;
+
+/// A node, and the folder of its agents.
+pub(crate) struct Worker {
+    pub(crate) daemon: Daemon,
+    _folder: TempDir,
+}
+
+impl Worker {
+    /// Starts a node with these agents, each with its name and its `spec`. It joins the mesh of `gateway`, if there is one.
+    pub(crate) async fn start(
+        name: &str,
+        gateway: Option<&Daemon>,
+        agents: &[(&str, String)],
+    ) -> Self {
+        let folder = TempDir::new().unwrap();
+        for (agent, spec) in agents {
+            write_agent(folder.path(), agent, spec);
+        }
+        let mesh =
+            |seed: &Daemon| format!("mesh: {{enabled: true, {QUICK}, seeds: [{}]}}", seed.url());
+        let settings = settings_in(&folder, name, &gateway.map(mesh).unwrap_or_default());
+        Self {
+            daemon: Daemon::start(settings).await.unwrap(),
+            _folder: folder,
+        }
+    }
+}
+
+/// A member without agents.
+pub(crate) async fn gateway() -> Daemon {
+    member("gateway", &[], "agents: false, inference: false").await
+}
+
+/// The `spec` of an agent at this path of `server`. `more` has further keys of `http`.
+pub(crate) fn http_agent(server: &MockServer, path: &str, more: &str) -> String {
+    format!("http: {{url: '{}', {more}}}", server.url(path))
+}
+
+/// Waits until `gateway` knows so many members that offer `agent`.
+pub(crate) async fn wait_for_replicas(gateway: &Daemon, agent: &str, count: usize) {
+    let label = agent.parse().unwrap();
+    let is_so = || gateway.view().unwrap().with_agent(&label).count() == count;
+    eventually(&format!("{count} members offer {agent}"), is_so).await;
+}
