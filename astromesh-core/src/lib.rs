@@ -20,6 +20,7 @@ pub mod json_lines;
 pub mod mesh_summary;
 pub mod model_api;
 pub mod model_servers;
+pub mod multipart_form;
 pub mod secret_filter;
 pub mod session_id;
 pub mod session_owner;

@@ -7,15 +7,15 @@ use std::ops::Range;
 
 /// How the fields of a form are separated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Form {
+pub struct Form {
     /// The header that says so.
-    pub(crate) content_type: HeaderValue,
+    pub content_type: HeaderValue,
     delimiter: String,
 }
 
 impl Form {
     /// The form in a body with these headers, if it is one.
-    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+    pub fn of(headers: &HeaderMap) -> Option<Self> {
         let content_type = headers.get(CONTENT_TYPE)?;
         let mut parts = content_type.to_str().ok()?.split(';').map(str::trim);
         let is_form = parts.next()?.eq_ignore_ascii_case("multipart/form-data");
@@ -29,7 +29,7 @@ impl Form {
     }
 
     /// The value of the field `name` in `body`, as a text.
-    pub(crate) fn value(&self, body: &[u8], name: &str) -> Value {
+    pub fn value(&self, body: &[u8], name: &str) -> Value {
         let place = self.field(body, name);
         place.map_or(Value::Null, |place| {
             String::from_utf8_lossy(&body[place]).into()
@@ -37,7 +37,7 @@ impl Form {
     }
 
     /// Where the value of the field `name` is in `body`.
-    pub(crate) fn field(&self, body: &[u8], name: &str) -> Option<Range<usize>> {
+    pub fn field(&self, body: &[u8], name: &str) -> Option<Range<usize>> {
         let mut delimiters = memmem::find_iter(body, &self.delimiter);
         let mut start = delimiters.next()? + self.delimiter.len();
         for end in delimiters {
