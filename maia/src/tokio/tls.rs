@@ -113,7 +113,7 @@ impl Configs {
         let provider = Arc::new(CryptoProvider {
             // Some releases of rustls prefer a group that takes five times as long.
             kx_groups: vec![ring::kx_group::X25519],
-            ..ring::default_provider()
+            ..handshake::ring_provider()
         });
         let pairs: Vec<(KeyId, Arc<CertifiedKey>)> = own
             .keys

@@ -22,6 +22,16 @@ use std::time::Duration;
 /// The protocol inside TLS (ALPN): HTTP/1.1 between members.
 pub(super) const ALPN: &[u8] = b"astromesh/1";
 
+/// The algorithms of `ring`, which also derives the keys of a mesh. The other provider of rustls, `aws-lc-rs`, would add a large C
+/// library to each program that embeds this one.
+#[allow(
+    deprecated,
+    reason = "since 0.23.48, because it has no post-quantum key exchange; members only use X25519"
+)]
+pub(super) fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// An Ed25519 private key as PKCS #8 is this and 32 bytes (RFC 8410), and a public key is the second one and 32 bytes.
 const ED25519_PKCS8: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
@@ -170,7 +180,7 @@ impl MemberKeys {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let public = SubjectPublicKeyInfoDer::from(key.as_ref());
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = ring_provider().signature_verification_algorithms;
         let valid = verify_tls13_signature_with_raw_key(message, &public, signature, &algorithms)?;
         match self.revoked.as_ref() == Some(key) {
             true => Err(CertificateError::Revoked.into()),
@@ -287,7 +297,7 @@ mod tests {
         expected: &Key,
         server: ServerConfig,
     ) -> (bool, bool) {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(ring_provider());
         let config = client_config(&provider, client, ServerKeys::of_member(expected));
         let (near, far) = tokio::io::duplex(64 * 1_024);
         let connector = TlsConnector::from(Arc::new(config));
@@ -305,7 +315,7 @@ mod tests {
         let (right, wrong) = (Key::generate(), Key::generate());
         let (id, expected) = (right.id(), right.clone());
         let (right, wrong) = (key_pair(&right), key_pair(&wrong));
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(ring_provider());
         let server = |pair: &Arc<CertifiedKey>| {
             server_config(&provider, vec![(id, Arc::clone(pair))], &[], None)
         };
@@ -325,7 +335,7 @@ mod tests {
         let (right, wrong) = (Key::generate(), Key::generate());
         let (id, expected) = (right.id(), right.clone());
         let (right, wrong) = (key_pair(&right), key_pair(&wrong));
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(ring_provider());
         let stolen = Arc::new(CertifiedKey::new(
             right.cert.clone(),
             Arc::clone(&wrong.key),
