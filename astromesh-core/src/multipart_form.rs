@@ -38,7 +38,9 @@ impl Form {
 
     /// Where the value of the field `name` is in `body`.
     pub fn field(&self, body: &[u8], name: &str) -> Option<Range<usize>> {
-        let mut delimiters = memmem::find_iter(body, &self.delimiter);
+        // In the middle of a line, the same bytes are part of a value. (RFC 2046, section 5.1.1.)
+        let begins_line = |place: &usize| matches!(body[..*place].last(), None | Some(b'\n'));
+        let mut delimiters = memmem::find_iter(body, &self.delimiter).filter(begins_line);
         let mut start = delimiters.next()? + self.delimiter.len();
         for end in delimiters {
             let part = &body[start..end];
@@ -59,11 +61,18 @@ fn is_named(headers: &[u8], name: &str) -> bool {
     let headers = String::from_utf8_lossy(headers);
     let mut fields = headers.lines().filter_map(|line| line.split_once(':'));
     fields.any(|(field, value)| {
-        let mut parts = value
-            .split(';')
-            .filter_map(|part| part.trim().split_once('='));
+        let mut parts = parameters(value).filter_map(|part| part.trim().split_once('='));
         field.eq_ignore_ascii_case("content-disposition")
             && parts.any(|(key, value)| key == "name" && value.trim_matches('"') == name)
+    })
+}
+
+/// Splits a header at the semicolons outside quotes. A file name may contain some.
+fn parameters(header: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    header.split(move |letter| {
+        is_quoted ^= letter == '"';
+        letter == ';' && !is_quoted
     })
 }
 
@@ -92,6 +101,21 @@ mod tests {
             assert!(value("file").is_some_and(|file| file.starts_with(b"\xff")));
             assert_eq!(value("language"), None);
         }
+    }
+
+    #[test]
+    fn a_value_may_contain_the_boundary_inside_a_line() {
+        let form = form("multipart/form-data; boundary=x").expect("a form");
+        let body = b"--x\r\nContent-Disposition: form-data; name=model\r\n\r\nlarge--xl\r\n--x--";
+        assert_eq!(form.value(body, "model"), "large--xl");
+    }
+
+    #[test]
+    fn a_file_name_does_not_name_its_field() {
+        let form = form("multipart/form-data; boundary=x").expect("a form");
+        let body = b"--x\r\nContent-Disposition: form-data; name=file; filename=\"a; name=model\"\r\n\r\nRIFF\r\n--x--";
+        assert_eq!(form.value(body, "model"), Value::Null);
+        assert_eq!(form.value(body, "file"), "RIFF");
     }
 
     #[test]

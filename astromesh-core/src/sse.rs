@@ -1,4 +1,6 @@
 //! A parser for streams of server-sent events. (WHATWG, “HTML”, section 9.2.)
+//!
+//! A line ends with LF or CR LF. The standard also permits CR alone, which this parser does not support.
 
 /// The default limit for one message. The state of a large mesh is much smaller.
 const MOST_BYTES: usize = 32 * 1_024 * 1_024;
@@ -21,6 +23,7 @@ pub struct Unreadable;
 #[derive(Debug)]
 pub struct Parser {
     most_bytes: usize,
+    is_first_line: bool,
     line: Vec<u8>,
     id: Option<String>,
     data: Option<String>,
@@ -37,6 +40,7 @@ impl Parser {
     pub fn up_to(most_bytes: usize) -> Self {
         Self {
             most_bytes,
+            is_first_line: true,
             line: Vec::new(),
             id: None,
             data: None,
@@ -64,7 +68,10 @@ impl Parser {
         Ok(whole)
     }
 
-    fn end_of_line(&mut self, line: &str) -> Option<SseEvent> {
+    fn end_of_line(&mut self, mut line: &str) -> Option<SseEvent> {
+        if std::mem::take(&mut self.is_first_line) {
+            line = line.strip_prefix('\u{feff}').unwrap_or(line);
+        }
         if line.is_empty() {
             let data = self.data.take()?;
             let id = self.id.clone();
@@ -80,7 +87,8 @@ impl Parser {
                 }
                 None => self.data = Some(value.to_owned()),
             },
-            "id" => self.id = Some(value.to_owned()),
+            // A header cannot contain NUL.
+            "id" if !value.contains('\0') => self.id = Some(value.to_owned()),
             // Comments have an empty name. Other fields are not used.
             _ => {}
         }
@@ -112,6 +120,18 @@ mod tests {
         let bytes: Vec<&[u8]> = text.as_bytes().chunks(1).collect();
         assert_eq!(read(&bytes), expected);
         assert_eq!(read(&[b"data: never ended\n"]), []);
+    }
+
+    #[test]
+    fn a_stream_may_begin_with_a_byte_order_mark() {
+        let events = read(&[b"\xef\xbb", b"\xbfdata: 1\n\n"]);
+        assert_eq!(events, [(None, "1".to_owned())]);
+    }
+
+    #[test]
+    fn an_id_with_nul_is_ignored() {
+        let events = read(&[b"id: a\n\nid: b\0\ndata: 1\n\n"]);
+        assert_eq!(events, [(Some("a".to_owned()), "1".to_owned())]);
     }
 
     #[test]

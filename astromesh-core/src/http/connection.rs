@@ -11,6 +11,7 @@ use hyper::body::{Body as _, Bytes};
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Response, StatusCode, Version};
+use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
@@ -55,8 +56,8 @@ pub enum HttpError {
     Request(#[source] BoxError),
 }
 
-/// A connection. It sends and reads only while it is polled.
-pub(super) struct ClientConnection<S> {
+/// A connection. It sends and reads only while it is polled. Programs use it through a `Pool`.
+pub struct ClientConnection<S> {
     stream: S,
     opened: Instant,
     /// Whether a request has begun, and the header of its response has not come.
@@ -100,7 +101,8 @@ enum BodyRest {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
-    pub(super) fn new(stream: S) -> Self {
+    /// Uses a stream on which nothing has been sent yet.
+    pub fn new(stream: S) -> Self {
         Self {
             stream,
             opened: Instant::now(),
@@ -115,7 +117,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
 
     /// Whether the next request can be sent: the last response is complete, and the server has kept the connection
     /// open.
-    pub(super) fn is_idle(&mut self) -> bool {
+    pub fn is_idle(&mut self) -> bool {
         let mut context = Context::from_waker(Waker::noop());
         self.keeps_open
             && !self.is_awaited()
@@ -137,14 +139,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
 
     /// Begins a request to `host`, unless it has another `Host`. It is sent while [`ClientConnection::response`] and
     /// [`ClientConnection::poll_data`] are polled.
-    pub(super) fn begin(&mut self, head: &Parts, body: Body, host: &str) {
+    pub fn begin(&mut self, head: &Parts, body: Body, host: &str) {
         self.awaits_header = true;
         self.is_head = head.method == Method::HEAD;
         self.upload = UnsentRequest::new(head, body, host);
     }
 
     /// Returns the header of the response.
-    pub(super) async fn response(&mut self) -> Result<Response<()>, HttpError> {
+    pub async fn response(&mut self) -> Result<Response<()>, HttpError> {
         poll_fn(|context| self.poll_response(context)).await
     }
 
@@ -169,7 +171,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
     }
 
     /// Returns the next part of the response body, and `None` after the last one.
-    pub(super) fn poll_data(
+    pub fn poll_data(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, HttpError>>> {
@@ -286,11 +288,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
                     };
                     return Ok(Some(received.split_to(length)));
                 }
-                BodyRest::ChunkSize => match httparse::parse_chunk_size(received) {
-                    Ok(Status::Complete((used, 0))) => (used, BodyRest::Trailers),
-                    Ok(Status::Complete((used, size))) => (used, BodyRest::Chunk(size)),
-                    Ok(Status::Partial) => return self.need_more(),
-                    Err(_) => return Err(HttpError::invalid("a chunk has no valid size")),
+                BodyRest::ChunkSize => match parse_chunk_size(received)? {
+                    Some((used, 0)) => (used, BodyRest::Trailers),
+                    Some((used, size)) => (used, BodyRest::Chunk(size)),
+                    None => return self.need_more(),
                 },
                 BodyRest::ChunkEnd if received.len() == 1 => return Ok(None),
                 BodyRest::ChunkEnd if received.starts_with(b"\r\n") => (2, BodyRest::ChunkSize),
@@ -318,12 +319,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
     }
 }
 
+impl<S> fmt::Debug for ClientConnection<S> {
+    /// Leaves out the buffers, which contain credentials and users' text.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientConnection")
+            .field("rest", &self.rest)
+            .finish_non_exhaustive()
+    }
+}
+
 impl HttpError {
     fn closed() -> Self {
         Self::Broken(io::ErrorKind::UnexpectedEof.into())
     }
 
-    fn invalid(reason: impl std::fmt::Display) -> Self {
+    fn invalid(reason: impl fmt::Display) -> Self {
         let reason = format!("the response is invalid: {reason}");
         Self::Broken(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
@@ -475,6 +485,20 @@ fn parse_header(received: &Bytes) -> Result<Option<(usize, Response<()>)>, HttpE
     Ok(Some((length, response)))
 }
 
+/// Parses the line before a chunk, and returns its length and the size of the chunk. `None` if a part is missing.
+fn parse_chunk_size(received: &[u8]) -> Result<Option<(usize, u64)>, HttpError> {
+    match httparse::parse_chunk_size(received) {
+        Ok(Status::Partial) => Ok(None),
+        // httparse reads a line without digits as the last chunk, and lets an extension run over the end of its line.
+        Ok(Status::Complete((length, size)))
+            if received[0].is_ascii_hexdigit() && !received[..length - 1].contains(&b'\n') =>
+        {
+            Ok(Some((length, size)))
+        }
+        _ => Err(HttpError::invalid("a chunk has no valid size")),
+    }
+}
+
 /// Removes the beginning. `Buf::advance` would keep the memory of all, also when nothing is left.
 fn skip(bytes: &mut Bytes, length: usize) {
     drop(bytes.split_to(length));
@@ -482,10 +506,12 @@ fn skip(bytes: &mut Bytes, length: usize) {
 
 /// Returns where the body of a response ends. (RFC 9112, section 6.3.)
 fn body_length(headers: &mut HeaderMap) -> Result<BodyRest, HttpError> {
-    if headers.contains_key(TRANSFER_ENCODING) {
+    if let Some(codings) = headers.get_all(TRANSFER_ENCODING).iter().next_back() {
+        let last = codings.to_str().unwrap_or_default().rsplit(',').next();
+        let is_chunked = last.is_some_and(|last| last.trim().eq_ignore_ascii_case("chunked"));
         // `Content-Length` is wrong beside `Transfer-Encoding`. A gateway would pass it on to its client.
         headers.remove(CONTENT_LENGTH);
-        return Ok(if has_item(headers, &TRANSFER_ENCODING, "chunked") {
+        return Ok(if is_chunked {
             BodyRest::ChunkSize
         } else {
             BodyRest::UntilClosed
@@ -648,6 +674,30 @@ mod tests {
         let text = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n";
         let found = outcome(Method::HEAD, text, text.len(), false).await;
         assert_eq!(found, no_body(200, true), "the response to HEAD");
+    }
+
+    #[tokio::test]
+    async fn the_line_before_a_chunk_is_one_line_with_a_size() {
+        let invalid = "the connection broke: the response is invalid: a chunk has no valid size";
+        for body in [
+            "2\r\nhi\r\n\r\n\r\n",
+            ";x\r\n\r\n",
+            "2;\nxx\r\nhi\r\n0\r\n\r\n",
+        ] {
+            let text = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{body}");
+            let found = outcome(Method::GET, text.as_bytes(), text.len(), true).await;
+            assert_eq!(found, Err(invalid.to_owned()), "{body:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_body_has_chunks_only_if_that_is_its_last_coding() {
+        let body = "2\r\nhi\r\n0\r\n\r\n";
+        for (codings, expected) in [("gzip, Chunked", "hi"), ("chunked, gzip", body)] {
+            let text = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: {codings}\r\n\r\n{body}");
+            let found = outcome(Method::GET, text.as_bytes(), text.len(), true).await;
+            assert_eq!(found.expect("a response").1, expected, "{codings}");
+        }
     }
 
     #[tokio::test]
