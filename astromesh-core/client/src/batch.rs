@@ -3,7 +3,7 @@
 //! The nodes work on without the client. A hash of the requests in the metadata lets the same input find its batch again.
 
 pub mod input;
-mod table;
+pub mod table;
 
 use crate::api::Json;
 use crate::client::DaemonClient;

@@ -25,7 +25,7 @@ const PROMPT: &str = "prompt";
 
 /// A prompt with the names of columns in braces.
 #[derive(Debug)]
-pub(super) struct Template(Vec<Part>);
+pub struct Template(Vec<Part>);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Part {
@@ -33,8 +33,9 @@ enum Part {
     Column(String),
 }
 
+/// The rows of a file, and how it was written.
 #[derive(Debug)]
-pub(super) struct Table {
+pub struct Table {
     rows: Vec<Vec<String>>,
     /// The place of the header among them.
     header: usize,
@@ -65,7 +66,8 @@ fn is_same(one: &str, other: &str) -> bool {
 }
 
 impl Template {
-    pub(super) fn read(prompt: &str) -> Result<Self, String> {
+    /// Reads a prompt such as `Translate {name}`. The error says why it is not valid.
+    pub fn read(prompt: &str) -> Result<Self, String> {
         let (mut parts, mut rest) = (Vec::new(), prompt);
         while let Some((text, after)) = rest.split_once('{') {
             let Some((column, after)) = after.split_once('}') else {
@@ -100,16 +102,13 @@ impl Template {
 
 impl Table {
     /// Reads a table that has the columns of a prompt.
-    pub(super) fn read(
-        bytes: &[u8],
-        encoding: Option<&str>,
-        template: &Template,
-    ) -> Result<Self, String> {
+    pub fn read(bytes: &[u8], encoding: Option<&str>, template: &Template) -> Result<Self, String> {
         let (text, has_mark) = text_of(bytes, encoding)?;
         // Excel writes and reads this line.
         let named = text
             .strip_prefix("sep=")
-            .and_then(|rest| rest.bytes().next());
+            .and_then(|rest| rest.bytes().next())
+            .filter(|separator| separator.is_ascii() && !b"\"\r\n".contains(separator));
         let separators = named.map_or(SEPARATORS.to_vec(), |separator| vec![separator]);
         let has_all = |row: &Vec<String>| {
             let has = |column| row.iter().any(|cell| is_same(cell, column));
@@ -138,7 +137,7 @@ impl Table {
     }
 
     /// A text with a prompt on each line, as a table with one column.
-    pub(super) fn of_lines(text: &str) -> (Template, Self) {
+    pub fn of_lines(text: &str) -> (Template, Self) {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         let rows = [PROMPT].into_iter().chain(lines);
         let table = Self {
@@ -152,7 +151,7 @@ impl Table {
     }
 
     /// The places of the rows for which there is a prompt. Totals, units and empty rows have nothing in the columns that it names.
-    pub(super) fn prompts(&self, template: &Template) -> Vec<(usize, String)> {
+    pub fn prompts(&self, template: &Template) -> Vec<(usize, String)> {
         let header = &self.rows[self.header];
         let rows = self.rows.iter().enumerate().skip(self.header + 1);
         let rows = rows.map(|(place, cells)| (place, Row { header, cells }));
@@ -165,7 +164,7 @@ impl Table {
     }
 
     /// The same table with another column.
-    pub(super) fn with_answers(&self, answers: &BTreeMap<usize, &str>) -> String {
+    pub fn with_answers(&self, answers: &BTreeMap<usize, &str>) -> String {
         let terminator = match self.has_returns {
             true => Terminator::CRLF,
             false => Terminator::Any(b'\n'),
@@ -176,11 +175,13 @@ impl Table {
             .terminator(terminator)
             .from_writer(Vec::new());
         let mut writer = writer;
-        let width = self.rows[self.header].len();
+        // A row may have more cells than the header.
+        let widths = self.rows[self.header..].iter().map(Vec::len);
+        let width = widths.max().unwrap_or_default();
         for (place, row) in self.rows.iter().enumerate() {
             let mut row = row.clone();
             if place >= self.header {
-                row.resize(width.max(row.len()), String::new());
+                row.resize(width, String::new());
                 row.push(match answers.get(&place) {
                     _ if place == self.header => ANSWER.to_owned(),
                     Some(answer) => as_text(answer),
@@ -328,6 +329,18 @@ mod tests {
         {
             assert_eq!(answer(&file, encoding, "<{name}>").as_deref(), Ok(expected));
         }
+    }
+
+    #[test]
+    fn all_answers_are_in_one_column_if_a_row_is_longer_than_the_header() {
+        let found = answer(b"n\na,b\nc", None, "<{n}>");
+        assert_eq!(found.as_deref(), Ok("n,,answer\na,b,<a>\nc,,<c>"));
+    }
+
+    #[test]
+    fn a_separator_that_is_not_ascii_is_ignored() {
+        let found = answer("sep=§\nn\na".as_bytes(), None, "<{n}>");
+        assert_eq!(found.as_deref(), Ok("sep=§\nn,answer\na,<a>"));
     }
 
     #[test]
