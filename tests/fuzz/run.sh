@@ -2,9 +2,10 @@
 # Runs the fuzz targets with libFuzzer, which needs a C++ compiler: tests/fuzz/run.sh [TARGET...]. Without a target it runs all.
 #
 #   SECONDS_EACH=36     run time of each target
+#   OPT_LEVEL=3         1 compiles sooner, and tries fewer inputs in a second
 #   FUZZ_ARGS=          more arguments for libFuzzer, such as -runs=100000000 or -verbosity=0
 #
-# Each file in src/ is a target: a function that panics if an input breaks a rule. `cargo test` runs it with 740,000 inputs, the
+# A target is a function in src/ that panics if an input breaks a rule. `cargo test` runs it with many inputs, the
 # same ones each time. libFuzzer searches for new ones, and keeps those that reach new code in corpus/. An input that fails is
 # written to artifacts/. To run it again, and to make it smaller:
 #
@@ -17,7 +18,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 folder=tests/fuzz
 targets=("$@")
 if ((${#targets[@]} == 0)); then
-    targets=(decode merge operations settings address)
+    targets=(decode merge operations settings address http_client event_stream form table)
 fi
 
 cargo run --locked -q --example seeds
@@ -30,7 +31,8 @@ for setting in level=4 inline-8bit-counters pc-table trace-compares; do
 done
 triple=$(rustc -vV | sed -n 's/^host: //p')
 # Debug assertions report overflows.
-CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true CARGO_PROFILE_RELEASE_DEBUG=line-tables-only RUSTFLAGS=$coverage \
+CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=${OPT_LEVEL:-3} RUSTFLAGS=$coverage \
     cargo build --locked --release --target "$triple" -p fuzz --features libfuzzer
 
 for target in "${targets[@]}"; do

@@ -8,19 +8,28 @@
 pub mod address;
 pub mod bytes;
 pub mod decode;
+pub mod event_stream;
+pub mod form;
+pub mod http_client;
 pub mod merge;
 pub mod operations;
+pub mod packets;
 pub mod seeds;
 pub mod settings;
+pub mod table;
 
 /// Checks one input.
 pub type Target = fn(&[u8]);
 
 /// All targets and their names.
-pub const TARGETS: [(&str, Target); 5] = [
+pub const TARGETS: [(&str, Target); 9] = [
     ("decode", decode::run),
     ("merge", merge::run),
     ("operations", operations::run),
     ("settings", settings::run),
     ("address", address::run),
+    ("http_client", http_client::run),
+    ("event_stream", event_stream::run),
+    ("form", form::run),
+    ("table", table::run),
 ];

@@ -1,5 +1,7 @@
 //! The first inputs for each target. The encoders create some of them. Others come from files in this repository.
 
+mod formats;
+
 use crate::decode::{Kind, first_byte};
 use maia::message::{ClusterState, LeaveTarget, MemberUpdate, MeshRequest, Reply};
 use maia::message::{Digest, DigestEntry, DigestReply, LoadReport};
@@ -30,6 +32,10 @@ pub fn for_target(name: &str) -> io::Result<Vec<Vec<u8>>> {
         "operations" => Ok(operations()),
         "settings" => settings(),
         "address" => Ok(addresses()),
+        "http_client" => Ok(formats::http_responses()),
+        "event_stream" => Ok(formats::event_streams()),
+        "form" => Ok(formats::forms()),
+        "table" => Ok(formats::tables()),
         other => Err(io::Error::other(format!("there is no target {other}"))),
     }
 }

@@ -50,6 +50,26 @@ fn forbidden_addresses_are_found_in_every_spelling() {
     run_mutations("address", 300_000);
 }
 
+#[test]
+fn the_http_client_reads_what_hyper_reads() {
+    run_mutations("http_client", 20_000);
+}
+
+#[test]
+fn events_do_not_depend_on_how_their_stream_is_split() {
+    run_mutations("event_stream", 500);
+}
+
+#[test]
+fn the_fields_of_a_form_are_found() {
+    run_mutations("form", 20_000);
+}
+
+#[test]
+fn each_row_of_a_table_gets_its_answer() {
+    run_mutations("table", 5_000);
+}
+
 /// Runs the target `name` with its first inputs and with `count` mutations of them.
 fn run_mutations(name: &str, count: usize) {
     let (_, target) = fuzz::TARGETS

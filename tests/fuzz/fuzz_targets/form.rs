@@ -1,0 +1,4 @@
+//! Runs `fuzz::form::run` with libFuzzer.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz::form::run(data));
