@@ -10,13 +10,18 @@ compose_part() {
     if install_checker; then
         run_test 'compose every_recipe_matches_the_specification' every_recipe_matches_the_specification
     else
-        echo '######  NOT CHECKED: the recipes against the Compose specification, because pip cannot install check-jsonschema'
+        not_run 'the recipes against the Compose specification, because pip cannot install check-jsonschema'
     fi
 }
 
-# configured RECIPE: prints the recipe as Compose reads it without variables.
+# Prints the services of a configuration. Compose 5 also prints the templates (`x-node`), which would be counted as nodes.
+services() {
+    sed -n '/^services:/,/^[a-z]/p'
+}
+
+# configured RECIPE: prints the services of the recipe as Compose reads it without variables.
 configured() {
-    cat "$configs/$1"
+    services <"$configs/$1"
 }
 
 compose_accepts_every_recipe() {
@@ -30,7 +35,7 @@ compose_accepts_every_recipe() {
 a_mesh_can_have_a_key() {
     local each
     for each in mesh-3node mesh-gpu dev-full; do
-        equal "$("${compose_program[@]}" -f "$recipes/$each.yml" -f "$recipes/key.yml" config | grep -c 'ASTROMESH_KEY_FILE:')" 4 \
+        equal "$("${compose_program[@]}" -f "$recipes/$each.yml" -f "$recipes/key.yml" config | services | grep -c 'ASTROMESH_KEY_FILE:')" 4 \
             "$each.yml with key.yml: number of nodes with a key"
     done
 }
@@ -64,7 +69,7 @@ every_node_has_a_grace_period() {
     local each nodes grace_periods
     for each in single-node mesh-3node mesh-gpu dev-full; do
         nodes=$(configured "$each" | grep -c 'image: astromesh:latest')
-        grace_periods=$(configured "$each" | grep -c 'stop_grace_period: 70s')
-        ((grace_periods >= nodes)) || fail "$each.yml: only $grace_periods of $nodes nodes have a grace period of 70 s"
+        grace_periods=$(configured "$each" | grep -cE 'stop_grace_period: (70s|1m10s)$' || true)
+        ((nodes > 0 && grace_periods >= nodes)) || fail "$each.yml: only $grace_periods of $nodes nodes have a grace period of 70 s"
     done
 }

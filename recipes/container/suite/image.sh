@@ -2,7 +2,7 @@
 
 image_part() {
     local each
-    for each in the_image_is_small_and_labelled the_binaries_are_static the_image_runs_as_user_65532 \
+    for each in the_image_is_small the_image_is_labelled the_binaries_are_static the_image_runs_as_user_65532 \
         the_root_file_system_can_be_read_only any_user_can_run_the_image \
         the_configuration_can_be_printed the_health_check_needs_no_curl \
         a_mounted_configuration_is_used a_missing_mounted_file_is_reported \
@@ -12,12 +12,17 @@ image_part() {
     done
 }
 
-the_image_is_small_and_labelled() {
-    local size base label
+the_image_is_small() {
+    local size base
     size=$(docker image inspect --format '{{.Size}}' "$image")
     base=$(docker history --human=false --format '{{.Size}}' "$image" | tail -n 1)
     # The limit is 20 MB with the small base, which has 2 MB.
-    ((size - base <= 18000000)) || fail "the image adds $((size - base)) bytes to its base; expected at most 18000000"
+    ((size - base <= 18000000)) || fail "the image adds $((size - base)) bytes to its base; expected at most 18000000." \
+        'The programs are that small only if recipes/build.sh finds llvm-profdata, which ".ci/run containers" installs.'
+}
+
+the_image_is_labelled() {
+    local label
     for label in title description licenses revision; do
         [[ -n $(label_of "$label") ]] || fail "no label $label"
     done
@@ -49,8 +54,12 @@ the_image_runs_as_user_65532() {
     start "$image"
     equal "$(docker exec "$id" id -u):$(docker exec "$id" id -g)" 65532:65532 'user of a command'
     expect "$(docker exec "$id" cat /proc/1/status)" $'Uid:\t65532\t65532' 'astromeshd'
-    # The user owns only the folder of the configuration.
-    equal "$(docker exec "$id" sh -c 'find / -xdev -user 65532 -type d | grep -v ^/proc')" /run/astromesh 'folders that the user owns'
+    # The user owns only the folder of the configuration. That is also its home, in which the daemon creates folders.
+    equal "$(docker run --rm "$image" sh -c 'find / -xdev -user 65532 -type d | grep -v ^/proc')" /run/astromesh \
+        'folders that the user owns in the image'
+    within 10 ctl "$id" healthcheck
+    equal "$(docker exec "$id" sh -c 'find / -xdev -user 65532 -type d -prune | grep -v ^/proc')" /run/astromesh \
+        'folders that the user owns while the daemon runs'
     discard "$id"
 }
 
