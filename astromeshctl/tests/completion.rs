@@ -58,7 +58,7 @@ fn completion_works_in_older_releases_of_fish() {
 }
 
 #[test]
-fn completion_scripts_are_valid_in_their_shells() {
+fn each_shell_gets_its_own_completion_script() {
     for (shell, word) in [
         ("bash", "complete -F"),
         ("zsh", "#compdef"),
@@ -69,23 +69,42 @@ fn completion_scripts_are_valid_in_their_shells() {
             script.contains(word) && script.contains("healthcheck"),
             "{script}"
         );
-        let child = Command::new(shell)
-            .args(["-n", "/dev/stdin"])
-            .stdin(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn();
-        // Shells that are not installed are skipped.
-        let Ok(mut child) = child else { continue };
-        let mut stdin = child.stdin.take().expect("piped");
-        std::io::Write::write_all(&mut stdin, script.as_bytes())
-            .expect("the shell reads its input");
-        drop(stdin);
-        let output = child.wait_with_output().expect("the shell exits");
-        assert!(
-            output.status.success() && output.stderr.is_empty(),
-            "{shell}: {output:?}"
-        );
     }
+}
+
+fn assert_valid_syntax(shell: &str) {
+    let child = Command::new(shell)
+        .args(["-n", "/dev/stdin"])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut child = child.unwrap_or_else(|error| panic!("this test needs {shell}: {error}"));
+    let mut stdin = child.stdin.take().expect("piped");
+    std::io::Write::write_all(&mut stdin, script(shell).as_bytes())
+        .expect("the shell reads its input");
+    drop(stdin);
+    let output = child.wait_with_output().expect("the shell exits");
+    assert!(
+        output.status.success() && output.stderr.is_empty(),
+        "{shell}: {output:?}"
+    );
+}
+
+#[test]
+fn the_script_for_bash_is_valid() {
+    assert_valid_syntax("bash");
+}
+
+#[test]
+#[ignore = "needs zsh"]
+fn the_script_for_zsh_is_valid() {
+    assert_valid_syntax("zsh");
+}
+
+#[test]
+#[ignore = "needs fish"]
+fn the_script_for_fish_is_valid() {
+    assert_valid_syntax("fish");
 }
 
 #[test]

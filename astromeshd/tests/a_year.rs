@@ -26,9 +26,6 @@ use tokio_rustls::TlsAcceptor;
 /// Both may run twice, so no request has to fail.
 const AGENTS: &[&str] = &["echo", "thinker"];
 
-/// The nodes read their files each second.
-const READ: Duration = Duration::from_millis(2_500);
-
 /// What happens to somebody's machines in the course of months.
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -195,7 +192,20 @@ impl Year {
         fs::rename(next, path).unwrap();
     }
 
-    async fn live_through(&mut self, event: Event) {
+    /// Replaces a file, and waits until each node has logged one more line that contains `line`.
+    async fn replace_and_wait(&self, name: &str, text: &str, line: &str) {
+        let nodes = self.workers.iter().chain([&self.gateway]);
+        let before: Vec<_> = nodes.map(|node| (node, node.logged(line).len())).collect();
+        self.replace(name, text);
+        within(PATIENCE, line, async || {
+            before
+                .iter()
+                .all(|(node, count)| node.logged(line).len() > *count)
+        })
+        .await;
+    }
+
+    async fn live_through(&mut self, event: Event, load: &RequestLoad) {
         self.month += 1;
         let which = self.month % 2;
         let (host, address) = (which + 2, self.addresses[which]);
@@ -216,15 +226,18 @@ impl Year {
             Event::OtherMeshKey => {
                 let old = self.keys.remove(0);
                 let new = self.keys[0].expose();
-                self.replace("mesh", &format!("{}\n{new}", old.expose()));
-                sleep(READ).await;
+                let both = format!("{}\n{new}", old.expose());
+                self.replace_and_wait("mesh", &both, "this node has the keys")
+                    .await;
                 self.replace("mesh", &new);
             }
             Event::OtherApiKey => {
                 let key = format!("key-{}", self.month);
                 self.model.valid_keys.lock().unwrap().push(key.clone());
-                self.replace("api", &key);
-                sleep(READ).await;
+                self.replace_and_wait("api", &key, "the model providers are now")
+                    .await;
+                // Requests in flight may still have the old key.
+                drop(load.pause().await);
                 *self.model.valid_keys.lock().unwrap() = vec![key];
             }
             Event::OtherAuthority => {
@@ -274,16 +287,14 @@ impl Year {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, ip and iptables"]
 async fn a_year_passes_and_no_request_fails() {
-    let network = match VirtualNetwork::create(3) {
-        Ok(network) => network,
-        Err(why) => return why.print("a year of a mesh"),
-    };
+    let network = VirtualNetwork::create(3).unwrap();
     let mut year = Year::begin(network).await;
     // A gateway repeats ten requests a second.
     let load = RequestLoad::start(&year.gateway, AGENTS, 9.0, 200);
     for event in EVENTS.into_iter().chain(EVENTS.into_iter().rev()) {
-        year.live_through(event).await;
+        year.live_through(event, &load).await;
         // Of two machines, the second one does not fail before the requests of the first one are answered.
         drop(load.pause().await);
     }

@@ -6,8 +6,7 @@
 #![allow(clippy::print_stderr, reason = "prints measurements with --nocapture")]
 
 use lab::{
-    DaemonProcess, NotRun, PATIENCE, all_alive, free_port, memory_bytes, spec, wait_for_members,
-    within,
+    DaemonProcess, PATIENCE, all_alive, free_port, memory_bytes, spec, wait_for_members, within,
 };
 use maia::Url;
 use serde_json::json;
@@ -62,8 +61,8 @@ fn program_with_files(count: u32) -> Command {
     lab::wrap(&["sh", "-c", &script, "sh"], &program())
 }
 
-/// Raises the limit on open files of this process. Returns false if that is not possible.
-fn raise_open_files_limit() -> bool {
+/// Raises the limit on open files of this process.
+fn raise_open_files_limit() {
     let pid = std::process::id().to_string();
     let raised = Command::new("prlimit")
         .args(["--pid", &pid, &format!("--nofile={OPEN_FILES}:")])
@@ -73,13 +72,10 @@ fn raise_open_files_limit() -> bool {
         .lines()
         .find(|line| line.starts_with("Max open files"));
     let soft = line.and_then(|line| line.split_whitespace().nth(3)?.parse::<u64>().ok());
-    let is_enough = soft.is_some_and(|soft| soft >= OPEN_FILES);
-    if !is_enough {
-        let why =
-            format!("{OPEN_FILES} open files are needed, but the limit is {soft:?} ({raised:?})");
-        NotRun(why).print("an attack with thousands of connections");
-    }
-    is_enough
+    assert!(
+        soft.is_some_and(|soft| soft >= OPEN_FILES),
+        "{OPEN_FILES} open files are needed, but the limit is {soft:?} ({raised:?})"
+    );
 }
 
 /// The number of failed gossip exchanges of each node.
@@ -287,6 +283,7 @@ async fn a_thousand_forged_ids_with_one_address_cause_few_requests_to_it() {
             }));
         }
     });
+    let began = Instant::now();
     for node in &nodes {
         let body = forged(0..1_024, |_| address.clone(), "");
         assert_eq!(post(&node.url, "/v1/mesh/gossip", &body).await, 200);
@@ -296,13 +293,20 @@ async fn a_thousand_forged_ids_with_one_address_cause_few_requests_to_it() {
             200
         );
     }
-    sleep(Duration::from_secs(6)).await;
+    within(PATIENCE, "the victim gets a request", async || {
+        requests.load(Ordering::Relaxed) > 0
+    })
+    .await;
+    sleep(Duration::from_secs(6).saturating_sub(began.elapsed())).await;
     server.abort();
-    let requests = requests.load(Ordering::Relaxed);
+    let (requests, seconds) = (requests.load(Ordering::Relaxed), began.elapsed().as_secs());
     eprintln!(
-        "3,072 forged records on three nodes caused {requests} requests to the victim in 6 s"
+        "3,072 forged records on three nodes caused {requests} requests to the victim in {seconds} s"
     );
-    assert!((1..=24).contains(&requests), "{requests} requests");
+    assert!(
+        requests as u64 <= 4 * seconds,
+        "{requests} requests in {seconds} s"
+    );
     wait_for_members(&nodes).await;
 }
 
@@ -338,19 +342,23 @@ async fn slow_bodies_do_not_interrupt_gossip() {
             200
         );
     }
-    let timed_out = nodes[0].requests().await.turned_away["body_timeout"];
-    assert!(timed_out >= 100, "{timed_out} requests timed out");
+    within(PATIENCE, "100 requests time out", async || {
+        let counts = nodes[0].requests().await.turned_away;
+        counts
+            .get("body_timeout")
+            .is_some_and(|count| *count >= 100)
+    })
+    .await;
     senders.shutdown().await;
 }
 
 /// 2,000 connections use little memory, and the node closes all of them after their timeouts.
 #[tokio::test]
+#[ignore = "needs root and prlimit"]
 async fn slow_headers_and_idle_connections_do_not_interrupt_gossip() {
     let _lock = ATTACK_LOCK.lock().await;
     const CONNECTIONS: usize = 2_000;
-    if !raise_open_files_limit() {
-        return;
-    }
+    raise_open_files_limit();
     let mut nodes = mesh(program_with_files(5_000), "idle_timeout: 5s").await;
     let before = failed_exchanges(&nodes).await;
     let memory = memory_bytes(nodes[0].pid(), "VmRSS");
@@ -409,10 +417,15 @@ async fn a_flood_of_connections_disconnects_no_member() {
         async || all_alive(&nodes).await,
     )
     .await;
-    let counts = nodes[0].requests().await.turned_away;
-    let closed = counts.get("connections").copied().unwrap_or(0);
-    eprintln!("{closed} connections were closed");
-    assert!(closed > 100, "{closed} connections were closed");
+    within(
+        PATIENCE,
+        "more than 100 connections are closed",
+        async || {
+            let counts = nodes[0].requests().await.turned_away;
+            counts.get("connections").is_some_and(|count| *count > 100)
+        },
+    )
+    .await;
     flood.abort();
     wait_for_members(&nodes).await;
 }

@@ -389,11 +389,9 @@ async fn ask_process(node: &DaemonProcess, model: &MockServer, query: &str) -> V
 }
 
 #[tokio::test]
+#[ignore = "needs root, ip and iptables"]
 async fn turns_of_both_sides_of_a_partition_are_in_one_order() {
-    let network = match VirtualNetwork::create(3) {
-        Ok(network) => network,
-        Err(why) => return why.print("conversations in a partition"),
-    };
+    let network = VirtualNetwork::create(3).unwrap();
     let address = format!("{}:0", network.address(254)).parse().unwrap();
     let model = MockServer::at(address, |_, _| text_response("yes")).await;
     let mut nodes: Vec<DaemonProcess> = Vec::new();
@@ -689,7 +687,7 @@ async fn worker_process(
 
 /// Nodes of the last release cannot copy sessions. Those of upgraded nodes survive the upgrade of all others, and a restart.
 #[tokio::test]
-#[ignore = "needs the program of the last release: `.ci/run --long` compiles it"]
+#[ignore = "`.ci/run upgrade` runs it with the program of the last release"]
 async fn sessions_of_new_nodes_survive_an_upgrade_from_the_last_release() {
     let released = std::env::var("RELEASED_ASTROMESHD").expect("the path of the program");
     let model = MockServer::new(|_, _| text_response("yes")).await;

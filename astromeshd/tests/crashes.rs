@@ -6,11 +6,10 @@ use crate::mock::{Mock, Step};
 use crate::program;
 use astromesh_core::api::MeshStatus;
 use lab::{
-    DaemonProcess, NotRun, PATIENCE, RequestLoad, VirtualNetwork, all_alive, final_leader,
-    free_port, is_one_mesh, member, one_leader, spec, throughout, wait_for_members, wall, within,
+    DaemonProcess, PATIENCE, RequestLoad, VirtualNetwork, all_alive, final_leader, free_port,
+    is_one_mesh, member, one_leader, spec, throughout, wait_for_members, wall, within,
 };
 use serde_json::Value;
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -68,6 +67,7 @@ fn secs(seconds: u64) -> Duration {
 
 /// The two meshes run at the same time, because both mostly wait.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux has 127.0.0.2")]
 async fn a_default_mesh_detects_only_killed_nodes_and_in_time() {
     tokio::join!(
         a_killed_worker_becomes_suspect_then_dead_and_no_request_fails(),
@@ -161,13 +161,6 @@ async fn last_heartbeat(node: &DaemonProcess, id: &str) -> f64 {
 /// The nodes use one port on three addresses, and bind to 0.0.0.0 as in older profiles. No node may advertise 0.0.0.0.
 async fn three_nodes_that_bind_to_0_0_0_0_stay_one_mesh() {
     let hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4"];
-    if hosts
-        .iter()
-        .any(|host| TcpListener::bind((*host, 0)).is_err())
-    {
-        let why = NotRun("this machine has only 127.0.0.1".to_owned());
-        return why.print("a mesh on 127.0.0.2 to 127.0.0.4");
-    }
     let port = free_port(&hosts);
     let mesh = format!("bind: \"0.0.0.0:{port}\"");
     let mut nodes: Vec<DaemonProcess> = Vec::new();
@@ -466,12 +459,10 @@ fn list_is_outdated(table: &Value, id: &str) -> bool {
 
 /// As in containers, each node listens on all addresses at the default port and is configured only with the seed.
 #[tokio::test]
+#[ignore = "needs root, ip and iptables"]
 async fn a_partition_heals_into_one_mesh_with_one_leader() {
     const SCALED: &str = "gossip_interval: 0.5, failure_timeout: 3, dead_timeout: 6";
-    let network = match VirtualNetwork::create(4) {
-        Ok(network) => network,
-        Err(why) => return why.print("a partition"),
-    };
+    let network = VirtualNetwork::create(4).unwrap();
     let mut nodes: Vec<DaemonProcess> = Vec::new();
     for host in 1..=4 {
         let name = format!("node-{host}");
@@ -573,11 +564,9 @@ async fn a_node_that_is_killed_while_it_stops_is_not_dead() {
 
 /// A VPN or an overlay network may carry smaller packets than its hosts believe.
 #[tokio::test]
+#[ignore = "needs root, ip and iptables"]
 async fn a_request_goes_elsewhere_if_large_packets_are_lost() {
-    let network = match VirtualNetwork::create(3) {
-        Ok(network) => network,
-        Err(why) => return why.print("lost packets"),
-    };
+    let network = VirtualNetwork::create(3).unwrap();
     let mut nodes: Vec<DaemonProcess> = Vec::new();
     for (host, services) in [(1, GATEWAY), (2, ""), (3, "")] {
         let name = format!("node-{host}");

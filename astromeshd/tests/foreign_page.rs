@@ -44,16 +44,13 @@ async fn rejections(node: &Daemon, limit: &str) -> u64 {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "reports that the test did not run")]
+#[ignore = "needs chromium"]
 async fn no_page_in_a_real_browser_can_administer_a_node() {
     let server = Backend::with_response(ATTACK).await;
     for (origins, statuses, rejected) in [("", "blocked,blocked", 4), (&server.url, "200,403", 2)] {
         let spec = format!("mesh: {{enabled: true, {QUICK}}}\napi: {{origins: [{origins}]}}");
         let node = start_node("node.example.com", &spec).await;
-        let Some(mut browser) = Browser::start().await else {
-            eprintln!("NOT CHECKED: the test with a real browser needs chromium");
-            return;
-        };
+        let mut browser = Browser::start().await;
         let page = format!("{}/?{}", server.url, node.url());
         browser.open(&page).await;
         let done = format!("GET /done?{statuses} ");

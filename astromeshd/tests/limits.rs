@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
+
 async fn start_with_short_timeouts() -> Daemon {
     let mut settings = support::settings("solo", "");
-    settings.limits.first_byte_timeout = Duration::from_millis(300);
-    settings.limits.headers_timeout = Duration::from_millis(300);
-    settings.limits.body_timeout = Duration::from_millis(300);
-    settings.limits.idle_timeout = Duration::from_millis(300);
+    settings.limits.first_byte_timeout = SHORT_TIMEOUT;
+    settings.limits.headers_timeout = SHORT_TIMEOUT;
+    settings.limits.body_timeout = SHORT_TIMEOUT;
+    settings.limits.idle_timeout = SHORT_TIMEOUT;
     Daemon::start(settings).await.unwrap()
 }
 
@@ -102,18 +104,38 @@ async fn an_incomplete_body_times_out() {
 #[tokio::test]
 async fn an_idle_connection_is_closed_and_a_used_one_is_not() {
     let daemon = start_with_short_timeouts().await;
+    let deadline = Instant::now() + support::PATIENCE;
+    let mut stream = loop {
+        if let Some(stream) = connection_after_ten_requests(&daemon).await {
+            break stream;
+        }
+        assert!(Instant::now() < deadline, "no ten requests in a row");
+    };
+    assert_eq!(read_until_closed(&mut stream).await, "");
+}
+
+/// Uses one connection for twice the idle timeout. `None` if the machine was so busy that a pause reached this timeout.
+async fn connection_after_ten_requests(daemon: &Daemon) -> Option<TcpStream> {
+    let mut last_use = Instant::now();
     let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
     let mut buffer = [0; 4_096];
     for _ in 0..10 {
-        stream
-            .write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n")
-            .await
-            .unwrap();
-        let read = stream.read(&mut buffer).await.unwrap();
-        assert!(buffer[..read].starts_with(b"HTTP/1.1 200"));
-        tokio::time::sleep(Duration::from_millis(60)).await;
+        let sent = Instant::now();
+        // If the connection is closed, the read shows it.
+        drop(
+            stream
+                .write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n")
+                .await,
+        );
+        let read = stream.read(&mut buffer).await.unwrap_or(0);
+        if !buffer[..read].starts_with(b"HTTP/1.1 200") {
+            assert!(last_use.elapsed() >= SHORT_TIMEOUT, "closed while in use");
+            return None;
+        }
+        last_use = sent;
+        tokio::time::sleep(SHORT_TIMEOUT / 5).await;
     }
-    assert_eq!(read_until_closed(&mut stream).await, "");
+    Some(stream)
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use serde_json::json;
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -96,17 +96,37 @@ async fn only_nodes_with_the_key_form_a_mesh() {
     assert_eq!(gateway.view().unwrap().members.len(), 2);
 }
 
-/// Sends requests to `gateway` until `stop` is set, and returns their number. Each request must succeed.
-async fn load(client: Client, gateway: maia::Url, stop: Arc<AtomicBool>) -> usize {
-    let mut answered = 0;
-    while !stop.load(Ordering::Relaxed) {
+/// What the tasks of a test share while they repeat something.
+#[derive(Debug, Default)]
+struct Progress {
+    answers: AtomicUsize,
+    stop: AtomicBool,
+}
+
+impl Progress {
+    /// Stops the tasks when they have had more than `count` answers together. Fails if one of them has failed.
+    async fn stop_after(&self, count: usize, mut tasks: JoinSet<()>) {
+        eventually(&format!("more than {count} answers"), || {
+            if let Some(ended) = tasks.try_join_next() {
+                panic!("a task has ended early: {ended:?}");
+            }
+            self.answers.load(Ordering::Relaxed) > count
+        })
+        .await;
+        self.stop.store(true, Ordering::Relaxed);
+        tasks.join_all().await;
+    }
+}
+
+/// Sends requests to `gateway` until it is stopped. Each request must succeed.
+async fn load(client: Client, gateway: maia::Url, progress: Arc<Progress>) {
+    while !progress.stop.load(Ordering::Relaxed) {
         let body = json!({ "query": "hello" });
         let answer = client.post::<RunAnswer>(&gateway, "/v1/agents/echo/run", &body);
         answer.await.unwrap();
-        answered += 1;
+        progress.answers.fetch_add(1, Ordering::Relaxed);
         sleep(Duration::from_millis(5)).await;
     }
-    answered
 }
 
 /// Each key file first gets both keys, then only the new key. The order of the nodes differs between the two steps.
@@ -126,9 +146,9 @@ async fn a_key_is_replaced_in_files_while_requests_run() {
     let two = node("two", Some(&gateway), "", variables[2]).await;
     let nodes = [&gateway, &one, &two];
     wait_for_members(&nodes).await;
-    let stop = Arc::new(AtomicBool::new(false));
+    let requests = Arc::new(Progress::default());
     let client = client(&[&old, &new]);
-    let load = tokio::spawn(load(client.clone(), gateway.url(), Arc::clone(&stop)));
+    let load = JoinSet::from_iter([load(client.clone(), gateway.url(), Arc::clone(&requests))]);
 
     // Two mistakes must not disturb the mesh: an empty file, and a key that no other node has.
     fs::write(&files[0], "").unwrap();
@@ -153,27 +173,21 @@ async fn a_key_is_replaced_in_files_while_requests_run() {
     }
     // An unreachable node would become suspect within this time.
     sleep(Duration::from_secs(2)).await;
-    stop.store(true, Ordering::Relaxed);
-    assert!(load.await.unwrap() > 100);
+    requests.stop_after(100, load).await;
     for node in nodes {
         assert_never_suspected(&client, node).await;
     }
 }
 
-/// Repeats the first message of a handshake until `stop` is set, and returns the number of responses.
-async fn repeat(hello: Vec<u8>, to: SocketAddr, stop: Arc<AtomicBool>) -> usize {
-    let mut answers = 0;
-    while !stop.load(Ordering::Relaxed) {
+/// Repeats the first message of a handshake until it is stopped.
+async fn repeat(hello: Vec<u8>, to: SocketAddr, progress: Arc<Progress>) {
+    while !progress.stop.load(Ordering::Relaxed) {
         let mut stream = TcpStream::connect(to).await.unwrap();
         stream.write_all(&hello).await.unwrap();
-        answers += usize::from(
-            stream
-                .read(&mut [0; 4_096])
-                .await
-                .is_ok_and(|read| read > 0),
-        );
+        if matches!(stream.read(&mut [0; 4_096]).await, Ok(1..)) {
+            progress.answers.fetch_add(1, Ordering::Relaxed);
+        }
     }
-    answers
 }
 
 /// An attacker on the network path can record the first message of a handshake, which contains the key id.
@@ -199,17 +213,20 @@ async fn handshakes_without_the_key_do_not_disturb_the_mesh() {
     let mut unknown = hello.clone();
     unknown[position.unwrap()] ^= 1;
 
-    let stop = Arc::new(AtomicBool::new(false));
+    let [requests, handshakes] = [(); 2].map(|()| Arc::new(Progress::default()));
     let mut senders = JoinSet::new();
     for hello in [&hello, &unknown, &unknown, &unknown] {
-        senders.spawn(repeat(hello.clone(), gateway.address(), Arc::clone(&stop)));
+        senders.spawn(repeat(
+            hello.clone(),
+            gateway.address(),
+            Arc::clone(&handshakes),
+        ));
     }
-    let load = tokio::spawn(load(member.clone(), gateway.url(), Arc::clone(&stop)));
+    let load = JoinSet::from_iter([load(member.clone(), gateway.url(), Arc::clone(&requests))]);
+    // A disturbed node would become suspect within this time.
     sleep(Duration::from_secs(3)).await;
-    stop.store(true, Ordering::Relaxed);
-    assert!(load.await.unwrap() > 20);
-    let answers: usize = senders.join_all().await.into_iter().sum();
-    assert!(answers > 100, "{answers} handshakes");
+    requests.stop_after(20, load).await;
+    handshakes.stop_after(100, senders).await;
     assert_never_suspected(&member, &gateway).await;
     assert_never_suspected(&member, &worker).await;
 }

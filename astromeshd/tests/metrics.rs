@@ -57,19 +57,15 @@ async fn until(daemon: &Daemon, what: &str, holds: impl Fn(&Scraped) -> bool) ->
 const GATEWAY: &str = "agents: false, inference: false";
 const RUN: &str = r#"route="/v1/agents/{name}/run""#;
 
-/// Checks the metrics with `promtool`, if it is installed.
-#[expect(clippy::print_stderr, reason = "reports that the check was skipped")]
-fn lint(scraped: &Scraped) {
+/// Checks the metrics with `promtool`, the linter of Prometheus.
+fn promtool_check(scraped: &Scraped) {
     let promtool = Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn();
-    let Ok(mut promtool) = promtool else {
-        eprintln!("NOT CHECKED: promtool, a part of Prometheus, is not installed");
-        return;
-    };
+    let mut promtool = promtool.expect("this test needs promtool");
     let mut input = promtool.stdin.take().unwrap();
     input.write_all(scraped.0.as_bytes()).unwrap();
     drop(input);
@@ -100,6 +96,10 @@ async fn request_duration_includes_a_failed_first_attempt() {
 
 #[tokio::test]
 async fn metrics_count_requests_members_and_mesh_events() {
+    count_requests_and_events(|_| ()).await;
+}
+
+async fn count_requests_and_events(lint: fn(&Scraped)) {
     let gateway = member("gateway", &[], GATEWAY).await;
     let worker = member("worker", &[&gateway], "").await;
     wait_for_members(&[&gateway, &worker]).await;
@@ -192,6 +192,10 @@ async fn the_ejection_of_an_unreachable_peer_is_counted() {
 
 #[tokio::test]
 async fn the_inference_node_counts_tokens_and_first_token_latency() {
+    count_tokens(|_| ()).await;
+}
+
+async fn count_tokens(lint: fn(&Scraped)) {
     let gateway = member("gateway", &[], GATEWAY).await;
     let inference = member("inference", &[&gateway], "agents: false").await;
     wait_for_members(&[&gateway, &inference]).await;
@@ -220,6 +224,10 @@ async fn the_inference_node_counts_tokens_and_first_token_latency() {
 /// Label values from requests would let a client create any number of series.
 #[tokio::test]
 async fn requests_cannot_create_label_values() {
+    send_made_up_labels(|_| ()).await;
+}
+
+async fn send_made_up_labels(lint: fn(&Scraped)) {
     let node = start_node("node", "").await;
     for n in 0..200 {
         get(&node, &format!("/v1/agents/made-up-{n}")).await;
@@ -242,6 +250,14 @@ async fn requests_cannot_create_label_values() {
     assert!(scraped.0.lines().count() < 250, "{}", scraped.0);
     lint(&scraped);
     node.kill().await;
+}
+
+#[tokio::test]
+#[ignore = "needs promtool"]
+async fn metrics_follow_the_rules_of_prometheus() {
+    count_requests_and_events(promtool_check).await;
+    count_tokens(promtool_check).await;
+    send_made_up_labels(promtool_check).await;
 }
 
 #[tokio::test]

@@ -54,12 +54,9 @@ async fn the_page_works_without_a_mesh_but_not_without_the_api() {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "reports that the test was skipped")]
+#[ignore = "needs chromium"]
 async fn the_page_shows_mesh_changes_and_runs_agents() {
-    let Some(mut browser) = Browser::start().await else {
-        eprintln!("NOT RUN: the test of the page in a browser needs chromium");
-        return;
-    };
+    let mut browser = Browser::start().await;
     let gateway = member("gateway", &[], "agents: false").await;
     let worker = member("worker", &[&gateway], "api: false").await;
     let lost = member(NAME, &[&gateway], "api: false").await;
@@ -145,12 +142,9 @@ async fn the_page_shows_mesh_changes_and_runs_agents() {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "reports that the test was skipped")]
+#[ignore = "needs chromium"]
 async fn the_page_shows_each_word_when_the_model_has_written_it() {
-    let Some(mut browser) = Browser::start().await else {
-        eprintln!("NOT RUN: the test of the page in a browser needs chromium");
-        return;
-    };
+    let mut browser = Browser::start().await;
     let server = Mock::with(&["large"]).await;
     let event = |event: serde_json::Value| mock::part(&format!("data: {event}\n\n"));
     let delta = |field: &str, text: &str| {
@@ -204,12 +198,9 @@ async fn the_page_shows_each_word_when_the_model_has_written_it() {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stderr, reason = "reports that the test was skipped")]
+#[ignore = "needs chromium"]
 async fn many_nodes_are_tiles_that_show_their_rows() {
-    let Some(mut browser) = Browser::start().await else {
-        eprintln!("NOT RUN: the test of the page in a browser needs chromium");
-        return;
-    };
+    let mut browser = Browser::start().await;
     let gateway = member("gateway", &[], "agents: false").await;
     let mut nodes = Vec::new();
     for number in 1..=12 {

@@ -546,6 +546,17 @@ fn a_second_signal_stops_the_program_at_once() {
     stream.read_exact(&mut answer).unwrap();
     assert_eq!(&answer, b"HTTP/1.1 100");
     signal(&child, "-TERM");
+    // Two signals count as one if the second arrives before the node has handled the first.
+    let start = std::time::Instant::now();
+    while &answer != b"HTTP/1.1 503" {
+        assert!(start.elapsed() < lab::PATIENCE, "the node stays ready");
+        let mut probe = std::net::TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
+        probe
+            .write_all(b"GET /readyz HTTP/1.1\r\nhost: x\r\n\r\n")
+            .unwrap();
+        probe.read_exact(&mut answer).unwrap();
+    }
+    // A node that does not wait would end within this time.
     std::thread::sleep(std::time::Duration::from_millis(200));
     assert!(
         child.try_wait().unwrap().is_none(),

@@ -213,10 +213,9 @@ fn assert_has_history(model: &MockServer, session: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server"]
 async fn sessions_tokens_and_settings_of_earlier_releases_work() {
-    let Some(store) = RedisServer::start("the test of sessions of earlier releases") else {
-        return;
-    };
+    let store = RedisServer::start();
     for release in releases() {
         let model = MockServer::new(|_, _| text_response("hello")).await;
         restore(&release.join("sessions.redis"), &store.url);

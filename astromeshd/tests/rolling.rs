@@ -105,7 +105,7 @@ async fn adding_a_key_to_a_mesh_without_one_loses_no_request() {
 /// While the workers are replaced one by one, the mesh has nodes of both releases, and first its gateway is the older one, then the
 /// newer one.
 #[tokio::test]
-#[ignore = "needs the program of the last release: `.ci/run --long` compiles it"]
+#[ignore = "`.ci/run upgrade` runs it with the program of the last release"]
 async fn an_upgrade_from_the_last_release_and_back_loses_no_request() {
     let released = std::env::var("RELEASED_ASTROMESHD").expect("the path of the program");
     let old: &Variables<'_> = &[(OTHER_PROGRAM, &released)];

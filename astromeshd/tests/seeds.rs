@@ -6,7 +6,7 @@ use crate::support::dns::Dns;
 use crate::support::{PATIENCE, QUICK, alive, eventually, get, run, settings, wait_for_members};
 use astromesh_core::api::{Readiness, SeedStatus, SystemStatus};
 use astromeshd::Daemon;
-use lab::{DaemonProcess, NotRun, free_port, wrap};
+use lab::{DaemonProcess, free_port, wrap};
 use maia::Url;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
@@ -219,6 +219,7 @@ async fn the_system_resolver_is_used_if_no_name_server_is_set() {
 
 /// Debian lists the name of the machine in `/etc/hosts` as 127.0.1.1.
 #[tokio::test]
+#[ignore = "needs root, unshare and mount"]
 async fn nodes_that_advertise_the_name_of_their_machine_find_each_other() {
     const HOST: &str = "127.0.1.1";
     let hosts = tempfile::NamedTempFile::new().unwrap();
@@ -229,11 +230,6 @@ async fn nodes_that_advertise_the_name_of_their_machine_find_each_other() {
         let hosts = hosts.path().to_str().unwrap();
         wrap(&["unshare", "-m", "sh", "-c", script, hosts], program)
     };
-    let tried = with_hosts(&Command::new("true")).output();
-    if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        let why = format!("{tried:?}");
-        return NotRun(why).print("nodes with an /etc/hosts of their own (needs root)");
-    }
     let (mut nodes, mut seeds): (Vec<DaemonProcess>, Vec<Url>) = (Vec::new(), Vec::new());
     for name in ["ana", "bob"] {
         let port = free_port(&[HOST]);

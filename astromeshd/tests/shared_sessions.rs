@@ -29,10 +29,9 @@ async fn worker(name: &str, model: &MockServer, seeds: &str, memory: &str) -> (D
 const RUN: &str = "/v1/agents/ana/run";
 
 #[tokio::test]
+#[ignore = "needs redis-server"]
 async fn a_session_survives_the_worker_that_ran_it() {
-    let Some(server) = RedisServer::start("the test of sessions on Redis") else {
-        return;
-    };
+    let server = RedisServer::start();
     let model = MockServer::new(|_, before| text_response(&format!("answer {before}"))).await;
     let memory = format!("url: '{}'", server.url);
     let (first, _first) = worker("first", &model, "", &memory).await;

@@ -425,11 +425,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs redis-server"]
     async fn after_a_failover_new_connections_lead_to_the_new_primary() {
-        let servers = ["a", "b", "c"].map(|_| RedisServer::start("a failover of a server"));
-        let [Some(first), Some(second), Some(third)] = servers else {
-            return;
-        };
+        let [first, second, third] = [(); 3].map(|()| RedisServer::start());
         let address = Address::of(&first).await;
         let store = store(&address.url, "m");
         add(&store, "1", &[], EXPIRY).await;
@@ -444,10 +442,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs redis-server"]
     async fn a_turn_is_added_once_if_the_connection_closes_before_the_response() {
-        let Some(server) = RedisServer::start("a broken connection to a server") else {
-            return;
-        };
+        let server = RedisServer::start();
         let address = Address::of(&server).await;
         let store = store(&address.url, "m");
         add(&store, "1", &[], EXPIRY).await;
@@ -464,10 +461,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs redis-server"]
     async fn turns_that_two_nodes_add_at_the_same_time_are_both_kept() {
-        let Some(server) = RedisServer::start("the history on a server") else {
-            return;
-        };
+        let server = RedisServer::start();
         let (a, b) = (store(&server.url, "m"), store(&server.url, "m"));
         for text in ["1", "2"] {
             add(&a, text, &[], EXPIRY).await;
@@ -485,10 +481,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs redis-server"]
     async fn sessions_expire_and_unknown_entries_are_left_out() {
-        let Some(server) = RedisServer::start("the expiry of a history on a server") else {
-            return;
-        };
+        let server = RedisServer::start();
         let store = store(&server.url, "m");
         let mut entries = pipe();
         for (field, value) in [("new", "\"1\""), (TURN, "{"), (TURN, "\"2\"")] {
@@ -508,10 +503,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs redis-server"]
     async fn a_lost_connection_is_replaced() {
-        let Some(server) = RedisServer::start("a lost connection to a server") else {
-            return;
-        };
+        let server = RedisServer::start();
         let (store, other) = (store(&server.url, "m"), store(&server.url, "m"));
         for text in ["1", "2", "3"] {
             add(&store, text, &[], EXPIRY).await;
@@ -539,10 +533,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs redis-server"]
     async fn the_sessions_of_a_client_are_deleted() {
-        let Some(server) = RedisServer::start("the deletion of sessions") else {
-            return;
-        };
+        let server = RedisServer::start();
         let (store, other_mesh) = (store(&server.url, "m"), store(&server.url, "n"));
         let key = SessionKey::of_client;
         for (store, id, client) in [

@@ -23,12 +23,12 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Returns `None` if Chromium is not installed.
-    pub(crate) async fn start() -> Option<Self> {
+    /// A test that calls this has `#[ignore = "needs chromium"]`.
+    pub(crate) async fn start() -> Self {
         let profile = TempDir::new().unwrap();
         // The protocol uses the file descriptors 3 and 4.
         let mut process = Command::new("sh")
-            .args(["-c", "command -v chromium >/dev/null && exec chromium \"$@\" 3<&0 4>&1 >/dev/null", "sh"])
+            .args(["-c", "exec chromium \"$@\" 3<&0 4>&1 >/dev/null", "sh"])
             .args(["--headless", "--no-sandbox", "--disable-gpu", "--no-first-run"])
             .args(["--disable-background-networking", "--disable-component-update"])
             // No host name resolves to another machine.
@@ -51,7 +51,8 @@ impl Browser {
             errors: Vec::new(),
             _profile: profile,
         };
-        let targets = browser.try_call("Target.getTargets", json!({})).await?;
+        let targets = browser.try_call("Target.getTargets", json!({})).await;
+        let targets = targets.expect("this test needs chromium, which does not start");
         let targets = targets["targetInfos"].as_array().unwrap();
         let page = targets
             .iter()
@@ -61,7 +62,7 @@ impl Browser {
         browser.session = browser.call("Target.attachToTarget", page).await["sessionId"].take();
         browser.call("Log.enable", json!({})).await;
         browser.call("Runtime.enable", json!({})).await;
-        Some(browser)
+        browser
     }
 
     pub(crate) async fn open(&mut self, url: &str) {

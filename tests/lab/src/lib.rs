@@ -16,7 +16,6 @@ pub use request_load::{FinishedRequest, RequestLoad, RequestResults};
 pub use virtual_network::VirtualNetwork;
 
 use std::fmt;
-use std::io::Write;
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -25,18 +24,9 @@ use tokio::time::sleep;
 /// A timeout for joining and responding that is long enough on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What this machine lacks for a test.
+/// What this machine lacks. A benchmark reports it, and a test fails with it.
 #[derive(Clone, Debug)]
 pub struct NotRun(pub String);
-
-impl NotRun {
-    /// Reports a test that did not run. Writes to stderr directly, because the test harness hides output of tests that pass.
-    pub fn print(&self, what: &str) {
-        let line = "#".repeat(60);
-        let text = format!("\n{line}\n# NOT RUN: {what}.\n# {self}\n{line}\n");
-        drop(std::io::stderr().write_all(text.as_bytes()));
-    }
-}
 
 impl fmt::Display for NotRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -11,9 +11,8 @@ pub(crate) struct RedisServer {
 }
 
 impl RedisServer {
-    /// `None` if `redis-server` is not installed. Then `test` is reported as not run.
-    #[allow(clippy::print_stderr, reason = "skipped tests must be visible")]
-    pub(crate) fn start(test: &str) -> Option<Self> {
+    /// A test that calls this has `#[ignore = "needs redis-server"]`.
+    pub(crate) fn start() -> Self {
         let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
         let port = free.expect("there is a free port").port().to_string();
         let process = Command::new("redis-server")
@@ -23,10 +22,7 @@ impl RedisServer {
             .current_dir(std::env::temp_dir())
             .stdout(Stdio::piped())
             .spawn();
-        let Ok(mut process) = process else {
-            eprintln!("NOT RUN: {test} needs redis-server");
-            return None;
-        };
+        let mut process = process.expect("this test needs redis-server");
         let output = BufReader::new(process.stdout.take().expect("it is piped"));
         let server = Self {
             process,
@@ -35,7 +31,7 @@ impl RedisServer {
         let mut lines = output.lines().map_while(Result::ok);
         let is_ready = lines.any(|line| line.contains("Ready to accept connections"));
         assert!(is_ready, "redis-server does not start");
-        Some(server)
+        server
     }
 }
 
