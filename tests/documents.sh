@@ -3,6 +3,7 @@
 # the daemon accepts their configurations. For the configurations it needs a debug build of astromeshd.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source tests/not_run.sh
 
 errors=0
 report_error() {
@@ -71,7 +72,7 @@ if [[ -x $daemon ]]; then
         env -i "$daemon" --config "$configuration" --check >/dev/null || report_error "a configuration in the documents is not valid"
     done
 else
-    echo "NOT CHECKED: configurations in the documents, because there is no $daemon"
+    not_run "configurations in the documents, because there is no $daemon"
 fi
 
 printf '%s links, %s configurations, %s errors\n' "$links" "$configurations" "$errors"

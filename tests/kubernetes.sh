@@ -7,12 +7,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source recipes/container/suite/runner.sh
 manifest=recipes/kubernetes/maia.yaml
 
-not_run() {
-    echo '############################################################'
-    printf '# %s\n' "$@"
-    echo '############################################################'
-}
-
 # The Python package contains the schemas.
 the_manifests_match_the_schema() {
     local own=target/kubernetes-validate
@@ -110,11 +104,11 @@ run_test 'the manifests match the schema of Kubernetes' the_manifests_match_the_
 if command -v kubectl >/dev/null; then
     run_test 'the manifests with a key match the schema' the_manifests_with_a_key_match_the_schema
 else
-    not_run 'NOT RUN: the test of the manifests with a key needs kubectl.'
+    not_run 'the test of the manifests with a key: it needs kubectl'
 fi
 if [ "$(id -u)" -eq 0 ] && command -v ip >/dev/null && unshare --net --mount true 2>/dev/null; then
     run_test 'three daemons with this configuration form a mesh through DNS' daemons_with_this_configuration_form_a_mesh
 else
-    not_run 'NOT RUN: the test of the configuration with real daemons' 'needs root, iproute2 and namespaces.'
+    not_run 'the test of the configuration with real daemons: it needs root, iproute2 and namespaces'
 fi
 conclude

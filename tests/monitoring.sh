@@ -3,6 +3,7 @@
 # that the pipelines of the collector match its components, and that dev-full.yml has the services that it connects to.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../recipes/monitoring"
+source ../../tests/not_run.sh
 
 if python3 -c 'import yaml' 2>/dev/null; then
     python3 - <<'EOF'
@@ -49,11 +50,11 @@ if wrong:
 print("otel-collector.yml: the pipelines are valid, and dev-full.yml has all services that they need")
 EOF
 else
-    echo '######  NOT CHECKED: the configuration of the collector, because Python has no module yaml (apt-get install python3-yaml)'
+    not_run 'the configuration of the collector, because Python has no module yaml (apt-get install python3-yaml)'
 fi
 
 if ! command -v promtool >/dev/null; then
-    echo '######  NOT CHECKED: alerts and configuration of Prometheus, because promtool is not installed (apt-get install prometheus)'
+    not_run 'alerts and configuration of Prometheus, because promtool is not installed (apt-get install prometheus)'
     exit 0
 fi
 promtool check config prometheus.yml

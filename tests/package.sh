@@ -1,29 +1,27 @@
 #!/usr/bin/env bash
 # Builds, installs, runs, upgrades and purges the Debian package on this machine. It needs root and dpkg, and Astromesh must not
 # be installed. If systemd is running, it starts the unit. Otherwise the test starts the command of the unit, and receives the
-# messages for systemd on a socket.
+# messages for systemd on a socket. Exits with 3 if this machine cannot run the test.
 #
 #   tests/package.sh [PACKAGE]     without PACKAGE, recipes/package/build.sh builds it
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source recipes/container/suite/runner.sh
 
-not_run() {
-    echo '############################################################'
-    printf '# %s\n' "$@"
-    echo '############################################################'
-    exit 0
+cannot_run() {
+    echo "package.sh: $1" >&2
+    exit 3
 }
 
-[ "$(id -u)" -eq 0 ] && command -v dpkg >/dev/null || not_run 'NOT RUN: the test of the package needs root and dpkg.'
-[ ! -e /etc/astromesh ] && [ ! -e /usr/bin/astromeshd ] || not_run 'NOT RUN: Astromesh is already installed on this machine.'
+[ "$(id -u)" -eq 0 ] && command -v dpkg >/dev/null || cannot_run 'the test of the package needs root and dpkg.'
+[ ! -e /etc/astromesh ] && [ ! -e /usr/bin/astromeshd ] || cannot_run 'Astromesh is already installed on this machine.'
 missing=()
 for each in systemd-analyze:systemd man:man-db setpriv:util-linux col:bsdextrautils; do
     command -v "${each%%:*}" >/dev/null || missing+=("${each#*:}")
 done
 if ((${#missing[@]} > 0)); then
     apt-get install -qq -y "${missing[@]}" || { apt-get update -qq && apt-get install -qq -y "${missing[@]}"; } \
-        || not_run "NOT RUN: the test of the package needs ${missing[*]}."
+        || cannot_run "the test of the package needs ${missing[*]}."
 fi >/dev/null
 
 scratch=$(mktemp -d)
@@ -173,7 +171,7 @@ if [ -d /run/systemd/system ]; then
     run_test 'the daemon runs under systemd' the_unit_runs_under_systemd
 else
     run_test 'the command of the unit works and sends notifications' the_command_of_the_unit_works
-    echo 'not run  the unit in its sandbox: systemd is not running'
+    not_run 'the unit in its sandbox: systemd is not running'
 fi
 run_test 'an upgrade keeps the configuration' an_upgrade_keeps_the_configuration
 run_test 'an upgrade from 0.1.0 asks nothing' an_upgrade_from_0_1_0_asks_nothing

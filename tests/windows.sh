@@ -22,10 +22,10 @@ export WINEPREFIX=$scratch/wine WINEDEBUG=-all XDG_RUNTIME_DIR=$scratch
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$gcc CC_x86_64_pc_windows_gnu=$gcc AR_x86_64_pc_windows_gnu=x86_64-w64-mingw32-ar
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
 
+rustup target add "$system" || exit 3
 if ! type wine "$gcc" >/dev/null 2>&1; then
     apt-get install -qq -y --no-install-recommends gcc-mingw-w64-x86-64-posix wine wine64 >/dev/null || exit 3
 fi
-rustup target add "$system" || exit 3
 wine wineboot --init
 # Rust asks this library of Windows for random numbers, and Wine has it since release 9.
 if [ ! -e "$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll" ]; then

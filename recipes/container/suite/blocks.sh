@@ -1,5 +1,7 @@
+# shellcheck shell=bash
 # Extracts the code blocks of a page of the manual, so that tests run what readers copy. Sourced by test.sh and tests/guide.sh,
 # which set $page to the Markdown file, and $used_blocks to an empty file.
+declare -g page used_blocks
 
 # block LANGUAGE TEXT: prints the first block of the page in this language that contains this text. Fails if there is none.
 block() {

@@ -14,14 +14,14 @@ dev_full_part() {
     if command -v busybox >/dev/null; then
         run_test 'dev-full two_nodes_send_spans_of_one_trace' two_nodes_send_spans_of_one_trace
     else
-        echo '######  NOT RUN: the test of traces, because busybox is not installed (apt-get install busybox-static)'
+        not_run 'the test of traces, because busybox is not installed (apt-get install busybox-static)'
     fi
     if type prometheus promtool >/dev/null 2>&1; then
         for each in prometheus_finds_every_node_by_name every_dashboard_query_returns_data the_alerts_are_loaded; do
             run_test "dev-full $each" "$each"
         done
     else
-        echo '######  NOT RUN: the tests with Prometheus, because it is not installed (apt-get install --no-install-recommends prometheus)'
+        not_run 'the tests with Prometheus, because it is not installed (apt-get install --no-install-recommends prometheus)'
     fi
     close --volumes
     docker rmi "$PROMETHEUS_IMAGE" "$OTEL_COLLECTOR_IMAGE" >/dev/null 2>&1 || true

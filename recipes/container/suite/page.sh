@@ -1,7 +1,10 @@
+# shellcheck shell=bash
 # Runs the commands of docs/CONTAINERS.md, as they are extracted from the page. Sourced by test.sh.
 #
 # The commands run in a temporary folder with a copy of the recipes. Only the names, the image and the published addresses are
 # replaced, by those of this run.
+
+declare -g compose_program id image mark project recipes # from test.sh and docker.sh
 
 page_part() {
     open mesh-3node
@@ -117,6 +120,7 @@ prints() {
 
 # The symptoms of "My node is alone". The part `trouble` has a seed that cannot be reached.
 a_lonely_node_shows_the_listed_symptoms() {
+    # shellcheck disable=SC2034 # start_as in trouble.sh reads `network`
     local network=$page_network name symptom key
     local -A containers
     key=$(docker run --rm "$image" astromeshctl key new)

@@ -1,5 +1,7 @@
 # Runs tests, which are shell functions, and counts failures. Sourced.
 
+source "$(dirname "${BASH_SOURCE[0]}")/../../../tests/not_run.sh"
+
 passed=0 failed=0
 
 # fail REASON: ends the test as failed.

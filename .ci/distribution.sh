@@ -1,0 +1,73 @@
+# shellcheck shell=bash
+# The parts that check what users install: the programs for other systems, the packages and the image. Sourced by .ci/run.
+
+part_other_systems() {
+    step 'everything type-checks for Windows' type_check x86_64-pc-windows-gnu
+    step 'everything type-checks for macOS' type_check aarch64-apple-darwin
+}
+
+part_windows() {
+    step 'Windows programs under Wine' optional 'Windows programs: Wine or Rust for Windows cannot be installed' tests/windows.sh
+}
+
+part_kubernetes() {
+    # The test reports what is missing.
+    apt_tools ip:iproute2 || true
+    command -v kubectl >/dev/null || conda_tool kubernetes-client=1.34.3 || true
+    step 'Kubernetes manifests' tests/kubernetes.sh
+}
+
+part_debian() {
+    profile_tools
+    step 'Debian package' optional 'the Debian package: it needs root, dpkg, and a machine without Astromesh' tests/package.sh
+}
+
+part_wheel() {
+    profile_tools
+    step 'Python package' tests/wheel.sh
+}
+
+part_containers() {
+    if ! docker info >/dev/null 2>&1; then
+        not_run 'containers: Docker does not run here'
+        return
+    fi
+    [ -n "${ASTROMESH_IMAGE:-}" ] || profile_tools
+    # The tests report what is missing.
+    apt_tools busybox:busybox-static curl promtool:prometheus || true
+    docker compose version 2>/dev/null || conda_tool docker-compose=5.5.1 || apt_tools docker-compose || true
+    step 'containers' optional 'containers: Docker Compose cannot be installed' recipes/container/test.sh
+}
+
+# Without optimizations, to save time.
+part_release() {
+    local version folder=target/release-check
+    if ! docker info >/dev/null 2>&1 || ! rustup target add x86_64-pc-windows-gnu aarch64-apple-darwin; then
+        not_run 'the files of a release: they need Docker, and rustup with the targets for Windows and macOS'
+        return
+    fi
+    apt_tools busybox:busybox-static curl
+    version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+    rm -rf "$folder"
+    step 'files of a release' env CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off CARGO_PROFILE_DIST_CODEGEN_UNITS=16 \
+        recipes/release.sh "$version" "$folder"
+}
+
+profile_tools() {
+    { apt_tools curl && llvm_profdata; } || not_run 'the optimization with a profile: it needs curl and llvm-profdata'
+}
+
+# type_check TARGET: nothing is linked, so the C parts need no compiler for the other system.
+type_check() {
+    local PATH=$PATH version name=${1//-/_} check=(cargo check)
+    if ! rustup target add "$1" 2>/dev/null; then
+        # Cargo then builds the standard library from its source, which is an unstable option.
+        version=$(rustc -vV | sed -n 's/^release: //p')
+        if ! conda_tool "rust-src=$version" "rust=$version"; then
+            not_run "the type check for $1: rustup cannot add the target, and micromamba cannot install rust-src"
+            return
+        fi
+        check=(RUSTC_BOOTSTRAP=1 cargo check -Zbuild-std --target-dir target/other-systems)
+    fi
+    env "CC_$name=true" "CXX_$name=true" "AR_$name=true" "${check[@]}" --locked --workspace --all-targets --target "$1"
+}

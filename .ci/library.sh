@@ -1,0 +1,88 @@
+# shellcheck shell=bash
+# The parts that check what `maia` promises to the programs that embed it. Sourced by .ci/run.
+
+declare scratch released # from .ci/run and .ci/tools.sh
+
+part_msrv() {
+    step 'maia with the oldest Rust that it supports' oldest_rust
+}
+
+part_features() {
+    step 'each combination of features' feature_combinations
+    step 'the API documentation names the features' feature_marks
+}
+
+part_newest_dependencies() {
+    step 'maia with the newest dependencies' newest_dependencies
+}
+
+part_semver() {
+    step 'the public API of the last release' public_api
+}
+
+# As it is published: built from its package alone, and used as maia/README.md says.
+part_crate() {
+    step 'the package of maia' cargo package --locked --allow-dirty -p astromesh-maia --all-features
+    step 'programs that embed the package' tests/embed.sh
+    # Any crate of an embedder can turn this feature on, and the nodes must still hold the same bytes.
+    step 'metadata with preserve_order' \
+        cargo test --locked -p astromesh-maia --features wire,serde_json/preserve_order --test metadata
+}
+
+oldest_rust() {
+    local version
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' maia/Cargo.toml)
+    if ! grep -qF "Rust $version or later" maia/README.md; then
+        echo "maia/README.md must say \"Rust $version or later\", as maia/Cargo.toml does" >&2
+        return 1
+    fi
+    if ! rust_toolchain "$version"; then
+        not_run "maia with Rust $version: neither rustup nor micromamba can install it"
+        return
+    fi
+    rustc --version | grep -F "rustc $version."
+    cargo check --locked --target-dir target/msrv -p astromesh-maia --all-features
+    cargo check --locked --target-dir target/msrv -p astromesh-maia --no-default-features
+}
+
+# cargo-hack leaves out the combinations in which one feature already turns on another one.
+feature_combinations() {
+    if ! cargo_tool cargo-hack@0.6.46; then
+        not_run 'combinations of features: cargo-hack cannot be installed'
+        return
+    fi
+    cargo hack clippy --locked -p astromesh-maia --feature-powerset -- -D warnings
+}
+
+# As docs.rs builds it. RUSTC_BOOTSTRAP stands in for its nightly compiler.
+feature_marks() {
+    local each pages=target/docsrs/doc/maia
+    RUSTC_BOOTSTRAP=maia cargo rustdoc --locked --target-dir target/docsrs -p astromesh-maia --features http2,tls \
+        -- --cfg docsrs -D warnings
+    for each in wire:wire/index tokio:tokio/struct.Mesh tls:key/index tls:tokio/struct.Tls; do
+        if ! grep -qE "Available on <strong>crate features? (<code>[a-z]+</code> and )?<code>${each%:*}</code>" "$pages/${each#*:}.html"; then
+            echo "$pages/${each#*:}.html does not say that it needs the feature ${each%:*}" >&2
+            return 1
+        fi
+    done
+}
+
+# A new program has no lock file, so it gets the newest version of each dependency.
+newest_dependencies() {
+    local project=$scratch/embedder
+    cargo new --quiet --lib --vcs none "$project"
+    cargo add --quiet --manifest-path "$project/Cargo.toml" --path maia --features http2,sim,tls
+    RUSTFLAGS='-D warnings' cargo check --manifest-path "$project/Cargo.toml" --target-dir target/newest-dependencies
+}
+
+# Without `sim`, which any release may change. `minor` permits additions only, whatever the version numbers say.
+public_api() {
+    if ! released_source || ! cargo_tool cargo-semver-checks@0.51.0; then
+        not_run "the public API: this needs cargo-semver-checks, and a clone with the commit $LAST_RELEASE"
+        return
+    fi
+    local compare=(cargo semver-checks -p astromesh-maia --baseline-root "$released/maia" --release-type minor --only-explicit-features)
+    "${compare[@]}" --features http2,tls
+    # An item must not move behind a feature, either.
+    "${compare[@]}"
+}

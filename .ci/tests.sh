@@ -1,0 +1,123 @@
+# shellcheck shell=bash
+# The parts that run the library and the programs. Sourced by .ci/run.
+
+declare scratch released # from .ci/run and .ci/tools.sh
+
+part_tests() {
+    step 'tools for tests' test_tools
+    step 'compilation of the tests' cargo test --locked --workspace --no-run
+    background_step 'machines that sleep' optional 'machines that sleep and are woken: this needs root and iproute2' tests/sleep.py
+    background_step 'the first minute' optional 'two machines that join by a code: this needs root, iproute2, iptables and curl' \
+        tests/first_minute/obstacles.py
+    step 'tests' cargo_tests
+    step 'tests that need other programs or root' ignored_tests
+    background_step 'a real model' optional 'a real model behind the mesh: its packages cannot be installed from PyPI' tests/real_model.sh
+    step 'container entrypoint' tests/entrypoint.sh
+    step 'monitoring' tests/monitoring.sh
+    step 'documents' tests/documents.sh
+    step 'the guide in its order' tests/guide.sh
+    step 'random runs' cargo run --locked --release -q -p soak -- --runs 20 --events 100000
+    step 'the steps in the background' wait_for_background_steps
+}
+
+part_fuzz() {
+    if ! apt_tools g++; then
+        not_run 'fuzzing: libFuzzer needs g++'
+        return
+    fi
+    step 'fuzzing' env FUZZ_ARGS="-verbosity=0 ${FUZZ_ARGS:-}" tests/fuzz/run.sh
+}
+
+part_simulation() {
+    step '200 more random runs' cargo run --locked --release -q -p soak -- --from 20 --runs 200 --events 100000
+    step 'same random runs in debug and release builds' tests/same-trace.sh
+}
+
+part_mechanisms() {
+    step 'each mechanism has a test that fails without it' tests/mechanisms.py
+}
+
+part_upgrade() {
+    step 'upgrade from the last release' upgrade
+}
+
+# The program names each case that it cannot run.
+part_faults() {
+    apt_tools faketime ip:iproute2 iptables unshare:util-linux || not_run 'some faults: they need faketime, iproute2 and iptables'
+    step 'compilation for fault injection' cargo build --locked --release --bin faults --bin astromeshd --bin astromeshctl
+    step 'fault injection' cargo run --locked --release -q --bin faults -- --slice
+}
+
+part_clients() {
+    apt_tools ip:iproute2 || true # the test reports it
+    step 'compilation of the programs' cargo test --locked --workspace --no-run
+    step 'Codex and Claude Code' optional 'Codex and Claude Code as in the guide: this needs root, iproute2 and packages from PyPI' \
+        tests/clients/programs.py
+}
+
+part_ollama() {
+    apt_tools ip:iproute2 || true # the test reports it
+    step 'a real Ollama' optional 'Ollama behind the mesh: it needs conda-forge, PyPI and a network of its own' tests/real_model.sh ollama
+}
+
+part_vllm() {
+    apt_tools ip:iproute2 || true # the test reports it
+    step 'real vLLM servers' optional 'a mesh with vLLM: it needs PyPI and a network of its own' tests/real_model.sh vllm
+}
+
+test_tools() {
+    apt_tools chromium curl fish ip:iproute2 iptables promtool:prometheus redis-server unshare:util-linux zsh \
+        || echo 'some tools cannot be installed; the summary names the tests that need them'
+    # For tests/monitoring.sh, which reports it if the module is missing.
+    python3 -c 'import yaml' 2>/dev/null || pip_tool PyYAML==6.0.3 || true
+}
+
+cargo_tests() {
+    cargo test --workspace | tee "$scratch/tests.log" # as in the README
+}
+
+# Runs the tests that were ignored with a reason such as "needs root, ip and iptables", if this machine has all that it names.
+ignored_tests() {
+    local name needs passed names=()
+    while read -r name needs; do
+        if machine_has "$needs"; then
+            names+=("$name")
+        else
+            not_run "the test $name: it needs $needs"
+        fi
+    done < <(sed -n 's/^test \([^ ]*\) \.\.\. ignored, needs /\1 /p' "$scratch/tests.log")
+    if ! grep -q ' ignored, needs ' "$scratch/tests.log"; then
+        echo 'no test was ignored with a reason "needs ...": has the output of cargo test changed?' >&2
+        return 1
+    fi
+    ((${#names[@]} > 0)) || return 0
+    cargo test --workspace --tests -- --ignored --exact "${names[@]}" | tee "$scratch/ignored.log"
+    passed=$(awk '/^test result: ok/ { sum += $4 } END { print sum + 0 }' "$scratch/ignored.log")
+    if ((passed != ${#names[@]})); then
+        echo "expected ${#names[@]} tests, but $passed ran" >&2
+        return 1
+    fi
+}
+
+# machine_has LIST: the list names programs, and `root` for the right to create namespaces.
+machine_has() {
+    local need
+    for need in ${1//,/}; do
+        case $need in
+            and) ;;
+            root) unshare --net --mount true 2>/dev/null || return 1 ;;
+            *) command -v "$need" >/dev/null || return 1 ;;
+        esac
+    done
+}
+
+# The last release is compiled from its commit, and its nodes and those of this one are in one mesh under load.
+upgrade() {
+    if ! released_source; then
+        not_run "an upgrade from the last release: this clone has no commit $LAST_RELEASE"
+        return
+    fi
+    cargo build --locked --manifest-path "$released/Cargo.toml" --target-dir "$released/target" --bin astromeshd
+    RELEASED_ASTROMESHD=$released/target/debug/astromeshd \
+        cargo test --locked --workspace --test astromeshd -- --ignored upgrade_from_the_last_release
+}

@@ -1,0 +1,67 @@
+# shellcheck shell=bash
+# Installs the tools of the checks. Sourced by .ci/run.
+#
+# Debian's packages need root, and those of conda-forge need micromamba. All tools except Debian's go into $CI_TOOLS, by default
+# target/tools, in one folder for each version. Each function puts its tool on the PATH, or fails.
+
+tools=$(realpath -m "${CI_TOOLS:-target/tools}")
+
+# apt_tools PROGRAM[:PACKAGE]...: installs the packages of the programs that are missing.
+apt_tools() {
+    local each missing=()
+    for each; do
+        command -v "${each%:*}" >/dev/null || missing+=("${each#*:}")
+    done
+    ((${#missing[@]} > 0)) || return 0
+    apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends "${missing[@]}" >/dev/null
+}
+
+# tool_folder NAME COMMAND...: unless the tool is installed, runs the command with the folder to fill as its last argument.
+tool_folder() {
+    local folder=$tools/$1
+    if [ ! -e "$folder/installed" ]; then
+        rm -rf "$folder"
+        "${@:2}" "$folder" || return 1
+        touch "$folder/installed"
+    fi
+    PATH=$folder/bin:$PATH
+}
+
+# conda_tool PACKAGE=VERSION...
+conda_tool() {
+    tool_folder "${1/=/-}" micromamba create --quiet --yes --override-channels --channel conda-forge "$@" --prefix
+}
+
+# pip_tool PACKAGE==VERSION
+pip_tool() {
+    tool_folder "${1/==/-}" pip_install "$1"
+}
+
+pip_install() {
+    python3 -m venv "$2" && "$2/bin/pip" install --quiet --disable-pip-version-check "$1"
+}
+
+# cargo_tool CRATE@VERSION: without optimizations, which would take longer than all runs of the tool.
+cargo_tool() {
+    tool_folder "${1/@/-}" env CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 cargo install --quiet --locked --debug "$1" --root
+}
+
+# rust_toolchain VERSION: puts this release of Rust on the PATH.
+rust_toolchain() {
+    if rustup toolchain install "$1" --profile minimal --no-self-update >/dev/null 2>&1; then
+        PATH=$(dirname "$(rustup which --toolchain "$1" cargo)"):$PATH
+    else
+        conda_tool "rust=$1"
+    fi
+}
+
+# With llvm-profdata, recipes/build.sh optimizes the programs with a profile.
+llvm_profdata() {
+    rustup component add llvm-tools 2>/dev/null || conda_tool "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: //p')"
+}
+
+# Extracts the last release, and sets $released to its folder.
+released_source() {
+    released=$PWD/target/released/$LAST_RELEASE
+    git cat-file -e "$LAST_RELEASE^{commit}" && mkdir -p "$released" && git archive "$LAST_RELEASE" | tar -x -C "$released"
+}

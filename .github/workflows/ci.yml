@@ -1,0 +1,31 @@
+# Runs the checks of .ci/run. actionlint checks this file, but it has not been run on GitHub.
+name: CI
+
+on: [push, pull_request]
+
+permissions:
+  contents: read
+
+jobs:
+  checks:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      # .ci/run installs Debian's packages as root. Some tests create network namespaces, and expect that orphans are reaped.
+      image: rust:1.95.0-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The linters compare with an earlier commit.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: |
+          git config --global --add safe.directory "$PWD"
+          rustup component add rustfmt clippy
+          apt-get update && apt-get install -y python3-venv
+      - run: .ci/run
