@@ -50,7 +50,7 @@ impl Node {
     pub(crate) fn round(&mut self) {
         self.next_round = next_after(self.next_round, self.local.interval(), self.now);
         self.local.begin_round(self.now, self.next_round);
-        self.align_rounds();
+        self.align_rounds(0);
         self.report_load();
         self.publication.changed();
         self.table.election_due = true;
@@ -63,11 +63,12 @@ impl Node {
         self.check_silence();
     }
 
-    /// Continues with the highest round number in the mesh. If all numbers are close together, digests are short.
-    fn align_rounds(&mut self) {
+    /// Continues `behind` rounds before the highest round number in the mesh. If all numbers are close together, digests are
+    /// short, and a number shows the age of a heartbeat.
+    pub(crate) fn align_rounds(&mut self, behind: u64) {
         let alive = self.table.present().filter(|m| m.status == Status::Alive);
         if let Some(highest) = alive.map(MemberState::round).max() {
-            self.local.align_rounds(highest);
+            self.local.align_rounds(highest.saturating_sub(behind));
         }
     }
 

@@ -108,6 +108,13 @@ impl Node {
         if self.join.complete() {
             self.report(Event::JoinedThrough(seed.clone()));
         }
+        // With its first round number, the record of this node would seem stale to others. Its next round begins soon.
+        let round = self.local.round();
+        self.align_rounds(1);
+        let member = speaker.and_then(|id| self.table.get(id));
+        if let Some(member) = member.filter(|_| self.local.round() != round) {
+            self.announce(member.url().clone());
+        }
         // Few nodes know the latest members, so those come first.
         let mut others: Vec<&MemberUpdate> = entries
             .iter()

@@ -303,7 +303,7 @@ impl LocalMember {
     }
 
     /// The time of day, computed from the last tick.
-    fn wall_now(&self, now: Instant) -> u64 {
+    pub(crate) fn wall_now(&self, now: Instant) -> u64 {
         let since = now.since(self.wall_at).as_millis();
         self.wall.unix_millis() + u64::try_from(since).unwrap_or(0)
     }

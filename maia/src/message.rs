@@ -8,6 +8,7 @@ use std::fmt;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The status of a member. Each node determines it for itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -119,6 +120,15 @@ pub enum DigestReply {
     Other(Vec<DigestEntry>),
 }
 
+/// The answer of a member to a candidate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Vote {
+    /// For how long the member votes for no other candidate; zero if it refuses its vote.
+    pub valid_for: Duration,
+    /// The highest term that the member has seen, apart from the one in the request.
+    pub highest_term: u64,
+}
+
 /// The node that a leave request is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaveTarget {
@@ -159,6 +169,14 @@ pub enum MeshRequest {
     Leave(LeaveTarget),
     /// `POST /election`: asks for the leader. The ids in the body have no effect.
     Election,
+    /// `POST /election` with the field `vote`: the leader asks for the vote of the recipient. Releases that do not know the
+    /// field answer as to `Election`.
+    Vote {
+        /// The record of the sender.
+        candidate: MemberUpdate,
+        /// The term that it proposes or has.
+        term: u64,
+    },
 }
 
 /// The answer to a request.
@@ -181,6 +199,13 @@ pub enum Reply {
     Leave,
     /// To `Election`.
     Election(Option<NodeId>),
+    /// To `Vote`.
+    Vote {
+        /// The leader that the answering node recognizes.
+        leader: Option<NodeId>,
+        /// Its vote.
+        vote: Vote,
+    },
     /// To any request: it was rejected, and changed nothing.
     Refused(MeshRejection),
 }

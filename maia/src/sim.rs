@@ -22,6 +22,8 @@
 pub mod chaos;
 mod damage;
 mod faults;
+mod guarantees;
+mod history;
 mod inspect;
 mod liar;
 mod lies;
@@ -300,6 +302,14 @@ impl Sim {
             .iter()
             .find(is_led_by)
             .map(|machine| machine.name.as_str())
+    }
+
+    /// The machines whose nodes may act as the leader now, with their terms. `Mesh::lead` would run its task on them.
+    pub fn acting_leaders(&self) -> Vec<(&str, u64)> {
+        let machines = self.world.machines.iter().enumerate();
+        let term = |place| self.world.acting_term(place);
+        let leaders = machines.filter_map(|(place, it)| Some((it.name.as_str(), term(place)?)));
+        leaders.collect()
     }
 
     /// The names of all machines on which a process runs.

@@ -1,7 +1,7 @@
 //! The two clocks of a node: monotonic time, and the time of day.
 //!
 //! All timeouts use [`Instant`], the monotonic time since the node's start. [`UnixTime`], the time of day, can jump.
-//! The node only writes it into its own record.
+//! The node writes it into its own record and into terms, and detects by it that the machine was suspended.
 
 use std::fmt;
 use std::ops::{Add, Sub};

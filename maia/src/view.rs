@@ -4,6 +4,7 @@
 //! heartbeats and loads.
 
 use crate::address::Url;
+use crate::election::lease::Lease;
 use crate::event::{Event, Reason};
 use crate::id::{Label, Name, NodeId};
 use crate::identity::{Identity, Load, Metadata};
@@ -80,6 +81,9 @@ pub struct Member {
     pub is_unreachable: bool,
     /// Whether the member is this node.
     pub is_local: bool,
+    /// The lease of this node, and whether a lease needs the votes of a majority. Not known of other members.
+    pub(crate) lease: Option<Lease>,
+    pub(crate) needs_votes: bool,
     /// Why it is suspect or dead.
     pub reason: Option<Reason>,
 }
@@ -149,6 +153,8 @@ impl Member {
             verified: true,
             is_unreachable: false,
             is_local: false,
+            lease: None,
+            needs_votes: false,
             reason: None,
         }
     }
@@ -223,8 +229,22 @@ impl View {
         self.members.first().filter(|member| member.is_local)
     }
 
-    /// How long this node has led alone; `None` if it does not lead, or another member that may be alive claims to. Two nodes can lead
-    /// for some rounds until each knows of the other, and in a partition for as long as that lasts.
+    /// The permission of this node to act as the leader; `None` if it has none. `Mesh::lead` runs its task while this is valid.
+    /// ```
+    /// use maia::{Clock, Handle};
+    ///
+    /// /// The term with which this node may write now.
+    /// fn term(node: &Handle, clock: &impl Clock) -> Option<u64> {
+    ///     let lease = node.view().lease()?;
+    ///     lease.is_valid_at(clock.now(), clock.wall()).then(|| lease.term())
+    /// }
+    /// ```
+    pub fn lease(&self) -> Option<Lease> {
+        self.me()?.lease
+    }
+
+    /// How long this node has led alone; `None` if it does not lead, if another member that may be alive claims to, or if it lacks the
+    /// majority of votes that `expected_nodes` requires. To decide whether this node may act, use [`View::lease`].
     pub fn leads_for(&self) -> Option<Duration> {
         let claims = |member: &Member| {
             !member.is_local
@@ -233,7 +253,8 @@ impl View {
         };
         let me = self.me()?;
         let is_leader = self.leader.as_ref() == Some(me.id()) && !self.left;
-        let leads = is_leader && !self.members.iter().any(claims);
+        let has_votes = !me.needs_votes || me.lease.is_some();
+        let leads = is_leader && has_votes && !self.members.iter().any(claims);
         leads.then(|| self.published.since(self.leader_since))
     }
 

@@ -118,7 +118,7 @@ fn names_leader(reply: &Reply, id: &NodeId) -> bool {
         Reply::State(state) => state.leader.as_ref() == Some(id) || in_table(&state.table),
         Reply::Gossip(table) => in_table(table),
         Reply::Heartbeat { node, .. } => in_table(&node.iter().cloned().collect::<Vec<_>>().into()),
-        Reply::Election(leader) => leader.as_ref() == Some(id),
+        Reply::Election(leader) | Reply::Vote { leader, .. } => leader.as_ref() == Some(id),
         Reply::Digest(_) | Reply::Leave | Reply::Refused(_) => false,
     }
 }

@@ -69,7 +69,8 @@ fn main() -> ExitCode {
 
 /// Returns a number of nodes from 5 to 32 for a seed.
 fn nodes(seed: u64) -> usize {
-    5 + usize::try_from(seed % 28 * 11 % 28).unwrap_or(0)
+    // Odd seeds set `expected_nodes`. With and without it, each number occurs.
+    5 + usize::try_from(seed / 2 % 28 * 11 % 28).unwrap_or(0)
 }
 
 /// Runs one seed after the other, on all processors, until `end`.

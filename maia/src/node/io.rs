@@ -24,7 +24,7 @@ impl RequestId {
 pub enum Input {
     /// The time of [`Node::deadline`](crate::node::Node::deadline) has come.
     Tick {
-        /// The time of day. The node writes it into its own record and uses it for nothing else.
+        /// The time of day. The node writes it into its own record, and detects by it that the machine was suspended.
         wall: UnixTime,
     },
     /// A request has arrived.

@@ -24,6 +24,12 @@ pub(crate) enum Purpose {
     IndirectProbe(NodeId),
     /// To announce a change of this node, or as a heartbeat for a 0.40 node.
     Announce,
+    /// To ask for a vote.
+    Vote {
+        term: u64,
+        /// When the request was sent, on the clock of the campaign.
+        sent: Instant,
+    },
     /// To announce that this node left.
     Leave,
     /// To announce to a 0.40 node that this node leaves. [`Purpose::Leave`] follows.
@@ -76,6 +82,13 @@ impl Pending {
     pub(crate) fn is_joining(&self) -> bool {
         let mut requests = self.requests.values();
         requests.any(|request| request.purpose == Purpose::Join)
+    }
+
+    /// Whether a request for a vote for `term` is in flight.
+    pub(crate) fn awaits_votes(&self, term: u64) -> bool {
+        let mut purposes = self.requests.values().map(|request| &request.purpose);
+        purposes
+            .any(|purpose| matches!(purpose, Purpose::Vote { term: asked, .. } if *asked == term))
     }
 
     /// The addresses to which a probe is in flight.

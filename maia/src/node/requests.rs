@@ -54,6 +54,9 @@ impl Node {
                 Reply::Leave
             }
             MeshRequest::Election => Reply::Election(self.leadership.leader().cloned()),
+            MeshRequest::Vote { candidate, term } => {
+                self.receive_vote_request(caller, &candidate, term)?
+            }
         }))
     }
 

@@ -1,11 +1,12 @@
 //! Random runs: faults are drawn from a seed, for a given number of events. From time to time all faults end, and the
-//! mesh must converge.
+//! mesh must converge. Runs with an odd seed set `expected_nodes`.
 //!
 //! Each run leaves out some kinds of fault, because a fault that repairs or hides another one would otherwise always be
 //! present. (Groce et al., “Swarm Testing”, 2012.)
 
 mod fault;
 mod faults;
+mod operations;
 
 use super::{Network, Outsider, Sim};
 use crate::config::Config;
@@ -108,6 +109,7 @@ impl Chaos {
         let mut rng = Rng::from_seed(seed ^ 0x5eed);
         let config = Config {
             requires_key,
+            expected_nodes: (seed % 2 == 1).then_some(nodes),
             ..Config::default()
         };
         let mut chaos = Self {
@@ -130,6 +132,9 @@ impl Chaos {
         for place in 0..nodes {
             let seeds = if place == 0 { "n01" } else { "n00" };
             chaos.sim.start(&chaos.names[place].clone(), &[seeds]);
+        }
+        for name in &chaos.names {
+            chaos.sim.reserve(&operations::twin(name));
         }
         if requires_key {
             chaos.add_outsider(seed);

@@ -27,7 +27,7 @@ pub(super) fn reply(reply: &Reply, rng: &mut Rng) -> Result<Reply, RequestError>
         Reply::Digest(_) => Endpoint::Exchange,
         Reply::Heartbeat { .. } => Endpoint::Heartbeat,
         Reply::Leave => Endpoint::Leave,
-        Reply::Election(_) => Endpoint::Election,
+        Reply::Election(_) | Reply::Vote { .. } => Endpoint::Election,
         Reply::Refused(_) => return Ok(reply.clone()),
     };
     let response = encode_reply(reply);

@@ -12,7 +12,21 @@ impl Sim {
         self.world.boot(machine, None);
     }
 
-    /// The same, but the new node forges some of its messages: see [`Liar`].
+    /// The same, but the new node has other timeouts than [`Sim::config`], as if they were changed node by node.
+    pub fn restart_with_timeouts(&mut self, name: &str, failure: Duration, dead: Duration) {
+        let usual = self.world.config.clone();
+        (
+            self.world.config.failure_timeout,
+            self.world.config.dead_timeout,
+        ) = (failure, dead);
+        self.restart(name);
+        let own = std::mem::replace(&mut self.world.config, usual);
+        if let (Some(id), Some(watch)) = (self.id(name).cloned(), &mut self.world.watch) {
+            watch.note_config(id, own);
+        }
+    }
+
+    /// As [`Sim::restart`], but the new node forges some of its messages: see [`Liar`].
     pub fn restart_as_liar(&mut self, name: &str, lie: Lie) {
         let machine = self.world.place_of(name);
         let node = self.world.fresh_node(machine, None);
@@ -23,9 +37,7 @@ impl Sim {
     /// Kills the process on this machine. Connections to it are refused.
     pub fn crash(&mut self, name: &str) {
         let machine = self.world.place_of(name);
-        let machine = &mut self.world.machines[machine];
-        machine.process = None;
-        machine.reset();
+        self.world.kill(machine);
     }
 
     /// Pauses the process on this machine, as SIGSTOP does. Messages for it wait.
@@ -43,6 +55,7 @@ impl Sim {
         let machine = &mut self.world.machines[machine];
         machine.held_back.get_or_insert_default();
         machine.suspended.get_or_insert(now);
+        machine.has_clock_jumped = true;
     }
 
     /// Resumes a paused process or a suspended machine.
@@ -74,6 +87,7 @@ impl Sim {
     pub fn set_wall_off(&mut self, name: &str, millis: i64) {
         let machine = self.world.machine(name);
         self.world.machines[machine].wall_off = millis;
+        self.world.machines[machine].has_clock_jumped = true;
     }
 
     /// Cuts all links of `name`, in both directions.

@@ -48,7 +48,8 @@ impl Liar {
             MeshRequest::State
             | MeshRequest::Rejoin
             | MeshRequest::Leave(_)
-            | MeshRequest::Election => {}
+            | MeshRequest::Election
+            | MeshRequest::Vote { .. } => {}
         }
     }
 
@@ -67,7 +68,7 @@ impl Liar {
                     .chain(asked)
                     .for_each(|entry| self.forge(entry));
             }
-            Reply::Leave | Reply::Election(_) | Reply::Refused(_) => {}
+            Reply::Leave | Reply::Election(_) | Reply::Vote { .. } | Reply::Refused(_) => {}
         }
     }
 

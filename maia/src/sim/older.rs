@@ -224,7 +224,7 @@ impl OlderNode {
                 let unknown = Invalid::new("path", "not found");
                 Reply::Refused(MeshRejection::Invalid(unknown))
             }
-            MeshRequest::Election => {
+            MeshRequest::Election | MeshRequest::Vote { .. } => {
                 self.elect();
                 Reply::Election(self.leader.clone())
             }

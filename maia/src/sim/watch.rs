@@ -49,6 +49,8 @@ pub(super) struct Moment {
 #[derive(Debug)]
 pub(super) struct Watch {
     config: Config,
+    /// The settings of the nodes that have other timeouts.
+    own_configs: BTreeMap<NodeId, Config>,
     /// What each node has written about itself.
     written: BTreeMap<NodeId, Written>,
     /// The members that each node had at the last check.
@@ -86,6 +88,7 @@ impl Watch {
     pub(super) fn new(config: Config) -> Self {
         Self {
             config,
+            own_configs: BTreeMap::new(),
             written: BTreeMap::new(),
             observers: BTreeMap::new(),
             lies: Lies::default(),
@@ -127,6 +130,15 @@ impl Watch {
                 "{now:?}: {id} has {calls} unanswered requests and {open} requests in flight"
             ));
         }
+    }
+
+    /// Notes that a node has other timeouts than the rest.
+    pub(super) fn note_config(&mut self, id: NodeId, config: Config) {
+        self.own_configs.insert(id, config);
+    }
+
+    fn config_of(&self, node: &Node) -> &Config {
+        self.own_configs.get(node.id()).unwrap_or(&self.config)
     }
 
     /// Notes a process that has the key of the mesh.
@@ -260,8 +272,10 @@ impl Watch {
         }
         let silent = detector_time.saturating_sub(row.risen) + SLACK;
         let what = match row.status {
-            Status::Suspect if silent < self.config.failure_timeout => "suspects it too soon",
-            Status::Dead if self.is_dead_too_soon(moment.now, row, silent) => {
+            Status::Suspect if silent < self.config_of(node).failure_timeout => {
+                "suspects it too soon"
+            }
+            Status::Dead if self.is_dead_too_soon(moment.now, node, row, silent) => {
                 "considers it dead too soon"
             }
             Status::Alive if row.version <= old.version && row.is_ours => {
@@ -272,15 +286,22 @@ impl Watch {
         self.violated(moment, node, row, what);
     }
 
-    fn is_dead_too_soon(&self, now: Instant, row: &MemberRow, silent: Duration) -> bool {
+    fn is_dead_too_soon(
+        &self,
+        now: Instant,
+        node: &Node,
+        row: &MemberRow,
+        silent: Duration,
+    ) -> bool {
+        let config = self.config_of(node);
         let written = self.written.get(&row.id).filter(|_| !row.misled);
         let written = written.and_then(|written| written.moments.get(&row.version));
         // A record that changes between two rounds has the heartbeat of the last one.
-        let least = self.config.dead_timeout - self.config.gossip_interval;
+        let least = config.dead_timeout - config.gossip_interval;
         // The observer subtracts the time that the heartbeat needed to reach it.
-        let longest_delay = 4 * self.config.gossip_interval;
-        let least_here = self.config.dead_timeout.saturating_sub(longest_delay);
-        let least_here = least_here.max(self.config.failure_timeout);
+        let longest_delay = 4 * config.gossip_interval;
+        let least_here = config.dead_timeout.saturating_sub(longest_delay);
+        let least_here = least_here.max(config.failure_timeout);
         silent < least_here || written.is_some_and(|written| now.since(*written) + SLACK < least)
     }
 
@@ -292,7 +313,7 @@ impl Watch {
         detector_time: Duration,
     ) {
         // The time for a direct and an indirect probe, and for a tick that is late.
-        let most = self.config.failure_timeout + Duration::from_secs(3) + moment.overdue;
+        let most = self.config_of(node).failure_timeout + Duration::from_secs(3) + moment.overdue;
         let silent = detector_time.saturating_sub(row.risen);
         // An answer of a 0.40 node proves that it is alive, even if its heartbeat is old.
         if row.confirmed && row.is_ours && row.status == Status::Alive && silent > most + SLACK {
@@ -397,6 +418,7 @@ fn records_in(output: &Output) -> &[MemberUpdate] {
             MeshRequest::Join(entry) | MeshRequest::Heartbeat { entry, .. } => {
                 std::slice::from_ref(entry)
             }
+            MeshRequest::Vote { candidate, .. } => std::slice::from_ref(candidate),
             MeshRequest::Gossip(table) | MeshRequest::Reconcile { table, .. } => &table.entries,
             _ => &[],
         },

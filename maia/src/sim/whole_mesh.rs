@@ -26,11 +26,14 @@ impl Sim {
         })
     }
 
-    /// Runs the simulation until [`Sim::is_whole`]. If that takes longer than `most`, a violation is recorded.
+    /// Runs the simulation until [`Sim::is_whole`], and the leader may act. If that takes longer than `most`, a violation is
+    /// recorded.
     pub fn must_become_whole(&mut self, most: Duration) {
-        if self.run_until(most, Self::is_whole).is_none() {
+        let has_recovered = |sim: &Self| sim.acting_leaders().len() == 1 && sim.is_whole();
+        if self.run_until(most, has_recovered).is_none() {
             let text = format!(
-                "not converged after {most:?} without faults:{}",
+                "not converged after {most:?} without faults; acting leaders {:?}:{}",
+                self.acting_leaders(),
                 self.describe_differences()
             );
             if let Some(watch) = &mut self.world.watch {

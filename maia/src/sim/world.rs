@@ -1,5 +1,6 @@
 //! The state of the simulation: the machines, the messages in flight, and the schedule of events.
 
+use super::history::History;
 use super::network::Network;
 use super::process::Process;
 use super::replay::Past;
@@ -57,6 +58,7 @@ pub(super) struct World {
     pub(super) bytes: Option<u64>,
     pub(super) past: Past,
     pub(super) watch: Option<Watch>,
+    pub(super) history: History,
 }
 
 /// A machine with its address, its clocks and its process.
@@ -69,6 +71,8 @@ pub(super) struct Machine {
     pub(super) address: IpAddr,
     /// How far its time of day is off, in milliseconds.
     pub(super) wall_off: i64,
+    /// Whether its time of day was set, or it was suspended, since the last tick of its process.
+    pub(super) has_clock_jumped: bool,
     pub(super) process: Option<Box<dyn Process>>,
     /// The id of the process that runs or ran last.
     pub(super) last_id: Option<NodeId>,
@@ -96,6 +100,11 @@ pub(super) struct Machine {
 }
 
 impl Machine {
+    /// Its process, if that is a [`Node`].
+    pub(super) fn node(&self) -> Option<&Node> {
+        self.process.as_ref()?.as_node()
+    }
+
     /// Discards everything that was meant for the last process.
     pub(super) fn reset(&mut self) {
         self.held_back = None;
@@ -208,6 +217,7 @@ impl World {
             bytes: None,
             past: Past::default(),
             watch: None,
+            history: History::default(),
         }
     }
 
@@ -262,6 +272,7 @@ impl World {
             url,
             address,
             wall_off: 0,
+            has_clock_jumped: false,
             process: None,
             last_id: None,
             seeds: Vec::new(),
@@ -315,13 +326,23 @@ impl World {
             .expect("a simulation has valid settings")
     }
 
+    /// Ends the process on this machine, if there is one.
+    pub(super) fn kill(&mut self, place: usize) {
+        let machine = &mut self.machines[place];
+        if let Some(process) = machine.process.take() {
+            self.history.note_end(process.id(), self.now);
+        }
+        machine.reset();
+    }
+
     pub(super) fn put(&mut self, place: usize, process: Box<dyn Process>) {
+        self.kill(place);
+        self.history.note_start(&process.id());
         let machine = &mut self.machines[place];
         machine.starts += 1;
         machine.last_id = Some(process.id());
         machine.due = process.deadline();
         machine.process = Some(process);
-        machine.reset();
         let due = self.now.max(machine.due + machine.behind);
         self.plan(due, place, MachineEvent::Wake);
     }
@@ -457,6 +478,7 @@ impl World {
             }
         );
         let had_its_tick = matches!(input, Input::Tick { .. });
+        machine.has_clock_jumped &= !had_its_tick;
         let late = if had_its_tick {
             local.since(machine.due)
         } else {
@@ -474,6 +496,7 @@ impl World {
         self.trace_number(place as u64);
         self.happened += 1;
         self.check_node(place, late, refused, &outputs);
+        self.check_guarantees(place);
         for output in outputs {
             self.carry_out(place, output);
         }

@@ -10,7 +10,7 @@ use crate::id::{Label, Name, NodeId};
 use crate::identity::{Load, Metadata, Percent};
 use crate::message::{
     ClusterState, Digest, DigestReply, LeaveTarget, MemberList, MemberUpdate, MeshRejection,
-    MeshRequest, ReceivedReply, Reply, RequestError, Status,
+    MeshRequest, ReceivedReply, Reply, RequestError, Status, Vote,
 };
 use crate::record::{Extension, NodeInfo, Record, Timestamp, Version};
 use http::header::CONTENT_TYPE;
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The header of a heartbeat that names a third member to be probed.
 pub const ASK_HEADER: &str = "x-astromesh-ask";
@@ -47,7 +48,7 @@ pub fn endpoint(request: &MeshRequest) -> Endpoint {
         MeshRequest::Reconcile { .. } => Endpoint::Reconcile,
         MeshRequest::Heartbeat { .. } => Endpoint::Heartbeat,
         MeshRequest::Leave(_) => Endpoint::Leave,
-        MeshRequest::Election => Endpoint::Election,
+        MeshRequest::Election | MeshRequest::Vote { .. } => Endpoint::Election,
     }
 }
 
@@ -71,6 +72,15 @@ pub fn encode_request(request: &MeshRequest) -> http::Request<Vec<u8>> {
         MeshRequest::Election => to_json(&BallotJson {
             candidate_id: myself.clone(),
             node_id: myself,
+            vote: None,
+        }),
+        MeshRequest::Vote { candidate, term } => to_json(&BallotJson {
+            candidate_id: candidate.record.id.clone(),
+            node_id: candidate.record.id.clone(),
+            vote: Some(VoteRequestJson {
+                node: candidate.clone(),
+                term: *term,
+            }),
         }),
     };
     let endpoint = endpoint(request);
@@ -125,7 +135,13 @@ pub fn decode_request(
                 _ => LeaveTarget::Id(node_id),
             })
         }
-        Endpoint::Election => from_json::<BallotJson>(body).map(|_| MeshRequest::Election)?,
+        Endpoint::Election => match from_json::<BallotJson>(body)?.vote {
+            Some(VoteRequestJson { node, term }) => MeshRequest::Vote {
+                candidate: node,
+                term,
+            },
+            None => MeshRequest::Election,
+        },
     })
 }
 
@@ -149,6 +165,14 @@ pub fn encode_reply(reply: &Reply) -> http::Response<Vec<u8>> {
         Reply::Leave => br#"{"status":"ok"}"#.to_vec(),
         Reply::Election(leader) => to_json(&LeaderJson {
             leader_id: leader.clone(),
+            vote: None,
+        }),
+        Reply::Vote { leader, vote } => to_json(&LeaderJson {
+            leader_id: leader.clone(),
+            vote: Some(VoteJson {
+                valid_millis: u64::try_from(vote.valid_for.as_millis()).unwrap_or(u64::MAX),
+                highest_term: vote.highest_term,
+            }),
         }),
         Reply::Refused(rejection) => to_json(&DetailJson {
             detail: rejection.to_string(),
@@ -246,7 +270,19 @@ fn read_reply(endpoint: Endpoint, body: &[u8]) -> Result<Reply, Invalid> {
             Reply::Heartbeat { node, asked }
         }
         Endpoint::Leave => from_json::<IgnoredAny>(body).map(|_| Reply::Leave)?,
-        Endpoint::Election => Reply::Election(from_json::<LeaderJson>(body)?.leader_id),
+        Endpoint::Election => match from_json(body)? {
+            LeaderJson {
+                leader_id,
+                vote: Some(vote),
+            } => Reply::Vote {
+                leader: leader_id,
+                vote: Vote {
+                    valid_for: Duration::from_millis(vote.valid_millis),
+                    highest_term: vote.highest_term,
+                },
+            },
+            LeaderJson { leader_id, .. } => Reply::Election(leader_id),
+        },
     })
 }
 
@@ -407,11 +443,27 @@ struct SubjectJson {
 struct BallotJson {
     candidate_id: NodeId,
     node_id: NodeId,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    vote: Option<VoteRequestJson>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct VoteRequestJson {
+    node: MemberUpdate,
+    term: u64,
 }
 
 #[derive(Deserialize, Serialize)]
 struct LeaderJson {
     leader_id: Option<NodeId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    vote: Option<VoteJson>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct VoteJson {
+    valid_millis: u64,
+    highest_term: u64,
 }
 
 #[derive(Deserialize, Serialize)]

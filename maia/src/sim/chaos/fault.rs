@@ -32,6 +32,10 @@ pub(super) enum Fault {
     Unmask,
     Work,
     Peace,
+    LateNetwork,
+    Deployment,
+    WrongClockAtStart,
+    OtherTimeouts,
 }
 
 /// All kinds. Frequent ones are listed more than once.
@@ -72,9 +76,16 @@ pub(super) const ALL: &[Fault] = {
         Starve,
         Feed,
         Lie,
+        Lie,
+        Unmask,
+        Unmask,
         Unmask,
         Work,
         Peace,
+        LateNetwork,
+        Deployment,
+        WrongClockAtStart,
+        OtherTimeouts,
     ]
 };
 
@@ -126,6 +137,10 @@ impl Fault {
             Self::Unmask => "unmask",
             Self::Work => "work",
             Self::Peace => "peace",
+            Self::LateNetwork => "resume with a late network",
+            Self::Deployment => "deployment",
+            Self::WrongClockAtStart => "start with a wrong clock",
+            Self::OtherTimeouts => "start with other timeouts",
         }
     }
 

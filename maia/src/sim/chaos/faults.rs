@@ -52,6 +52,9 @@ impl Chaos {
                     [-86_400_000, -7_000, 0, 7_000, 86_400_000],
                 );
                 let off = off[self.rng.below(off.len())];
+                if self.has_clock_jumped(&name) {
+                    return None;
+                }
                 self.sim.set_wall_off(&name, off);
                 Some(format!("{name} by {off} ms"))
             }
@@ -64,6 +67,10 @@ impl Chaos {
             Fault::Lie => self.lie(),
             Fault::Unmask => self.replace_liar(),
             Fault::Work => self.work(),
+            Fault::LateNetwork => self.resume_with_late_network(),
+            Fault::Deployment => Some(self.deploy()),
+            Fault::WrongClockAtStart => self.restart_with_wrong_clock(),
+            Fault::OtherTimeouts => self.restart_with_other_timeouts(),
             Fault::Peace => {
                 self.end_faults();
                 Some(String::new())
@@ -76,7 +83,7 @@ impl Chaos {
     }
 
     /// A random node without such a fault. At least two nodes always stay without one.
-    fn random_running(&mut self) -> Option<String> {
+    pub(super) fn random_running(&mut self) -> Option<String> {
         let name = self.random_node();
         let down = self.crashed.len() + self.left.len() + self.draining.len() + self.liars.len();
         let is_up = !self.crashed.contains(&name)
@@ -84,6 +91,12 @@ impl Chaos {
             && !self.draining.contains(&name)
             && !self.liars.contains(&name);
         (is_up && down + 2 < self.names.len()).then_some(name)
+    }
+
+    /// Whether the node has not yet noticed that its machine was suspended or its clock was set. No node can notice a
+    /// suspension if its clock is set back at the same moment, so a run does not do both.
+    pub(super) fn has_clock_jumped(&self, name: &str) -> bool {
+        self.sim.world.machines[self.sim.world.place_of(name)].has_clock_jumped
     }
 
     fn crash(&mut self) -> Option<String> {
@@ -113,7 +126,7 @@ impl Chaos {
     fn suspend(&mut self) -> Option<String> {
         let name = self
             .random_running()
-            .filter(|name| !self.paused.contains(name))?;
+            .filter(|name| !self.paused.contains(name) && !self.has_clock_jumped(name))?;
         self.sim.suspend(&name);
         self.suspended.insert(name.clone(), self.sim.now());
         self.paused.insert(name.clone());
@@ -199,13 +212,14 @@ impl Chaos {
     fn change_network(&mut self, what: Fault) -> String {
         let part = [0.0, 0.02, 0.2][self.rng.below(3)];
         let delay = Duration::from_millis([2, 50, 700][self.rng.below(3)]);
+        let may_forge = self.may_forge();
         let network = self.sim.network();
         match what {
             Fault::Loss => network.loss = part * 1.5,
             Fault::Delay => network.delay_at_most = delay,
             Fault::Duplication => network.duplication = part,
             Fault::Replay => network.replay = part,
-            _ => (network.damage, network.forging) = (part / 2.0, true),
+            _ => (network.damage, network.forging) = (part / 2.0, may_forge),
         }
         match what {
             Fault::Delay => format!("{delay:?}"),
@@ -221,9 +235,15 @@ impl Chaos {
         Some(format!("{name} by {most:?}"))
     }
 
+    /// Forged messages can cause a second leader, so runs that check for one have none.
+    fn may_forge(&mut self) -> bool {
+        self.sim.config().expected_nodes.is_none()
+    }
+
     /// There is one liar at a time: the protocol does not protect against several that agree.
     fn lie(&mut self) -> Option<String> {
-        let name = self.random_running().filter(|_| self.liars.is_empty())?;
+        let is_possible = self.liars.is_empty() && self.may_forge();
+        let name = self.random_running().filter(|_| is_possible)?;
         self.sim.restart_as_liar(&name, Lie::Everything);
         self.paused.remove(&name);
         self.suspended.remove(&name);

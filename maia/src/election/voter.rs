@@ -1,0 +1,80 @@
+//! The vote of this node, which at most one candidate has at a time.
+
+use crate::id::NodeId;
+use crate::record::{Record, Timestamp};
+use crate::time::Instant;
+use std::time::Duration;
+
+/// The longest time for which a vote is valid. It is the same in all releases and with all settings, because a new process
+/// must know for how long the last one may have voted.
+pub(crate) const MAX_VOTE_DURATION: Duration = Duration::from_secs(15);
+
+/// The candidate that has the vote of this node.
+#[derive(Debug)]
+pub(crate) struct Voter {
+    promise: Option<Promise>,
+    /// A new process does not vote while a vote of the last process on this machine may be valid.
+    abstains_until: Instant,
+}
+
+#[derive(Debug)]
+struct Promise {
+    candidate: NodeId,
+    /// The newest record with which the candidate asked for the vote.
+    claim: (Timestamp, u64),
+    until: Instant,
+}
+
+impl Voter {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            promise: None,
+            abstains_until: now + with_drift(MAX_VOTE_DURATION),
+        }
+    }
+
+    /// The candidate that got the last vote, unless it has returned it.
+    pub(crate) fn candidate(&self) -> Option<&NodeId> {
+        self.promise.as_ref().map(|promise| &promise.candidate)
+    }
+
+    /// Ends the last vote early if `record`, the newest one of its candidate, has withdrawn the claim to leadership.
+    pub(crate) fn release_if_withdrawn(&mut self, record: &Record) {
+        let (incarnation, number) = claim_of(record);
+        self.promise.take_if(|promise| {
+            let is_later = incarnation == promise.claim.0 && number > promise.claim.1;
+            is_later && !record.claims_leadership()
+        });
+    }
+
+    /// Votes for the owner of `candidate` for `duration`. False if another candidate may still have the vote.
+    pub(crate) fn vote(&mut self, candidate: &Record, now: Instant, duration: Duration) -> bool {
+        self.promise.take_if(|promise| now >= promise.until);
+        if !self.is_free_for(&candidate.id, now) {
+            return false;
+        }
+        let claim = claim_of(candidate);
+        let earlier = self.promise.take().map(|promise| promise.claim);
+        self.promise = Some(Promise {
+            candidate: candidate.id.clone(),
+            claim: earlier.map_or(claim, |earlier| earlier.max(claim)),
+            until: now + with_drift(duration),
+        });
+        true
+    }
+
+    fn is_free_for(&self, candidate: &NodeId, now: Instant) -> bool {
+        now >= self.abstains_until && self.candidate().is_none_or(|id| id == candidate)
+    }
+}
+
+/// The incarnation of a record, and the version of the part that has the claim to leadership.
+fn claim_of(record: &Record) -> (Timestamp, u64) {
+    let number = record.ext.as_ref().map_or(0, |ext| ext.n);
+    (record.version.incarnation, number)
+}
+
+/// A voter waits 5 % longer than the candidate, whose clock may be slower.
+fn with_drift(duration: Duration) -> Duration {
+    duration + duration / 20
+}

@@ -1,0 +1,269 @@
+//! Leader leases: when the elected node may act, and with which term.
+//!
+//! The election rule only names a leader, and nodes with different member lists name different ones. So the named node
+//! asks the members for their votes before it acts. Their answers contain the highest term that they have seen, and its own
+//! term must be greater.
+//!
+//! If `expected_nodes` is set, it also needs the votes of a majority. A member votes for one candidate at a time, and for a
+//! limited time, which the candidate counts from the moment at which it asked. Two majorities share a member, so two leases
+//! cannot overlap. This depends neither on the election rule nor on the failure detector: they decide only who asks, and
+//! who is asked. (Gray and Cheriton, “Leases”, 1989.)
+
+use super::campaign::Ballot;
+use super::lease::Lease;
+use super::voter::MAX_VOTE_DURATION;
+use crate::address::Url;
+use crate::gossip::next_after;
+use crate::id::NodeId;
+use crate::membership::member::MemberState;
+use crate::message::{Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, Status, Vote};
+use crate::node::Node;
+use crate::node::pending::Purpose;
+use crate::record::Record;
+use crate::time::{Instant, UnixTime};
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Gossip rounds for which a node is the leader before it asks for votes. By then, the last leader knows of it.
+const SETTLING_ROUNDS: u32 = 2;
+/// Members that are asked at a time, unless a majority needs more.
+const MAX_VOTERS: usize = 64;
+/// Members to which a leader that needs no votes sends its term in one round.
+const MAX_INFORMED: usize = 8;
+
+impl Node {
+    /// How many votes a lease needs; `None` if it needs none.
+    pub(crate) fn quorum(&self) -> Option<usize> {
+        let expected = self.config.expected_nodes.filter(|expected| *expected > 1);
+        expected.map(|expected| expected / 2 + 1)
+    }
+
+    fn vote_duration(&self) -> Duration {
+        self.config.failure_timeout.min(MAX_VOTE_DURATION)
+    }
+
+    fn wall(&self) -> UnixTime {
+        UnixTime::from_unix_millis(self.local.wall_now(self.now))
+    }
+
+    /// Notes the term that a leader has published in `record`.
+    pub(crate) fn observe_term(&mut self, record: &Record) {
+        self.highest_term.observe_record(record, self.wall());
+    }
+
+    /// Answers a candidate that asks for the vote of this node.
+    pub(crate) fn receive_vote_request(
+        &mut self,
+        caller: &Caller,
+        candidate: &MemberUpdate,
+        term: u64,
+    ) -> Result<Reply, MeshRejection> {
+        self.merge_caller(caller, candidate)?;
+        self.elect_leader_if_due();
+        let id = &candidate.record.id;
+        let highest_term = self.highest_term.apart_from(term, id);
+        if self.is_confirmed(id) {
+            self.highest_term.observe(term, Some(id), self.wall());
+        }
+        let vote = Vote {
+            valid_for: self.vote_for(&candidate.record),
+            highest_term,
+        };
+        let leader = self.leadership.leader().cloned();
+        Ok(Reply::Vote { leader, vote })
+    }
+
+    /// Votes for the owner of `candidate` if it is the leader. Returns for how long, which is zero if it gets no vote.
+    fn vote_for(&mut self, candidate: &Record) -> Duration {
+        if let Some(last) = self.voter.candidate().and_then(|id| self.record_of(id)) {
+            self.voter.release_if_withdrawn(&last);
+        }
+        let duration = self.vote_duration();
+        let is_leader = self.leadership.leader() == Some(&candidate.id);
+        if is_leader && self.voter.vote(candidate, self.now, duration) {
+            duration
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    fn record_of(&self, id: &NodeId) -> Option<Arc<Record>> {
+        let own = (id == self.local.id()).then_some(&self.local.record);
+        let held = own.or_else(|| self.table.get(id).map(MemberState::stated));
+        held.or_else(|| self.tombstones.last_record(id)).cloned()
+    }
+
+    /// Asks for votes if that is due, and begins, renews or ends the lease. It runs after each input.
+    pub(crate) fn update_lease(&mut self) {
+        if !self.is_only_leader() {
+            self.end_campaign();
+            return;
+        }
+        if self.campaign.lease.is_some() {
+            self.renew_lease();
+        }
+        if self.campaign.ballot.is_none() && self.campaign.next_request.is_none() {
+            let settled = self.leadership.since() + SETTLING_ROUNDS * self.config.gossip_interval;
+            self.campaign.next_request = Some(settled.max(self.now));
+        }
+        if self
+            .campaign
+            .next_request
+            .is_some_and(|due| self.now >= due)
+        {
+            self.request_votes();
+        }
+        if self.campaign.next_request.is_none() {
+            self.conclude_ballot();
+        }
+    }
+
+    /// Whether this node is the leader, and no member that may be alive claims the same.
+    fn is_only_leader(&self) -> bool {
+        let claims = |member: &MemberState| {
+            matches!(member.status, Status::Alive | Status::Suspect)
+                && member.stated().claims_leadership()
+        };
+        self.leadership.leader() == Some(self.local.id()) && !self.table.iter().any(claims)
+    }
+
+    /// Gives up the lease and the votes. True if members may have voted for this node.
+    pub(crate) fn end_campaign(&mut self) -> bool {
+        self.publication.changed_if(self.campaign.lease.is_some());
+        self.campaign.end()
+    }
+
+    /// Renews the votes for the lease. Without a lease, it begins a ballot for a new term.
+    fn request_votes(&mut self) {
+        let wall = self.wall();
+        let mut ballot = match self.campaign.lease.and(self.campaign.ballot.take()) {
+            Some(ballot) => ballot,
+            None => Ballot::new(self.highest_term.propose(self.local.id(), wall)),
+        };
+        let (term, sent) = (ballot.term, self.campaign.time(self.now));
+        let is_alive =
+            |member: &MemberState| member.is_confirmed() && member.status == Status::Alive;
+        match self.quorum() {
+            Some(_) => ballot.votes.retain(|_, until| *until > sent),
+            // A member that comes back may have seen another leader.
+            None => ballot
+                .votes
+                .retain(|id, _| self.table.get(id).is_some_and(is_alive)),
+        }
+        let own = Arc::clone(&self.local.record);
+        ballot.count(&own.id, sent + self.vote_for(&own));
+        let alive = self.table.iter().filter(|member| is_alive(member));
+        let (current, legacy): (Vec<_>, Vec<_>) = alive.partition(|member| member.is_current());
+        // A 0.40 node cannot vote. It counts for as long as it is alive.
+        for member in legacy {
+            ballot.count(member.id(), sent + self.vote_duration());
+        }
+        for url in self.choose_voters(current, &ballot) {
+            let candidate = self.own_entry();
+            let request = MeshRequest::Vote { candidate, term };
+            self.send(url, request, Purpose::Vote { term, sent });
+        }
+        self.campaign.ballot = Some(ballot);
+        self.campaign.next_request = self.campaign.lease.map(|_| self.next_renewal());
+    }
+
+    /// The addresses of those of `members` that are asked now. Members that answer come first, and then the greatest ids.
+    fn choose_voters(&self, mut members: Vec<&MemberState>, ballot: &Ballot) -> Vec<Url> {
+        let count = match (self.quorum(), self.campaign.lease) {
+            (Some(quorum), _) => MAX_VOTERS.max(quorum + quorum / 2),
+            (None, None) => MAX_VOTERS,
+            (None, Some(_)) => {
+                // New members learn the term, so that it outlives a deployment.
+                members.retain(|member| {
+                    member.failures == 0 && !ballot.votes.contains_key(member.id())
+                });
+                MAX_INFORMED
+            }
+        };
+        members.sort_by_key(|member| (member.failures, Reverse(member.id())));
+        let chosen = members.into_iter().take(count);
+        chosen.map(|member| member.url().clone()).collect()
+    }
+
+    /// Votes are renewed in a gossip round: at least three times in their duration, and at most ten times.
+    fn next_renewal(&self) -> Instant {
+        let duration = self.vote_duration();
+        let earliest = self.now + duration / 10;
+        let round = if self.next_round >= earliest {
+            self.next_round
+        } else {
+            next_after(self.next_round, self.local.interval(), earliest)
+        };
+        round.min(self.now + duration / 3)
+    }
+
+    /// Counts the `reply` of `voter` to a request for `term`, which this node sent at `sent`.
+    pub(crate) fn count_vote(&mut self, voter: &NodeId, reply: &Reply, term: u64, sent: Instant) {
+        let (valid_for, highest_term) = match reply {
+            Reply::Vote { vote, .. } => (vote.valid_for.min(MAX_VOTE_DURATION), vote.highest_term),
+            // A member of a release that does not vote names its leader, without a promise.
+            Reply::Election(Some(leader)) if leader == self.local.id() => (self.vote_duration(), 0),
+            Reply::Election(_) => (Duration::ZERO, 0),
+            _ => return,
+        };
+        let is_plausible = self.highest_term.observe(highest_term, None, self.wall());
+        let ballot = self.campaign.ballot.as_mut();
+        if let Some(ballot) = ballot.filter(|ballot| ballot.term == term) {
+            ballot.is_outdated |= is_plausible && highest_term >= term;
+            ballot.count(voter, sent + valid_for);
+        }
+    }
+
+    /// Begins the lease, or plans another ballot, once all members that were asked have answered or failed.
+    fn conclude_ballot(&mut self) {
+        let ballot = self.campaign.ballot.as_ref();
+        let Some(ballot) = ballot.filter(|ballot| !self.pending.awaits_votes(ballot.term)) else {
+            return;
+        };
+        let interval = self.config.gossip_interval;
+        self.campaign.lease = self.lease_for(ballot.term).filter(|_| !ballot.is_outdated);
+        self.campaign.next_request = Some(match self.campaign.lease {
+            Some(_) => self.next_renewal(),
+            None if ballot.is_outdated => self.now + interval / 10,
+            None => self.now + interval.min(self.vote_duration()) / 2,
+        });
+        self.publication.changed_if(self.campaign.lease.is_some());
+    }
+
+    /// Extends the lease as far as the votes allow. A lease that has expired stays so: the next one has a new term.
+    fn renew_lease(&mut self) {
+        let (Some(lease), Some(ballot)) = (self.campaign.lease, &self.campaign.ballot) else {
+            return;
+        };
+        let needs_votes = self.quorum().is_some();
+        // Without a quorum, another leader may have used a greater term, and a store would reject this one.
+        let is_over =
+            !lease.is_valid_at(self.now, self.wall()) || ballot.is_outdated && !needs_votes;
+        match self.lease_for(lease.term).filter(|_| !is_over) {
+            Some(renewed) => {
+                // Otherwise the view of the next round is soon enough.
+                self.publication
+                    .changed_if(needs_votes && renewed.expires > lease.expires);
+                self.campaign.lease = Some(renewed);
+            }
+            None => drop(self.end_campaign()),
+        }
+    }
+
+    /// The lease that the votes give; `None` if there are too few.
+    fn lease_for(&self, term: u64) -> Option<Lease> {
+        let remaining = match self.quorum() {
+            Some(quorum) => self.campaign.remaining(quorum, self.now),
+            // The other members wait longer before they replace a silent leader.
+            None => self.config.failure_timeout,
+        };
+        let millis = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+        let wall = self.wall().unix_millis().saturating_add(millis);
+        (millis > 0).then(|| Lease {
+            term,
+            expires: self.now + remaining,
+            expires_wall: UnixTime::from_unix_millis(wall),
+        })
+    }
+}

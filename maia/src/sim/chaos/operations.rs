@@ -1,0 +1,118 @@
+//! Faults of a random run that come from operating a service: deployments, suspended machines, wrong settings.
+
+use super::Chaos;
+use std::time::Duration;
+
+/// How wrong the clock of a new machine can be, in milliseconds: local time instead of UTC, or a day.
+const CLOCK_ERRORS: [i64; 4] = [-86_400_000, -5_400_000, 5_400_000, 86_400_000];
+
+/// The failure and dead timeouts of nodes with other settings, in seconds.
+const TIMEOUTS: [(u64, u64); 3] = [(6, 12), (10, 20), (15, 16)];
+
+/// The seeds of new nodes. Two of these machines are in use at any time.
+const SEEDS: [&str; 4] = ["n00", "n00b", "n01", "n01b"];
+
+/// The machine on which a deployment starts the replacement of the node on `name`, and the reverse.
+pub(super) fn twin(name: &str) -> String {
+    let first = name.strip_suffix('b');
+    first.map_or_else(|| format!("{name}b"), str::to_owned)
+}
+
+impl Chaos {
+    /// Suspends the machine of the leader. When it resumes, its network comes back some seconds later.
+    pub(super) fn resume_with_late_network(&mut self) -> Option<String> {
+        let name = self.sim.acting_leaders().first()?.0.to_owned();
+        if self.paused.contains(&name) || self.has_clock_jumped(&name) {
+            return None;
+        }
+        self.sim.suspend(&name);
+        let asleep = self.run_for_seconds(1.0, 90.0);
+        self.sim.isolate(&name);
+        self.sim.resume(&name);
+        let late = self.run_for_seconds(1.0, 25.0);
+        self.sim.heal();
+        self.cuts.clear();
+        Some(format!("{name} after {asleep:?}, network {late:?} later"))
+    }
+
+    /// Replaces all nodes, in random order, by nodes on other machines. Some leave, and the others crash. Every other
+    /// deployment begins in a mesh without faults.
+    pub(super) fn deploy(&mut self) -> String {
+        let is_calm = self.rng.chance(0.5);
+        if is_calm {
+            self.end_faults();
+            let failure_timeout = self.sim.config().failure_timeout;
+            self.sim.run_for(failure_timeout);
+        }
+        let longest_pause = [3.0, 8.0, 20.0][self.rng.below(3)];
+        let count = self.names.len();
+        for place in self.rng.sample((0..count).collect(), count) {
+            self.replace(place);
+            self.run_for_seconds(1.0, longest_pause);
+        }
+        format!("with pauses up to {longest_pause} s, without faults: {is_calm}")
+    }
+
+    fn replace(&mut self, place: usize) {
+        let new = twin(&self.names[place]);
+        let old = std::mem::replace(&mut self.names[place], new.clone());
+        if self.rng.chance(0.5) {
+            self.sim.leave(&old);
+            self.run_for_seconds(0.0, 1.0);
+        }
+        self.sim.crash(&old);
+        self.sim.starve(&old, None);
+        self.starved.remove(&old);
+        self.forget_process(&old);
+        let error = if self.rng.chance(0.2) {
+            self.clock_error()
+        } else {
+            0
+        };
+        self.sim.set_wall_off(&new, error);
+        let seeds: Vec<&str> = SEEDS.into_iter().filter(|seed| *seed != new).collect();
+        self.sim.start(&new, &seeds);
+    }
+
+    pub(super) fn restart_with_wrong_clock(&mut self) -> Option<String> {
+        let (name, error) = (self.random_running()?, self.clock_error());
+        self.sim.set_wall_off(&name, error);
+        self.sim.restart(&name);
+        self.forget_process(&name);
+        Some(format!("{name} by {error} ms"))
+    }
+
+    pub(super) fn restart_with_other_timeouts(&mut self) -> Option<String> {
+        let name = self.random_running()?;
+        let (failure, dead) = TIMEOUTS[self.rng.below(TIMEOUTS.len())];
+        let [failure, dead] = [failure, dead].map(Duration::from_secs);
+        self.sim.restart_with_timeouts(&name, failure, dead);
+        self.forget_process(&name);
+        Some(format!("{name} with {failure:?} and {dead:?}"))
+    }
+
+    fn clock_error(&mut self) -> i64 {
+        CLOCK_ERRORS[self.rng.below(CLOCK_ERRORS.len())]
+    }
+
+    /// Forgets the faults of a process that has ended.
+    fn forget_process(&mut self, name: &str) {
+        self.suspended.remove(name);
+        for names in [
+            &mut self.crashed,
+            &mut self.paused,
+            &mut self.left,
+            &mut self.draining,
+            &mut self.liars,
+        ] {
+            names.remove(name);
+        }
+    }
+
+    /// Runs the simulation for a random time, and returns it.
+    fn run_for_seconds(&mut self, least: f64, most: f64) -> Duration {
+        let time = Duration::from_secs_f64(least + self.rng.fraction() * (most - least));
+        self.sim.run_for(time);
+        time
+    }
+}

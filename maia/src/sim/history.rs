@@ -1,0 +1,47 @@
+//! What the checks of the guarantees remember of a run.
+
+use crate::id::NodeId;
+use crate::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// For how long a member must have known a term, so that it knew it when it last answered a candidate.
+const KNOWN_FOR: Duration = Duration::from_secs(20);
+
+/// The past of a run.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// When each process ended.
+    pub(super) ended: BTreeMap<NodeId, Instant>,
+    /// The last moment at which a fault delayed, lost or changed messages.
+    pub(super) last_fault: Option<Instant>,
+    /// Whether a message may have been forged. The guarantees about leaders do not hold after that.
+    pub(super) may_be_forged: bool,
+    /// The terms of all leases so far.
+    pub(super) terms: BTreeSet<u64>,
+    /// The last term of each leader.
+    pub(super) last_terms: BTreeMap<NodeId, u64>,
+    /// The highest term that each running node has seen, each time that it rose.
+    pub(super) seen: BTreeMap<NodeId, Vec<(Instant, u64)>>,
+    /// When each running node was last outside the mesh. Its timers begin again when it rejoins.
+    pub(super) away: BTreeMap<NodeId, Instant>,
+}
+
+impl History {
+    pub(super) fn note_start(&mut self, id: &NodeId) {
+        self.ended.remove(id);
+    }
+
+    pub(super) fn note_end(&mut self, id: NodeId, now: Instant) {
+        self.seen.remove(&id);
+        self.away.remove(&id);
+        self.ended.insert(id, now);
+    }
+
+    /// The highest term of a lease that the node `id` must know at `now`.
+    pub(super) fn known_term(&self, id: &NodeId, now: Instant) -> Option<u64> {
+        let mut seen = self.seen.get(id)?.iter().rev();
+        let (_, highest) = seen.find(|(since, _)| now.since(*since) >= KNOWN_FOR)?;
+        self.terms.range(..=highest).next_back().copied()
+    }
+}
