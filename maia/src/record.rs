@@ -219,6 +219,21 @@ impl Record {
         Ok(())
     }
 
+    /// Checks that the owner can add `pairs` to its metadata.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn check_room(&self, pairs: &Metadata, record_bytes: usize) -> Result<(), Invalid> {
+        let ext = Extension {
+            more: self.metadata().updated(pairs)?.to_json(),
+            ..self.ext.as_deref().cloned().unwrap_or_default()
+        };
+        let ext = Some(Arc::new(ext));
+        Self {
+            ext,
+            ..self.clone()
+        }
+        .check_own(record_bytes)
+    }
+
     /// Merges two records of one node. The later incarnation wins. Within one incarnation, the newer version of each
     /// part wins. If the versions are equal, the greater content wins, so that all nodes keep the same.
     #[must_use]

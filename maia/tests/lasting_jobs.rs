@@ -1,7 +1,7 @@
 //! Jobs that outlive the member that took them, over TCP connections on loopback. `jobs.rs` simulates the faults.
 
 use maia::tokio::{Jobs, Mesh, identity};
-use maia::{Config, Url};
+use maia::{Command, Config, Metadata, Url};
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -234,4 +234,30 @@ async fn errors_say_what_is_wrong() {
         let again = ana.mesh.jobs(name, &folder, async |job| job).await;
         assert_eq!(again.expect_err("it is refused").kind(), kind);
     }
+}
+
+#[tokio::test]
+async fn full_metadata_is_an_error_that_says_so() {
+    let (folders, log) = (Folders::new("metadata"), Log::default());
+    let ana = Member::start("ana", &folders, None, &log).await;
+    let text = "x".repeat(Metadata::MAX_BYTES - "shards".len());
+    let full = Metadata::new([("shards", text.as_str())]).expect("it just fits");
+    ana.mesh.node().tell(Command::Metadata(full.clone()));
+    let replaced = async {
+        while *ana.mesh.me().metadata() != full {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, replaced)
+        .await
+        .expect("the program has all bytes");
+
+    let error = ana.jobs.add("1 0").await.expect_err("nobody would copy it");
+    let expected = "the metadata of this member is full, so other members cannot find its jobs; leave 25 bytes of it free";
+    assert!(error.to_string().starts_with(expected), "{error}");
+    let more = ana
+        .mesh
+        .jobs("more", folders.0.join("more"), async |job| job);
+    let error = more.await.expect_err("it has no room either");
+    assert!(error.to_string().starts_with(expected), "{error}");
 }

@@ -93,24 +93,24 @@ impl Results {
     }
 }
 
-/// Finds a line below `end` that has a result in none of `known` and is not in `running`: the first one, or the last one.
+/// Finds a line below `end` that has a result in none of `known` and is in none of `skipped`: the first one, or the last one.
 pub(super) fn next_line(
     known: &[&Results],
-    running: &BTreeSet<u32>,
+    skipped: &[&BTreeSet<u32>],
     end: u32,
     from_end: bool,
 ) -> Option<u32> {
     let mut line = if from_end { end.checked_sub(1)? } else { 0 };
     while line < end {
         let has_result = known.iter().find(|results| results.get(line).is_some());
-        let skipped = match has_result {
+        let passed = match has_result {
             Some(results) => results.range_at(line),
-            None if running.contains(&line) => line..line + 1,
+            None if skipped.iter().any(|lines| lines.contains(&line)) => line..line + 1,
             None => return Some(line),
         };
         line = match from_end {
-            true => skipped.start.checked_sub(1)?,
-            false => skipped.end,
+            true => passed.start.checked_sub(1)?,
+            false => passed.end,
         };
     }
     None
@@ -188,10 +188,10 @@ mod tests {
                 let place = *line as usize;
                 table[place].is_none() && more[place].is_none() && !running.contains(line)
             };
-            let find = |from_end| next_line(&[&one, &other], &running, LINES, from_end);
+            let find = |from_end| next_line(&[&one, &other], &[&running], LINES, from_end);
             assert_eq!(find(false), (0..LINES).find(is_free), "seed {seed}");
             assert_eq!(find(true), (0..LINES).rev().find(is_free), "seed {seed}");
         }
-        assert_eq!(next_line(&[], &BTreeSet::new(), 0, true), None);
+        assert_eq!(next_line(&[], &[], 0, true), None);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::body::{BoxError, READ_TIMEOUT, read_body};
 use super::jobs::{self, JobsByName};
+use super::protocol_thread::run_on;
 use crate::driver::Handle;
 use crate::message::{MeshRejection, Reply};
 use crate::wire::{Endpoint, Peer, codec};
@@ -25,8 +26,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -46,6 +48,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The headers with which a browser names the page that sends a request.
 const BROWSER_HEADERS: [&str; 2] = ["origin", "sec-fetch-site"];
+
+/// How the first request of a connection begins if another node has opened it for the protocol.
+const PROTOCOL_PREFIX: &[u8] = b"POST /v1/mesh/";
+
+/// How many bytes are read to find that out.
+const PEEKED_BYTES: usize = 512;
 
 /// See [`Mesh::answer`](super::Mesh::answer).
 pub(super) async fn answer<B>(
@@ -120,11 +128,13 @@ fn rejection(status: StatusCode, detail: &str) -> Response<Full<Bytes>> {
 
 /// Serves the mesh and `service` on `listener` until `stop` ends, and then finishes the responses. `accept` turns a stream into a
 /// connection, and says whether the client has the key. With `most_connections` open, further clients wait until one is closed.
+///
+/// This runs on the protocol thread, and `service` on the runtime `program`.
 pub(super) async fn serve<A, F, C, S, B>(
     (node, jobs): (Handle, JobsByName),
     listener: TcpListener,
     accept: A,
-    service: S,
+    (service, program): (S, Runtime),
     most_connections: usize,
     stop: impl Future<Output = ()>,
 ) where
@@ -156,8 +166,13 @@ pub(super) async fn serve<A, F, C, S, B>(
             Ok((stream, peer)) => {
                 let accepted = accept(stream);
                 let stopping = stopping.subscribe();
-                let (mesh, service) = ((node.clone(), jobs.clone()), service.clone());
-                connections.spawn(connection(mesh, accepted, peer.ip(), service, stopping));
+                let server = Server {
+                    node: node.clone(),
+                    jobs: jobs.clone(),
+                    service: service.clone(),
+                    program: program.clone(),
+                };
+                connections.spawn(server.connection(accepted, peer.ip(), stopping));
             }
             Err(_) => sleep(ACCEPT_PAUSE).await,
         }
@@ -166,65 +181,128 @@ pub(super) async fn serve<A, F, C, S, B>(
     while connections.join_next().await.is_some() {}
 }
 
-async fn connection<C, S, B>(
-    (node, jobs): (Handle, JobsByName),
-    accepted: impl Future<Output = io::Result<(C, bool)>>,
-    address: IpAddr,
+/// What answers the requests of a connection.
+#[derive(Clone)]
+struct Server<S> {
+    node: Handle,
+    jobs: JobsByName,
     service: S,
-    mut stopping: watch::Receiver<()>,
-) where
-    C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    program: Runtime,
+}
+
+impl<S, B> Server<S>
+where
     S: Service<Request<Incoming>, Response = Response<B>> + Clone + Send + 'static,
     S::Error: Into<BoxError>,
     S::Future: Send,
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let Ok((stream, is_verified)) = accepted.await else {
-        return;
-    };
-    let peer = Peer {
-        address,
-        is_verified,
-    };
-    let has_asked = Arc::new(AtomicBool::new(false));
-    let asked = Arc::clone(&has_asked);
-    let respond = service_fn(move |request| {
-        asked.store(true, Ordering::Relaxed);
-        let (node, jobs, mut service) = (node.clone(), jobs.clone(), service.clone());
-        async move {
-            let mut request = match answer(&node, &jobs, peer, request).await {
-                Ok(response) => return Ok(response.map(Either::Left)),
-                Err(request) => request,
-            };
-            request.extensions_mut().insert(peer);
-            poll_fn(|context| service.poll_ready(context)).await?;
-            let response = service.call(request).await;
-            response.map(|response| response.map(Either::Right))
+    /// Serves a connection of the protocol on this thread, and any other one on the runtime of the program.
+    async fn connection<C>(
+        self,
+        accepted: impl Future<Output = io::Result<(C, bool)>>,
+        address: IpAddr,
+        mut stopping: watch::Receiver<()>,
+    ) where
+        C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let Ok((stream, is_verified)) = accepted.await else {
+            return;
+        };
+        let peer = Peer {
+            address,
+            is_verified,
+        };
+        let mut stream = BufReader::with_capacity(PEEKED_BYTES, stream);
+        let first_bytes = tokio::select! {
+            biased;
+            read = timeout(READ_TIMEOUT, stream.fill_buf()) => read,
+            _ = stopping.changed() => return,
+        };
+        let Ok(Ok(first_bytes)) = first_bytes else {
+            return;
+        };
+        if first_bytes.starts_with(PROTOCOL_PREFIX) {
+            self.serve(stream, peer, true, stopping).await;
+        } else {
+            let program = self.program.clone();
+            run_on(&program, self.serve(stream, peer, false, stopping)).await;
         }
-    });
-    let http = protocols();
-    #[cfg(feature = "http2")]
-    let connection = http.serve_connection_with_upgrades(TokioIo::new(stream), respond);
-    #[cfg(not(feature = "http2"))]
-    let connection = http
-        .serve_connection(TokioIo::new(stream), respond)
-        .with_upgrades();
-    let mut connection = pin!(connection);
-    let silence = async {
-        sleep(READ_TIMEOUT).await;
-        if has_asked.load(Ordering::Relaxed) {
-            pending::<()>().await;
-        }
-    };
-    // A broken connection needs no report: the client tries again.
-    tokio::select! {
-        _ = &mut connection => return,
-        () = silence => return,
-        // The other side is dropped when the server stops.
-        _ = stopping.changed() => connection.as_mut().graceful_shutdown(),
     }
-    drop(connection.await);
+
+    async fn serve<C>(
+        self,
+        stream: C,
+        peer: Peer,
+        is_on_protocol_thread: bool,
+        mut stopping: watch::Receiver<()>,
+    ) where
+        C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let has_asked = Arc::new(AtomicBool::new(false));
+        let asked = Arc::clone(&has_asked);
+        let respond = service_fn(move |request| {
+            asked.store(true, Ordering::Relaxed);
+            self.clone().respond(request, peer, is_on_protocol_thread)
+        });
+        let http = protocols();
+        #[cfg(feature = "http2")]
+        let connection = http.serve_connection_with_upgrades(TokioIo::new(stream), respond);
+        #[cfg(not(feature = "http2"))]
+        let connection = http
+            .serve_connection(TokioIo::new(stream), respond)
+            .with_upgrades();
+        let mut connection = pin!(connection);
+        let silence = async {
+            sleep(READ_TIMEOUT).await;
+            if has_asked.load(Ordering::Relaxed) {
+                pending::<()>().await;
+            }
+        };
+        // A broken connection needs no report: the client tries again.
+        tokio::select! {
+            biased;
+            _ = &mut connection => return,
+            () = silence => return,
+            // The other side is dropped when the server stops.
+            _ = stopping.changed() => connection.as_mut().graceful_shutdown(),
+        }
+        drop(connection.await);
+    }
+
+    async fn respond(
+        self,
+        request: Request<Incoming>,
+        peer: Peer,
+        is_on_protocol_thread: bool,
+    ) -> Result<Response<Either<Full<Bytes>, B>>, BoxError> {
+        let Self {
+            node,
+            jobs,
+            mut service,
+            program,
+        } = self;
+        let mut request = match answer(&node, &jobs, peer, request).await {
+            Ok(response) => return Ok(response.map(Either::Left)),
+            Err(request) => request,
+        };
+        request.extensions_mut().insert(peer);
+        let call = async move {
+            let ready = poll_fn(|context| service.poll_ready(context).map_err(Into::into));
+            ready.await?;
+            service.call(request).await.map_err(Into::<BoxError>::into)
+        };
+        // Members of earlier releases send the requests of their program on the connections of the protocol.
+        let response = if is_on_protocol_thread {
+            run_on(&program, call)
+                .await
+                .ok_or("the service has panicked")?
+        } else {
+            call.await
+        };
+        Ok(response?.map(Either::Right))
+    }
 }
 
 /// HTTP/1.1, and HTTP/2 if a connection begins so.

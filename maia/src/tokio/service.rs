@@ -3,11 +3,12 @@
 #[cfg(feature = "tls")]
 use super::Tls;
 use super::body::BoxError;
-use super::{Events, Mesh, server};
+use super::breaker::{Breaker, member_has_ended};
+use super::{Events, Mesh, protocol_thread, server};
 use crate::address::Url;
 use crate::choice::Choice;
-use crate::id::Name;
-use crate::view::Member;
+use crate::id::{Name, NodeId};
+use crate::view::{Member, Status};
 use http_body_util::Full;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper::{Request, Response};
@@ -18,6 +19,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle as Runtime;
 use tokio::time::sleep;
 use tower_service::Service;
 
@@ -25,11 +27,16 @@ use tower_service::Service;
 const LATE_REQUESTS: Duration = Duration::from_millis(100);
 
 /// The body of a response from another member. The request counts as in flight until this is dropped.
-#[derive(Debug)]
+///
+/// If the member is marked dead before the body is complete, the body ends with an error.
 pub struct MemberBody {
     body: Incoming,
     member: Choice,
+    /// The end of the member, and the connection that is broken then.
+    end: Option<(MemberEnd, Breaker)>,
 }
+
+type MemberEnd = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 /// A request that got no response from a member.
 #[derive(Debug)]
@@ -45,6 +52,9 @@ impl Mesh {
     ///
     /// A response with a status of 500 or more counts as a failure of the member, and is returned like any other.
     ///
+    /// The request has no timeout, but it ends when the member does, even if a frozen process keeps the connection open. That is when the
+    /// member is marked dead. A member that has left has `dead_timeout` and `forget_after` (90 s) to finish its responses.
+    ///
     /// # Errors
     /// If there is no response. The member may have run the request nevertheless.
     pub async fn send(
@@ -52,7 +62,13 @@ impl Mesh {
         member: Choice,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<MemberBody>, SendError> {
-        match self.0.transport.request(member.url(), request).await {
+        let mut end: MemberEnd = Box::pin(self.end_of(member.id().clone()));
+        let response = tokio::select! {
+            biased;
+            response = self.0.client.request(member.url(), request) => response,
+            () = &mut end => Err(member_has_ended()),
+        };
+        match response {
             Ok(response) => {
                 let status = response.status();
                 if status.is_server_error() {
@@ -62,7 +78,9 @@ impl Mesh {
                 } else {
                     member.answered();
                 }
-                Ok(response.map(|body| MemberBody { body, member }))
+                let breaker = response.extensions().get::<Breaker>().cloned();
+                let end = breaker.map(|breaker| (end, breaker));
+                Ok(response.map(|body| MemberBody { body, member, end }))
             }
             Err(cause) => {
                 member.unreachable();
@@ -75,12 +93,32 @@ impl Mesh {
         }
     }
 
+    /// Waits until no more is to be expected from the member `id`.
+    fn end_of(&self, id: NodeId) -> impl Future<Output = ()> + Send + Sync + use<> {
+        let (node, mut views) = (self.0.node.clone(), self.0.views.clone());
+        let time_to_finish = self.0.config.dead_timeout + self.0.config.forget_after;
+        async move {
+            loop {
+                let view = node.view();
+                let status = view.member(&id).map(|member| member.status);
+                if status == Some(Status::Dead) {
+                    return;
+                }
+                // If either side has left, this node does not learn of a failure.
+                if status.is_none() || view.left || views.changed().await.is_err() {
+                    return sleep(time_to_finish).await;
+                }
+            }
+        }
+    }
+
     /// Serves the mesh and `service` on one port. Requests of other nodes are answered as by [`Mesh::answer`], and `service`
     /// gets the others, for example an `axum::Router`. The client is in their extensions, as a [`Peer`](crate::wire::Peer). If
     /// the mesh has a key, members connect with TLS, and other clients without it. With the feature `http2`, clients can also speak
     /// HTTP/2, as those of gRPC do: `service` can be a `tonic::service::Routes`.
     ///
-    /// After [`Mesh::leave`] the port is closed, and the future ends when the last response is finished.
+    /// After [`Mesh::leave`] the port is closed, and the future ends when the last response is finished. A client can delay that for
+    /// ever, so wait for it with a timeout. Dropping the future closes all connections.
     pub fn serve_with<S, B>(
         &self,
         listener: TcpListener,
@@ -116,7 +154,12 @@ impl Mesh {
         let mesh = (self.0.node.clone(), self.0.jobs.clone());
         #[cfg(feature = "tls")]
         let tls = self.0.tls.clone();
-        async move {
+        let serve = async move |listener: std::net::TcpListener, program: Runtime| {
+            // The protocol thread accepts the connections, even while the threads of the program are busy.
+            let Ok(listener) = TcpListener::from_std(listener) else {
+                return;
+            };
+            let service = (service, program);
             let stopped = async { while events.next().await.is_some() {} };
             let left = async {
                 let left = has_left.wait_for(|left| *left && ends_after_leaving);
@@ -144,6 +187,12 @@ impl Mesh {
             }
             let accept = async |stream| Ok((stream, false));
             server::serve(mesh, listener, accept, service, most_connections, stop).await;
+        };
+        async move {
+            if let Ok(listener) = listener.into_std() {
+                let serving = serve(listener, Runtime::current());
+                protocol_thread::run_on(&protocol_thread::runtime(), serving).await;
+            }
         }
     }
 }
@@ -163,7 +212,14 @@ impl Body for MemberBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if frame.is_pending() {
+            let has_ended = |(end, _): &mut (MemberEnd, _)| end.as_mut().poll(context).is_ready();
+            if let Some((_, breaker)) = self.end.take_if(has_ended) {
+                breaker.break_connection();
+            }
+        }
+        frame
     }
 
     fn is_end_stream(&self) -> bool {
@@ -172,6 +228,13 @@ impl Body for MemberBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+impl fmt::Debug for MemberBody {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut body = f.debug_struct("MemberBody");
+        body.field("member", &self.member).finish_non_exhaustive()
     }
 }
 

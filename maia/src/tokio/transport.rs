@@ -1,6 +1,7 @@
 //! Requests to other nodes over HTTP/1.1, with a connection pool.
 
 use super::body::{BoxError, read_body};
+use super::breaker::BreakableConnector;
 #[cfg(feature = "tls")]
 use super::{Tls, tls};
 use crate::address::{Host, Url, may_be_called};
@@ -47,6 +48,7 @@ const TLS_IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 type NodeConnector = tls::Connector<HttpConnector<NodeResolver>>;
 #[cfg(not(feature = "tls"))]
 type NodeConnector = HttpConnector<NodeResolver>;
+type NodeClient = Client<BreakableConnector<NodeConnector>, Full<Bytes>>;
 
 /// Sends the requests of a node over HTTP/1.1.
 ///
@@ -56,8 +58,8 @@ type NodeConnector = HttpConnector<NodeResolver>;
 /// Redirects are not followed, and a response over 8 MiB is an error.
 #[derive(Clone, Debug)]
 pub struct HttpTransport {
-    peers: Client<NodeConnector, Full<Bytes>>,
-    any: Client<NodeConnector, Full<Bytes>>,
+    peers: NodeClient,
+    any: NodeClient,
     pub(super) on_loopback: Arc<AtomicBool>,
     seeds: Arc<RwLock<BTreeSet<Url>>>,
     /// The host name that the node advertises, if it advertises a name.
@@ -123,6 +125,19 @@ impl HttpTransport {
         }
     }
 
+    /// The same transport with a connection pool of its own.
+    pub(super) fn with_own_connections(&self) -> Self {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.tls {
+            return self.clone().with_tls(tls);
+        }
+        Self {
+            peers: client(to_peers(&self.on_loopback), IDLE_TIMEOUT),
+            any: client(to_any(), IDLE_TIMEOUT),
+            ..self.clone()
+        }
+    }
+
     /// The same transport for a node that advertises `url`. If its host is a name, peers at this name are called whatever
     /// it resolves to: on many machines, `/etc/hosts` says that the machine's own name is a loopback address, and other
     /// nodes of the machine have this name too.
@@ -171,7 +186,7 @@ impl HttpTransport {
     }
 
     /// The connections for a request to `to`; `None` if its address is forbidden.
-    fn client_for(&self, to: &Url) -> Option<&Client<NodeConnector, Full<Bytes>>> {
+    fn client_for(&self, to: &Url) -> Option<&NodeClient> {
         if self.is_seed(to) || self.own_name.as_ref() == Some(to.host()) {
             return Some(&self.any);
         }
@@ -242,7 +257,7 @@ impl Transport for HttpTransport {
 
 /// Sends `request`, unless the address is forbidden, for which there is no client.
 async fn call(
-    client: Option<&Client<NodeConnector, Full<Bytes>>>,
+    client: Option<&NodeClient>,
     request: HttpRequest<Full<Bytes>>,
 ) -> io::Result<Response<Incoming>> {
     let client = client.ok_or_else(|| io::Error::other(FORBIDDEN))?;
@@ -265,14 +280,11 @@ fn connector(resolver: NodeResolver) -> HttpConnector<NodeResolver> {
     connector
 }
 
-fn client(
-    connector: impl Into<NodeConnector>,
-    idle_timeout: Duration,
-) -> Client<NodeConnector, Full<Bytes>> {
+fn client(connector: impl Into<NodeConnector>, idle_timeout: Duration) -> NodeClient {
     Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(idle_timeout)
-        .build(connector.into())
+        .build(BreakableConnector(connector.into()))
 }
 
 fn failure(error: &Error) -> io::Error {
