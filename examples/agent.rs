@@ -1,10 +1,13 @@
 //! A service that the clients of a mesh ask as an agent: `agent ADDRESS SEED`, then `astromeshctl run prices tea`
 use axum::{Json, Router, routing::get, routing::post};
-use maia::{Config, tokio::Mesh, tokio::identity};
+use maia::Config;
+use maia::tokio::{Mesh, identity, shutdown_signal};
 use serde_json::{Value, json};
-use tokio::{net::TcpListener, signal};
+use std::time::Duration;
+use tokio::{net::TcpListener, time::timeout};
 
 #[tokio::main]
+#[allow(clippy::print_stderr, reason = "events go to stderr")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: agent ADDRESS SEED")?;
@@ -16,13 +19,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Ok(key) => Mesh::join_with_key(config, me, &key.parse()?).await?,
         Err(_) => Mesh::join(config, me).await?,
     };
+    tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));
     let routes = Router::new()
         .route("/v1/agents", get(describe))
         .route("/v1/agents/prices/run", post(run));
     let serving = tokio::spawn(mesh.serve_with(listener, routes));
-    signal::ctrl_c().await?;
+    shutdown_signal().await?;
     mesh.leave().await;
-    serving.await?; // until the last answer is finished
+    drop(timeout(Duration::from_secs(8), serving).await); // the last responses
     Ok(())
 }
 

@@ -1,10 +1,11 @@
 //! Instances of one service do each other's jobs, also if some of them die: `jobs ADDRESS FOLDER [SEED]...`
 use axum::{Extension, Router, extract::Path, http::StatusCode, routing};
-use maia::tokio::{Jobs, Mesh, identity};
+use maia::tokio::{Jobs, Mesh, identity, shutdown_signal};
 use std::{io, time::Duration};
-use tokio::{net::TcpListener, signal, time::sleep};
+use tokio::{net::TcpListener, time::sleep, time::timeout};
 
 #[tokio::main]
+#[allow(clippy::print_stderr, reason = "events go to stderr")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let usage = "usage: jobs ADDRESS FOLDER [SEED]...";
@@ -13,15 +14,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let listener = TcpListener::bind(own).await?;
     let me = identity("worker", listener.local_addr()?)?;
     let mesh = Mesh::join(config, me).await?;
+    tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));
     let jobs = mesh.jobs("reports", folder, write_report).await?;
     let routes = Router::new()
         .route("/jobs", routing::post(add))
         .route("/jobs/{id}", routing::get(result));
-    let routes = routes.layer(Extension(jobs));
-    let serving = tokio::spawn(mesh.serve_with(listener, routes));
-    signal::ctrl_c().await?;
+    let serving = tokio::spawn(mesh.serve_with(listener, routes.layer(Extension(jobs))));
+    shutdown_signal().await?;
     mesh.leave().await;
-    serving.await?; // until the last response is finished
+    drop(timeout(Duration::from_secs(8), serving).await); // the last responses
     Ok(())
 }
 

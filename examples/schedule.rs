@@ -1,11 +1,12 @@
 //! One of several instances does a job, and another one goes on if it ends: `schedule ADDRESS [SEED]...`
 #![allow(clippy::print_stdout, reason = "an example prints its results")]
 use maia::Config;
-use maia::tokio::{Mesh, identity};
+use maia::tokio::{Mesh, identity, shutdown_signal};
 use std::time::Duration;
-use tokio::{net::TcpListener, signal, time};
+use tokio::{net::TcpListener, time};
 
 #[tokio::main]
+#[allow(clippy::print_stderr, reason = "events go to stderr")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: schedule ADDRESS [SEED]...")?;
@@ -13,9 +14,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let listener = TcpListener::bind(own).await?;
     let me = identity("scheduler", listener.local_addr()?)?;
     let mesh = Mesh::join(config, me).await?;
+    tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));
     tokio::spawn(mesh.serve(listener));
     tokio::spawn(mesh.lead(clean_up));
-    signal::ctrl_c().await?;
+    shutdown_signal().await?;
     mesh.leave().await;
     Ok(())
 }

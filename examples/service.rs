@@ -1,25 +1,28 @@
 //! Instances of one service find each other, and send each job to the least busy one: `service ADDRESS [SEED]...`
 use axum::{Extension, Router, body::Body, http::StatusCode, response::Response, routing::post};
-use maia::{Config, tokio::Mesh, tokio::identity};
-use tokio::{net::TcpListener, signal, time::sleep};
+use maia::tokio::{Mesh, identity, shutdown_signal};
+use std::time::Duration;
+use tokio::{net::TcpListener, time::sleep, time::timeout};
 
 #[tokio::main]
+#[allow(clippy::print_stderr, reason = "events go to stderr")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: service ADDRESS [SEED]...")?;
-    let config = Config::with_seeds(args)?;
+    let config = maia::Config::with_seeds(args)?;
     let listener = TcpListener::bind(own).await?;
     let mut me = identity("worker", listener.local_addr()?)?;
     me.services.push("jobs".parse()?);
     let mesh = Mesh::join(config, me).await?;
+    tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));
     let routes = Router::new()
         .route("/jobs", post(job))
         .route("/run", post(run));
     let routes = routes.layer(Extension(mesh.clone()));
     let serving = tokio::spawn(mesh.serve_with(listener, routes));
-    signal::ctrl_c().await?;
+    shutdown_signal().await?; // Ctrl+C or SIGTERM
     mesh.leave().await;
-    serving.await?; // until the last response is finished
+    drop(timeout(Duration::from_secs(8), serving).await); // the last responses
     Ok(())
 }
 
@@ -29,10 +32,7 @@ async fn job(mesh: Extension<Mesh>, job: String) -> Result<Response, StatusCode>
     while let Some(member) = members.next().await {
         let request = axum::http::Request::post("/run").body(job.clone().into());
         let response = mesh.send(member, request.expect("a valid path")).await;
-        if let Some(response) = response
-            .ok()
-            .filter(|response| response.status().is_success())
-        {
+        if let Some(response) = response.ok().filter(|it| it.status().is_success()) {
             return Ok(response.map(Body::new));
         }
     }
@@ -42,6 +42,6 @@ async fn job(mesh: Extension<Mesh>, job: String) -> Result<Response, StatusCode>
 /// An instance sends a job to this one.
 async fn run(mesh: Extension<Mesh>, job: String) -> String {
     let _running = mesh.running(); // the others see how busy this instance is
-    sleep(std::time::Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     format!("{job}: done at {}\n", mesh.me().url())
 }

@@ -12,6 +12,7 @@ use std::{io, time::Duration};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
+#[allow(clippy::print_stderr, reason = "events go to stderr")]
 fn main() -> Result<(), Error> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: service_smol ADDRESS [SEED]...")?;
@@ -23,9 +24,10 @@ fn main() -> Result<(), Error> {
         me.services.push("jobs".parse()?);
         let clock = Time(std::time::Instant::now());
         let (driver, node) = Driver::new(config, me, Http, clock, Rng::random())?;
+        let driver = driver.on_event(|event| eprintln!("{event}"));
         smol::spawn(driver.run()).detach();
         smol::spawn(serve(listener, node.clone())).detach();
-        Signals::new([Signal::Int])?.next().await;
+        Signals::new([Signal::Int, Signal::Term])?.next().await;
         node.leave().await;
         Ok(())
     })

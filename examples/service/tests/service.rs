@@ -8,8 +8,10 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode, client};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
@@ -33,14 +35,12 @@ impl Instance {
         Self::start_program(name, seed.as_slice(), key).await
     }
 
-    /// Starts an example with the arguments after its address. Cargo builds them with the tests, in the folder `examples` next to them.
+    /// Starts an example with the arguments after its address.
     async fn start_program(name: &str, args: &[String], key: Option<&str>) -> Self {
         let free = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = free.local_addr().expect("it has one");
         drop(free);
-        let tests = std::env::current_exe().expect("it has a path");
-        let examples = tests.ancestors().nth(2).expect("a folder");
-        let process = Command::new(examples.join("examples").join(name))
+        let process = Command::new(program(name))
             .arg(address.to_string())
             .args(args)
             .envs(key.map(|key| ("ASTROMESH_KEY", key)))
@@ -69,6 +69,13 @@ impl Instance {
         let end = timeout(TIMEOUT, self.process.wait()).await;
         end.expect("it ends").expect("it has a status")
     }
+}
+
+/// The path of an example. Cargo builds them with the tests, in the folder `examples` next to them.
+fn program(name: &str) -> PathBuf {
+    let tests = std::env::current_exe().expect("it has a path");
+    let target = tests.ancestors().nth(2).expect("a folder");
+    target.join("examples").join(name)
 }
 
 /// Sends a request, and returns the response as text.
@@ -165,4 +172,57 @@ fn the_service_is_short_and_in_the_readme() {
     assert!(example.lines().count() <= 50);
     let (_, program) = example.split_once('\n').expect("many lines");
     assert!(include_str!("../../../maia/README.md").contains(program));
+}
+
+#[tokio::test]
+async fn the_service_leaves_at_sigterm_although_a_client_has_sent_half_a_request() {
+    let first = Instance::start("service", None).await;
+    let mut second = Instance::start("service", Some(first.address)).await;
+    let members = async || {
+        ask(first.address, "GET", "/v1/mesh/state")
+            .await
+            .1
+            .matches("node_id")
+            .count()
+    };
+    let joined = async {
+        while members().await < 2 {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TIMEOUT, joined).await.expect("two members");
+    let mut client = TcpStream::connect(second.address)
+        .await
+        .expect("it listens");
+    let half = b"POST /jobs HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\nhalf";
+    client.write_all(half).await.expect("it reads");
+    // A whole job takes a second, and shows that the instance has read the half one.
+    assert_eq!(ask(second.address, "POST", "/jobs").await.0, StatusCode::OK);
+    second.signal("-TERM").await;
+    let end = timeout(TIMEOUT, second.process.wait()).await;
+    assert!(end.expect("it ends").expect("it has a status").success());
+    assert_eq!(members().await, 1, "it has left");
+}
+
+#[tokio::test]
+async fn the_service_names_a_seed_that_does_not_answer() {
+    // A socket that is bound and does not listen refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let seed = socket.local_addr().expect("it has one").to_string();
+    let mut process = Command::new(program("service"))
+        .args(["127.0.0.1:0", &seed])
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("`cargo build --examples` has built it");
+    let mut lines = BufReader::new(process.stderr.take().expect("a pipe")).lines();
+    let line = timeout(TIMEOUT, lines.next_line())
+        .await
+        .expect("it says something");
+    let line = line.expect("text").expect("a line");
+    assert!(
+        line.contains(&seed) && line.contains("connection refused"),
+        "{line}"
+    );
 }
