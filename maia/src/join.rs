@@ -98,6 +98,26 @@ impl Node {
         Ok(self.state_of(entries))
     }
 
+    /// Whether the merge policy admits `speaker`, which has answered at `seed`. If not, the attempt to join has failed.
+    pub(crate) fn admits_seed(
+        &mut self,
+        seed: &Url,
+        speaker: Option<&NodeId>,
+        entries: &[MemberUpdate],
+    ) -> bool {
+        let mut records = entries.iter().map(|entry| &entry.record);
+        let own = records.find(|record| Some(&record.id) == speaker);
+        let Some(rejected) = own.filter(|record| !self.admits(record)) else {
+            return true;
+        };
+        let name = &rejected.info.name;
+        self.report_seed_failure(
+            seed,
+            format!("the merge policy of this node does not admit {name}"),
+        );
+        false
+    }
+
     /// Handles the answer of a seed to a join request.
     pub(crate) fn joined_through(
         &mut self,
@@ -149,6 +169,10 @@ impl Node {
             ),
             other => other.to_string(),
         };
+        self.report_seed_failure(url, text);
+    }
+
+    fn report_seed_failure(&mut self, url: &Url, text: String) {
         if self.join.has_failed(url, &text) {
             self.publication.changed();
             self.report(Event::SeedFailed {

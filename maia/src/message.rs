@@ -282,6 +282,18 @@ pub struct Caller {
     pub is_verified: bool,
 }
 
+impl Caller {
+    /// The program that embeds a node of this mesh.
+    pub(crate) fn owner(mesh: MeshNames) -> Self {
+        Self {
+            mesh,
+            is_local: true,
+            is_verified: true,
+            ..Self::default()
+        }
+    }
+}
+
 /// An answer that arrived.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReceivedReply {

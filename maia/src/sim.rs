@@ -53,6 +53,7 @@ use crate::id::NodeId;
 use crate::identity::Command;
 use crate::message::{Caller, LeaveTarget, MemberUpdate, MeshRequest, Reply, Status};
 use crate::node::Node;
+use crate::proto::NodeBuilder;
 use crate::time::Instant;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -92,6 +93,11 @@ impl Sim {
     /// The settings of nodes that are started from now on.
     pub fn config(&mut self) -> &mut Config {
         &mut self.world.config
+    }
+
+    /// Sets the rules of nodes that are started from now on: `mesh.set_rules(|node| node.election(Sticky))`.
+    pub fn set_rules(&mut self, rules: fn(NodeBuilder) -> NodeBuilder) {
+        self.world.rules = rules;
     }
 
     /// The virtual time.

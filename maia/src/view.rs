@@ -213,6 +213,18 @@ impl Member {
     }
 }
 
+impl FromIterator<Member> for View {
+    /// A view of these members without a leader, for a [`Membership`](crate::Membership) of your own. Each needs an id of its own.
+    fn from_iter<I: IntoIterator<Item = Member>>(members: I) -> Self {
+        let mut members: Vec<Member> = members.into_iter().collect();
+        members.sort_by(|one, other| (!one.is_local, one.id()).cmp(&(!other.is_local, other.id())));
+        Self {
+            members,
+            ..Self::default()
+        }
+    }
+}
+
 impl View {
     /// The member with this id.
     pub fn member(&self, id: &NodeId) -> Option<&Member> {

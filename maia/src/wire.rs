@@ -1,7 +1,8 @@
 //! Requests and responses between nodes as HTTP carries them, under `/v1/mesh` (feature `wire`).
 //!
 //! A [`Transport`](crate::Transport) sends [`Request::to_http`] and passes what comes back to [`Request::read_response`]. A
-//! server passes each request at an [`Endpoint`] to [`Handle::answer_http`].
+//! server passes each request at an [`Endpoint`] to [`Handle::answer_http`]. An event loop around
+//! [`proto`](crate::proto) uses [`IncomingRequest::from_http`] and [`OutgoingResponse::to_http`] instead.
 
 #[doc(hidden)]
 pub mod codec;
@@ -11,7 +12,8 @@ pub(crate) mod fields;
 use crate::address::Url;
 use crate::driver::{Handle, Request, Response};
 use crate::id::{MeshNames, NodeId};
-use crate::message::{Caller, MeshRejection, Reply, Sender};
+use crate::message::{Caller, Sender};
+use crate::proto::{IncomingRequest, OutgoingResponse};
 use http::header::{HeaderMap, HeaderValue};
 use std::net::IpAddr;
 
@@ -126,6 +128,21 @@ impl Handle {
         headers: &HeaderMap,
         body: &[u8],
     ) -> Option<http::Response<Vec<u8>>> {
+        let request = IncomingRequest::from_http(endpoint, peer, is_local, headers, body);
+        Some(self.respond(request).await?.to_http())
+    }
+}
+
+impl IncomingRequest {
+    /// Reads the request that `peer` sent to `endpoint`. The parameters are those of [`Handle::answer_http`]. The node responds to an
+    /// invalid request with status 400.
+    pub fn from_http(
+        endpoint: Endpoint,
+        peer: impl Into<Peer>,
+        is_local: bool,
+        headers: &HeaderMap,
+        body: &[u8],
+    ) -> Self {
         let peer = peer.into();
         let id = |name| NodeId::new(text(headers, name)?).ok();
         let caller = Caller {
@@ -136,13 +153,17 @@ impl Handle {
             is_local,
             is_verified: peer.is_verified,
         };
-        let reply = match codec::decode_request(endpoint, text(headers, codec::ASK_HEADER), body) {
-            Ok(message) => self.call(caller, message).await?,
-            Err(invalid) => Reply::Refused(MeshRejection::Invalid(invalid)),
-        };
-        let mut response = codec::encode_reply(&reply);
-        sign(response.headers_mut(), &self.sender());
-        Some(response)
+        let message = codec::decode_request(endpoint, text(headers, codec::ASK_HEADER), body);
+        Self { caller, message }
+    }
+}
+
+impl OutgoingResponse {
+    /// The response as HTTP carries it.
+    pub fn to_http(&self) -> http::Response<Vec<u8>> {
+        let mut response = codec::encode_reply(&self.reply);
+        sign(response.headers_mut(), &self.from);
+        response
     }
 }
 

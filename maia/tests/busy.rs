@@ -131,7 +131,9 @@ async fn requests_to_a_frozen_member_end_when_it_is_dead() {
 
     drop(bob);
     let (silent, half) = timeout(TIMEOUT, requests).await.expect("both end");
-    let error = silent.expect_err("no response").to_string();
+    let error = silent.expect_err("no response");
+    assert_eq!(error.kind(), maia::tokio::SendErrorKind::MemberEnded);
+    let error = error.to_string();
     assert!(
         error.starts_with("no response from bob") && error.contains("is dead"),
         "{error}"

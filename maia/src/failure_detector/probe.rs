@@ -5,8 +5,8 @@
 //! these purposes.
 
 use crate::address::Url;
+use crate::failure_detector::policy::probe_timeout;
 use crate::failure_detector::probe_queue::IndirectProbe;
-use crate::failure_detector::probe_timeout;
 use crate::gossip;
 use crate::id::NodeId;
 use crate::membership::member::{MemberState, ProbeState, Verification};
@@ -214,6 +214,16 @@ impl Node {
         });
         if must_probe == Some(true) {
             self.probe_indirectly(id);
+        }
+    }
+
+    /// Notes that no program listens at the address of a member. The failure detector may shorten its timeouts for that.
+    pub(crate) fn connection_refused(&mut self, id: &NodeId) {
+        let is_news = self.table.update(id, |member| {
+            !std::mem::replace(&mut member.has_refused_connection, true)
+        });
+        if is_news == Some(true) && self.detector.rule.is_some() {
+            self.check_silence_soon();
         }
     }
 

@@ -6,11 +6,14 @@ use crate::identity::Command;
 use crate::message::{Caller, MeshRequest, ReceivedReply, Reply, RequestError, Sender};
 use crate::time::UnixTime;
 
-/// The number of a request. The driver counts those that reach this node, and the node those that it sends.
+/// The number of a request. The event loop counts the requests that reach a node, and the node counts those that it sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(u64);
 
 impl RequestId {
+    /// The request of the program to leave. Counting never reaches this number.
+    pub(crate) const LEAVE: Self = Self(u64::MAX);
+
     /// The next number.
     #[must_use]
     pub const fn next(self) -> Self {

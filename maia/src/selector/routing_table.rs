@@ -100,6 +100,11 @@ impl RoutingTable {
     /// Updates the members and their reported loads from `view`. This is cheap if the members take the same requests as
     /// before.
     pub fn update(&self, view: &Arc<View>) {
+        self.update_at(view, view.published);
+    }
+
+    /// The same at the time `now`, for views whose own time does not advance.
+    pub(crate) fn update_at(&self, view: &Arc<View>, now: Instant) {
         let last = self.routes();
         let mut pairs = last.view.members.iter().zip(&view.members);
         let has_same_routes = last.view.members.len() == view.members.len()
@@ -113,8 +118,8 @@ impl RoutingTable {
             (routes.agents, routes.services) = (Arc::new(agents), Arc::new(services));
         }
         routes.view = Arc::clone(view);
-        if view.published.since(last.period) >= report_age(view) {
-            routes.period = view.published;
+        if now.since(last.period) >= report_age(view) {
+            routes.period = now;
             routes.loads.iter().for_each(|load| load.begin_period());
         }
         for (place, (member, load)) in view.members.iter().zip(&*routes.loads).enumerate() {
@@ -133,7 +138,7 @@ impl RoutingTable {
         if !has_same_routes {
             self.loads.prune();
         }
-        self.loads.review(view.published);
+        self.loads.review(now);
     }
 
     /// The members that can run a request. There may be none, or none that is healthy.

@@ -5,6 +5,7 @@ use super::routing;
 use super::snapshot::{MemberRow, Snapshot};
 use crate::address::Url;
 use crate::config::Config;
+use crate::failure_detector::Timeouts;
 use crate::id::NodeId;
 use crate::message::{MemberUpdate, MeshRequest, Reply, Status};
 use crate::node::{Node, Output};
@@ -272,7 +273,7 @@ impl Watch {
         }
         let silent = detector_time.saturating_sub(row.risen) + SLACK;
         let what = match row.status {
-            Status::Suspect if silent < self.config_of(node).failure_timeout => {
+            Status::Suspect if silent < self.shortest_timeouts(node).suspect => {
                 "suspects it too soon"
             }
             Status::Dead if self.is_dead_too_soon(moment.now, node, row, silent) => {
@@ -286,6 +287,14 @@ impl Watch {
         self.violated(moment, node, row, what);
     }
 
+    /// A detector of the program may shorten the timeouts of the settings.
+    fn shortest_timeouts(&self, node: &Node) -> Timeouts {
+        match node.detector.rule {
+            Some(_) => Timeouts::shortest(self.config_of(node)),
+            None => Timeouts::configured(self.config_of(node)),
+        }
+    }
+
     fn is_dead_too_soon(
         &self,
         now: Instant,
@@ -294,13 +303,14 @@ impl Watch {
         silent: Duration,
     ) -> bool {
         let config = self.config_of(node);
+        let dead_timeout = self.shortest_timeouts(node).dead;
         let written = self.written.get(&row.id).filter(|_| !row.misled);
         let written = written.and_then(|written| written.moments.get(&row.version));
         // A record that changes between two rounds has the heartbeat of the last one.
-        let least = config.dead_timeout - config.gossip_interval;
+        let least = dead_timeout - config.gossip_interval;
         // The observer subtracts the time that the heartbeat needed to reach it.
         let longest_delay = 4 * config.gossip_interval;
-        let least_here = config.dead_timeout.saturating_sub(longest_delay);
+        let least_here = dead_timeout.saturating_sub(longest_delay);
         let least_here = least_here.max(config.failure_timeout);
         silent < least_here || written.is_some_and(|written| now.since(*written) + SLACK < least)
     }

@@ -12,6 +12,7 @@ use crate::id::{Label, Name, NodeId};
 use crate::identity::{Command, Identity};
 use crate::message::{Caller, MeshRequest, ReceivedReply, Reply, RequestError};
 use crate::node::{Input, Node, Output, RequestId};
+use crate::proto::NodeBuilder;
 use crate::rng::Rng;
 use crate::time::{Instant, UnixTime};
 use std::cmp::Reverse;
@@ -42,6 +43,8 @@ pub(super) struct World {
     pub(super) now: Instant,
     pub(super) rng: Rng,
     pub(super) config: Config,
+    /// Chooses the rules of each node that starts.
+    pub(super) rules: fn(NodeBuilder) -> NodeBuilder,
     pub(super) network: Network,
     pub(super) machines: Vec<Machine>,
     pub(super) by_name: BTreeMap<String, usize>,
@@ -202,6 +205,7 @@ impl World {
             now: Instant::START,
             rng: Rng::from_seed(seed),
             config,
+            rules: |builder| builder,
             network: Network::default(),
             machines: Vec::new(),
             by_name: BTreeMap::new(),
@@ -322,7 +326,8 @@ impl World {
             ..self.config.clone()
         };
         let (wall, rng) = (self.wall(place), self.rng.split());
-        Node::new(config, me, self.local(place), wall, rng)
+        (self.rules)(NodeBuilder::new(config, me))
+            .build_core(self.local(place), wall, rng)
             .expect("a simulation has valid settings")
     }
 

@@ -1,15 +1,25 @@
 //! The events of a mesh, for readers of any speed.
 
+use super::receiving::Receiving;
 use crate::event::Event;
+use futures_core::Stream;
 use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use tokio::sync::broadcast::{self, error::RecvError};
 
 /// How many events are kept for a slow reader.
 pub(super) const EVENTS_KEPT: usize = 1_024;
 
 /// Events of a [`Mesh`](super::Mesh), in order. Up to 1,024 are kept for a reader that is slow.
+///
+/// This is also a `Stream` of the events that [`Events::next`] returns. [`Events::into_try_stream`] makes one that reports lost events.
 #[derive(Debug)]
-pub struct Events(pub(super) broadcast::Receiver<Event>);
+pub struct Events(Receiving<broadcast::Receiver<Event>, Result<Event, RecvError>>);
+
+/// The stream of [`Events::into_try_stream`].
+struct TryEvents(Events);
 
 /// A reader of [`Events`] was too slow, and has missed events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,18 +28,18 @@ pub struct Lagged {
 }
 
 impl Events {
+    pub(super) fn new(receiver: broadcast::Receiver<Event>) -> Self {
+        Self(Receiving::new(receiver, |mut receiver| {
+            Box::pin(async move { (receiver.recv().await, receiver) })
+        }))
+    }
+
     /// The next event, or `None` when the node has stopped.
     ///
     /// A reader that is more than 1,024 events behind loses the oldest ones without notice. That is enough for a log. To keep a
     /// copy of the member list, use [`Events::recv`].
     pub async fn next(&mut self) -> Option<Event> {
-        loop {
-            match self.0.recv().await {
-                Ok(event) => return Some(event),
-                Err(RecvError::Lagged(_)) => {}
-                Err(RecvError::Closed) => return None,
-            }
-        }
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
     /// The next event, or `None` when the node has stopped.
@@ -56,17 +66,29 @@ impl Events {
     /// }
     /// ```
     pub async fn recv(&mut self) -> Option<Result<Event, Lagged>> {
-        match self.0.recv().await {
+        poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    /// A `Stream` of the results of [`Events::recv`].
+    pub fn into_try_stream(self) -> impl Stream<Item = Result<Event, Lagged>> + Send + Unpin {
+        TryEvents(self)
+    }
+
+    fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Event, Lagged>>> {
+        let (received, mut receiver) = ready!(self.0.poll(context));
+        let item = match received {
             Ok(event) => Some(Ok(event)),
             Err(RecvError::Lagged(lost)) => {
                 // The events that are still kept are older than the list which the reader gets next.
-                let current = self.0.resubscribe();
-                let old = std::mem::replace(&mut self.0, current);
+                let current = receiver.resubscribe();
+                let old = std::mem::replace(&mut receiver, current);
                 let missed = lost + old.len() as u64;
                 Some(Err(Lagged { missed }))
             }
             Err(RecvError::Closed) => None,
-        }
+        };
+        self.0.resume(receiver);
+        Poll::Ready(item)
     }
 
     /// Calls `log` with each event of [`Events::next`], until the node stops. Spawn this future.
@@ -74,6 +96,28 @@ impl Events {
         while let Some(event) = self.next().await {
             log(event);
         }
+    }
+}
+
+impl Stream for Events {
+    type Item = Event;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Event>> {
+        loop {
+            let (received, receiver) = ready!(self.0.poll(context));
+            self.0.resume(receiver);
+            if !matches!(received, Err(RecvError::Lagged(_))) {
+                return Poll::Ready(received.ok());
+            }
+        }
+    }
+}
+
+impl Stream for TryEvents {
+    type Item = Result<Event, Lagged>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_recv(context)
     }
 }
 

@@ -43,7 +43,20 @@ type MemberEnd = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 pub struct SendError {
     member: Name,
     url: Url,
+    kind: SendErrorKind,
     cause: io::Error,
+}
+
+/// Why a request got no response, and whether the member may have run it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum SendErrorKind {
+    /// The connection was refused or could not be made. The request was not sent, so another member can safely run it.
+    Connect,
+    /// The member was marked dead, or has left and did not finish in time. It may have run the request.
+    MemberEnded,
+    /// The connection broke, the response was not HTTP, or the cause is not known. The member may have run the request.
+    NoResponse,
 }
 
 impl Mesh {
@@ -56,7 +69,7 @@ impl Mesh {
     /// member is marked dead. A member that has left has `dead_timeout` and `forget_after` (90 s) to finish its responses.
     ///
     /// # Errors
-    /// If there is no response. The member may have run the request nevertheless.
+    /// If there is no response. [`SendError::kind`] says whether the member may have run the request nevertheless.
     pub async fn send(
         &self,
         member: Choice,
@@ -65,8 +78,10 @@ impl Mesh {
         let mut end: MemberEnd = Box::pin(self.end_of(member.id().clone()));
         let response = tokio::select! {
             biased;
-            response = self.0.client.request(member.url(), request) => response,
-            () = &mut end => Err(member_has_ended()),
+            response = self.0.client.request(member.url(), request) => {
+                response.map_err(|cause| (SendErrorKind::of_transport(&cause), cause))
+            }
+            () = &mut end => Err((SendErrorKind::MemberEnded, member_has_ended())),
         };
         match response {
             Ok(response) => {
@@ -82,11 +97,12 @@ impl Mesh {
                 let end = breaker.map(|breaker| (end, breaker));
                 Ok(response.map(|body| MemberBody { body, member, end }))
             }
-            Err(cause) => {
+            Err((kind, cause)) => {
                 member.unreachable();
                 Err(SendError {
                     member: member.name().clone(),
                     url: member.url().clone(),
+                    kind,
                     cause,
                 })
             }
@@ -149,7 +165,7 @@ impl Mesh {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        let mut events = Events(self.0.new_events.resubscribe());
+        let mut events = Events::new(self.0.new_events.resubscribe());
         let mut has_left = self.0.has_left.subscribe();
         let mesh = (self.0.node.clone(), self.0.jobs.clone());
         #[cfg(feature = "tls")]
@@ -238,9 +254,28 @@ impl fmt::Debug for MemberBody {
     }
 }
 
+impl SendError {
+    /// The cause, for a decision about a retry.
+    pub fn kind(&self) -> SendErrorKind {
+        self.kind
+    }
+}
+
+impl SendErrorKind {
+    /// The transport keeps the kind of an error only if it occurred while connecting.
+    fn of_transport(cause: &io::Error) -> Self {
+        match cause.kind() {
+            io::ErrorKind::Other | io::ErrorKind::InvalidData => Self::NoResponse,
+            _ => Self::Connect,
+        }
+    }
+}
+
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { member, url, cause } = self;
+        let Self {
+            member, url, cause, ..
+        } = self;
         write!(f, "no response from {member} at {url}: {cause}")
     }
 }

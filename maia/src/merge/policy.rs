@@ -1,0 +1,82 @@
+//! The replaceable part of the gossip merge: which records enter the member list.
+
+use crate::record::Record;
+use crate::view::Member;
+use std::fmt;
+use std::sync::Arc;
+
+/// A rule that decides which records of other nodes are merged into the member list. A closure that takes a `&Member` is one, too.
+///
+/// The default is [`AdmitAll`]. This policy keeps the instances of a test system out of production:
+/// ```
+/// use maia::{Member, MergePolicy};
+///
+/// fn production_only() -> impl MergePolicy {
+///     |member: &Member| member.metadata().get("stage") == Some("prod")
+/// }
+/// ```
+///
+/// - A node that is not admitted cannot join, and its event [`SeedFailed`](crate::Event::SeedFailed) has the reason.
+/// - If a member changes its record so that it is no longer admitted, its heartbeats are rejected. It becomes suspect and then dead.
+/// - A member can always drain and leave. The policy is not asked about these records, from which services and agents are withdrawn.
+/// - **Give all nodes the same policy.** Nodes with different member lists send more gossip, and can name different leaders as in a
+///   network partition. With [`Config::expected_nodes`](crate::Config::expected_nodes), at most one of them has a lease.
+/// - **A policy is no authentication,** because each node writes its own record. A key of the mesh keeps strangers out.
+///
+/// # What cannot be replaced
+///
+/// Of two admitted records of one member, the one with the higher incarnation and heartbeat wins. Gossip delivers records late, twice
+/// and in any order, and the member lists converge only because every node orders them in the same way. Two nodes with different orders
+/// would send each other their own record for ever, and an outdated record could bring a dead member back.
+pub trait MergePolicy: Send {
+    /// Whether a record may be merged. `member` has what the record states, such as the name, the address and the metadata. It is not
+    /// verified yet, and its status means nothing.
+    ///
+    /// The node calls this for the records of other nodes each time that they arrive. It must not block.
+    fn admits(&self, member: &Member) -> bool;
+}
+
+/// Admits every node that has the name of the mesh, and its key if it has one. This is the default merge policy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AdmitAll;
+
+impl MergePolicy for AdmitAll {
+    fn admits(&self, _: &Member) -> bool {
+        true
+    }
+}
+
+impl<F: Fn(&Member) -> bool + Send> MergePolicy for F {
+    fn admits(&self, member: &Member) -> bool {
+        self(member)
+    }
+}
+
+/// The merge policy of a node.
+pub(crate) struct Admission(Box<dyn MergePolicy>);
+
+impl Admission {
+    pub(crate) fn new(policy: impl MergePolicy + 'static) -> Self {
+        Self(Box::new(policy))
+    }
+
+    pub(crate) fn admits(&self, record: &Arc<Record>) -> bool {
+        self.0.admits(&Member {
+            confirmed: false,
+            verified: false,
+            ..Member::with_record(Arc::clone(record))
+        })
+    }
+}
+
+impl Default for Admission {
+    fn default() -> Self {
+        Self::new(AdmitAll)
+    }
+}
+
+impl fmt::Debug for Admission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admission").finish_non_exhaustive()
+    }
+}

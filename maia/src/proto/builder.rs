@@ -1,0 +1,73 @@
+//! The rules of a node, before it is created.
+
+use crate::config::Config;
+use crate::election::Election;
+use crate::error::BuildError;
+use crate::failure_detector::FailureDetector;
+use crate::identity::Identity;
+use crate::merge::policy::{Admission, MergePolicy};
+use crate::node;
+use crate::rng::Rng;
+use crate::time::{Instant, UnixTime};
+
+/// Chooses the rules of a [`Node`](super::Node). Made by [`Node::builder`](super::Node::builder).
+#[derive(Debug)]
+#[must_use = "`build` creates the node"]
+pub struct NodeBuilder {
+    pub(crate) config: Config,
+    pub(crate) me: Identity,
+    admission: Admission,
+    detector: Option<Box<dyn FailureDetector>>,
+    election: Option<Box<dyn Election>>,
+}
+
+impl NodeBuilder {
+    pub(crate) fn new(config: Config, me: Identity) -> Self {
+        Self {
+            config,
+            me,
+            admission: Admission::default(),
+            detector: None,
+            election: None,
+        }
+    }
+
+    /// Sets the rule that decides which nodes are admitted. Defaults to [`AdmitAll`](crate::AdmitAll).
+    pub fn merge_policy(mut self, policy: impl MergePolicy + 'static) -> Self {
+        self.admission = Admission::new(policy);
+        self
+    }
+
+    /// Sets the rule that says when a silent member is suspect and dead. Defaults to
+    /// [`FixedTimeouts`](crate::failure_detector::FixedTimeouts).
+    pub fn failure_detector(mut self, detector: impl FailureDetector + 'static) -> Self {
+        self.detector = Some(Box::new(detector));
+        self
+    }
+
+    /// Sets the rule that names the leader. Defaults to [`Bully`](crate::election::Bully) with [`Config::stable_after`].
+    pub fn election(mut self, election: impl Election + 'static) -> Self {
+        self.election = Some(Box::new(election));
+        self
+    }
+
+    /// Creates the node without its public inputs and outputs.
+    pub(crate) fn build_core(
+        self,
+        now: Instant,
+        wall: UnixTime,
+        rng: Rng,
+    ) -> Result<node::Node, BuildError> {
+        self.config.check().map_err(BuildError::Config)?;
+        self.me.check(&self.config).map_err(BuildError::Identity)?;
+        // Only the time of day is left that can be invalid.
+        let node = node::Node::new(self.config, self.me, now, wall, rng);
+        let mut node = node.map_err(BuildError::Clock)?;
+        node.admission = self.admission;
+        node.detector.rule = self.detector;
+        if let Some(election) = self.election {
+            node.set_election(election);
+        }
+        Ok(node)
+    }
+}
