@@ -84,6 +84,12 @@ spec:
     find_members: true
     # DNS servers for the names in `seeds`, which must be complete. Those of the system by default.
     name_servers: [10.0.0.53]
+    # The timeouts for failures, unless they are set below: standard (15 and 30 s), or quick (6 and 12 s) for up to some
+    # hundred nodes in one data center. [ASTROMESH_MESH_PRESET]
+    preset: standard
+    # With fixed, each silent member gets the whole `dead_timeout`. With fast_fail, a member whose port refuses
+    # connections is dead 3 s after `failure_timeout`. [ASTROMESH_FAILURE_DETECTOR]
+    failure_detector: fixed
     # Time between two gossip rounds. To detect failures after 6 s, use 0.5 here, and 3 and 6 for the next two.
     gossip_interval: 2
     # Silence after which a member is suspect: at least three intervals. Use the same times on all nodes.

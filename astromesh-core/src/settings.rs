@@ -17,6 +17,7 @@
 pub(crate) mod address;
 mod certificate;
 mod channels;
+mod failure_detection;
 mod key;
 mod layers;
 mod limits;
@@ -32,6 +33,7 @@ pub use crate::config_file::parse_seconds;
 pub use address::{Seed, ServiceName};
 pub use certificate::{Certificate, CertificateFiles};
 pub use channels::{CallbackSettings, Channel, ChannelSettings, ChatService, Signed};
+pub use failure_detection::FailureDetectorKind;
 pub use key::{MeshKey, PlainNodes};
 pub use layers::{Environment, Flags, Origin};
 pub use limits::HttpLimits;
@@ -46,6 +48,7 @@ use crate::suggest::quote;
 use crate::text_file;
 use address::{listen_address, node_url, optional_node_url};
 use bytesize::ByteSize;
+use failure_detection::Preset;
 use hyper::Uri;
 use log::LevelFilter;
 use maia::Config;
@@ -282,6 +285,8 @@ impl Default for Defaults {
 pub struct MeshSettings {
     /// The settings of the protocol, which passed [`Config::check`]. Its seeds are empty until those below are resolved.
     pub config: Config,
+    /// The rule that says when a silent member is dead.
+    pub failure_detector: FailureDetectorKind,
     /// Where the node finds the mesh when it joins.
     pub seeds: Vec<Seed>,
     /// Where the node keeps the addresses of the members. `seeds` has those that were in this file.
@@ -328,6 +333,12 @@ struct MeshSection {
     // Only nodes of release 0.40 get these heartbeats.
     #[serde(deserialize_with = "optional_duration")]
     heartbeat_interval: Option<Duration>,
+    /// The timeouts for failures, unless they are set below: standard (15 and 30 s), or quick (6 and 12 s) for up to some hundred nodes
+    /// in one data center.
+    preset: Preset,
+    /// With fixed, each silent member gets the whole `dead_timeout`. With fast_fail, a member whose port refuses connections is dead 3 s
+    /// after `failure_timeout`.
+    failure_detector: FailureDetectorKind,
     /// Time between two gossip rounds. To detect failures after 6 s, use 0.5 here, and 3 and 6 for the next two.
     #[serde(deserialize_with = "optional_duration")]
     gossip_interval: Option<Duration>,
@@ -659,7 +670,7 @@ fn mesh(
     if !set.enabled {
         return Ok(None);
     }
-    let usual = Config::default();
+    let usual = set.preset.config();
     let config = Config {
         mesh: set.name,
         gossip_interval: set.gossip_interval.unwrap_or(usual.gossip_interval),
@@ -696,6 +707,7 @@ fn mesh(
     }
     Ok(Some(MeshSettings {
         config,
+        failure_detector: set.failure_detector,
         seeds,
         find_members: set.find_members.unwrap_or(set.seeds_file.is_some()),
         seeds_file: set.seeds_file,

@@ -2,7 +2,8 @@
 
 use astromesh_core::agent::Pattern;
 use astromesh_core::settings::{
-    Environment, Flags, HttpLimits, LogFormat, Origin, Service, Settings, Signed,
+    Environment, FailureDetectorKind, Flags, HttpLimits, LogFormat, Origin, Service, Settings,
+    Signed,
 };
 use log::LevelFilter;
 use maia::Label;
@@ -915,4 +916,37 @@ fn known_members_are_seeds() {
     assert_eq!(seeds(), ["http://a:8000"]);
     fs::write(&known, "http://b:8000\nhttp://a:8000\n\nnonsense here\n").expect("written");
     assert_eq!(seeds(), ["http://a:8000", "http://b:8000"]);
+}
+
+#[test]
+fn the_quick_preset_sets_the_timeouts_that_the_file_does_not() {
+    let timeouts = |more: &str| {
+        let settings = from_spec(&format!("  mesh: {{enabled: true, {more}}}"));
+        let config = settings.mesh.expect("it is enabled").config;
+        [config.failure_timeout, config.dead_timeout].map(|time| time.as_secs())
+    };
+    assert_eq!(timeouts("preset: standard"), [15, 30]);
+    assert_eq!(timeouts("preset: quick"), [6, 12]);
+    assert_eq!(timeouts("preset: quick, dead_timeout: 20"), [6, 20]);
+}
+
+#[test]
+fn variables_choose_the_preset_and_the_failure_detector() {
+    let settings = from_variables(&[
+        ("ASTROMESH_MESH_ENABLED", "true"),
+        ("ASTROMESH_MESH_PRESET", "quick"),
+        ("ASTROMESH_FAILURE_DETECTOR", "fast_fail"),
+    ]);
+    let mesh = settings.mesh.expect("it is enabled");
+    assert_eq!(mesh.config.dead_timeout, Duration::from_secs(12));
+    assert_eq!(mesh.failure_detector, FailureDetectorKind::FastFail);
+}
+
+#[test]
+fn an_unknown_failure_detector_is_rejected_with_the_known_ones() {
+    let folder = folder("  mesh: {enabled: true, failure_detector: phi}");
+    let error = Settings::load(&flags_for(&folder), &Environment::empty());
+    let error = error.expect_err("there is no such detector").to_string();
+    assert!(error.contains("spec.mesh.failure_detector"), "{error}");
+    assert!(error.contains("fast_fail"), "{error}");
 }

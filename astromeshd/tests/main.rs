@@ -26,6 +26,7 @@ mod deletion;
 mod ejections;
 mod events;
 #[cfg(unix)]
+mod failure_detection;
 mod foreign_page;
 mod hangups;
 mod inference;

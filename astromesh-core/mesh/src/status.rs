@@ -7,6 +7,7 @@ use crate::identity::{ROLE, Times};
 use astromesh_core::api::{
     LeaderStatus, MemberStatus, MeshStatus, MeshTimes, RoutingStatus, Withheld,
 };
+use astromesh_core::settings::FailureDetectorKind;
 use maia::key;
 use maia::view::{Counters, Member, Status, View};
 use maia::{Instant, Label, NodeId};
@@ -140,6 +141,9 @@ impl Membership {
             Status::Alive => return (None, None),
             Status::Suspect => match left(self.config.dead_timeout, silent) {
                 0 => "becomes dead any moment".to_owned(),
+                seconds if self.failure_detector == FailureDetectorKind::FastFail => {
+                    format!("becomes dead in {seconds}s at the latest")
+                }
                 seconds => format!("becomes dead in {seconds}s"),
             },
             Status::Dead | Status::Left => {

@@ -229,7 +229,7 @@ pub(super) const MESH_ENABLED: &str = "ASTROMESH_MESH_ENABLED";
 pub(super) const KEY_FILE: &str = "ASTROMESH_KEY_FILE";
 
 /// Variables with the keys that they set. `ASTROMESH_AUTO_CONFIG=false` turns the first five off.
-const VARIABLES: [(&str, &str); 19] = [
+const VARIABLES: [(&str, &str); 21] = [
     (ROLE, "metadata.name"),
     (MESH_ENABLED, "spec.mesh.enabled"),
     ("ASTROMESH_NODE_NAME", "spec.mesh.node_name"),
@@ -237,6 +237,8 @@ const VARIABLES: [(&str, &str); 19] = [
     ("ASTROMESH_PORT", "spec.api.port"),
     ("ASTROMESH_MESH_NAME", "spec.mesh.name"),
     ("ASTROMESH_ADVERTISE", "spec.mesh.advertise"),
+    ("ASTROMESH_MESH_PRESET", "spec.mesh.preset"),
+    ("ASTROMESH_FAILURE_DETECTOR", "spec.mesh.failure_detector"),
     ("ASTROMESH_SLEEP_AFTER", "spec.mesh.sleep_after"),
     ("ASTROMESH_HOSTS", "spec.api.hosts"),
     ("ASTROMESH_ORIGINS", "spec.api.origins"),
@@ -415,7 +417,14 @@ pub(super) fn warnings(
     let is_automatic = environment.is_on(AUTO_CONFIG, true)?;
     let mut warnings = Vec::new();
     for (index, (name, key)) in VARIABLES.iter().enumerate() {
-        let of_mesh = ["seeds", "name", "advertise", "sleep_after"];
+        let of_mesh = [
+            "seeds",
+            "name",
+            "advertise",
+            "preset",
+            "failure_detector",
+            "sleep_after",
+        ];
         let needs_mesh = of_mesh.iter().any(|it| *key == format!("spec.mesh.{it}"));
         let reason = match environment.get(name) {
             Some(_) if index < 5 && !is_automatic => format!("{AUTO_CONFIG} is false"),

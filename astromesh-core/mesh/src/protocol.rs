@@ -1,0 +1,48 @@
+//! Connects the traits of `maia` to hyper and to the settings, through the API that every embedder has.
+//!
+//! The driver gets the transport, the clock, the merge policy, the failure detector and the election here. Its `Handle` is the
+//! membership table of the daemon. The driver needs no `Selector`: the router takes one from the target of each request, because agents
+//! and models choose nodes by different rules.
+
+use crate::advertised_url::Advertised;
+use crate::local_node::LocalNode;
+use astromesh_core::settings::FailureDetectorKind;
+use maia::election::Bully;
+use maia::failure_detector::{FastFail, FixedTimeouts};
+use maia::tokio::{HttpTransport, Observer, SystemClock};
+use maia::{AdmitAll, Config, Driver, Handle, Identity, Invalid, Rng, Url};
+use std::sync::Arc;
+
+/// The `Transport` of the node: hyper, with TLS if the mesh has a key. It reports each exchange to the metrics.
+pub(crate) fn transport(
+    local: &LocalNode,
+    seeds: Vec<Url>,
+    advertised: &Advertised,
+) -> HttpTransport {
+    let on_loopback = Arc::clone(&advertised.on_loopback);
+    let mut transport = HttpTransport::new(seeds, on_loopback).advertising(&advertised.url);
+    if let Some(tls) = &local.tls {
+        transport = transport.with_tls(tls);
+    }
+    transport.observed_by(Arc::clone(&local.metrics) as Arc<dyn Observer>)
+}
+
+/// The driver of the node, with the rules that the settings choose.
+pub(crate) fn driver(
+    config: Config,
+    failure_detector: FailureDetectorKind,
+    me: Identity,
+    transport: HttpTransport,
+    clock: SystemClock,
+) -> Result<(Driver<HttpTransport, SystemClock>, Handle), Invalid> {
+    let election = Bully::new(config.stable_after);
+    // The name and the key of the mesh decide which nodes join.
+    let builder = Driver::builder(config, me)
+        .merge_policy(AdmitAll)
+        .election(election);
+    let builder = match failure_detector {
+        FailureDetectorKind::Fixed => builder.failure_detector(FixedTimeouts),
+        FailureDetectorKind::FastFail => builder.failure_detector(FastFail),
+    };
+    Ok(builder.build(transport, clock, Rng::random())?)
+}
