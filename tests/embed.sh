@@ -16,7 +16,7 @@ trap 'rm -r "$project"' EXIT
     printf '\n[patch.crates-io]\nastromesh-maia = { path = "%s" }\n' "$package"
 } >"$project/Cargo.toml"
 mkdir -p "$project/src/bin"
-cp examples/{service,schedule,agent}.rs "$project/src/bin"
+cp examples/{service,schedule,agent,own_rules,without_network}.rs "$project/src/bin"
 cp Cargo.lock "$project"
 
 CARGO_TARGET_DIR=$PWD/target/embed cargo check --manifest-path "$project/Cargo.toml"
