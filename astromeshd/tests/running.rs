@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A server that answers the first request of each connection with `answer`.
+/// A server that passes health checks, and answers each run with `answer`. It closes the connection after one request.
 async fn agent_server(answer: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -24,6 +24,12 @@ async fn agent_server(answer: &'static str) -> SocketAddr {
             tokio::spawn(async move {
                 let mut seen = vec![0; 64 * 1_024];
                 drop(stream.read(&mut seen).await);
+                let healthy = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+                let answer = if seen.starts_with(b"GET ") {
+                    healthy
+                } else {
+                    answer
+                };
                 drop(stream.write_all(answer.as_bytes()).await);
             });
         }

@@ -395,7 +395,12 @@ async fn a_stream_ends_its_span_and_a_failed_run_is_an_error() {
 
 #[tokio::test]
 async fn an_abandoned_request_is_an_error() {
-    let silent = MockServer::with_list(|_, _| None::<Response<Body>>).await;
+    // It answers health checks, and no run.
+    let silent = MockServer::new(|request, _| {
+        let is_check = request.body.is_empty();
+        is_check.then(Response::<Body>::default)
+    })
+    .await;
     let collector = collector().await;
     let folder = folder_with_agent("own", &format!("http: {{url: \"{}\"}}", silent.url("/run")));
     let node = node(&folder, "solo", "", Some(&collector.url(""))).await;

@@ -12,6 +12,9 @@ use tokio::time::{Instant, timeout};
 /// counts as hung.
 const MAX_BUSY_TIME: Duration = Duration::from_secs(60);
 
+/// How long the start of the node, a reload or a run waits for a check.
+pub(crate) const CHECK_WAIT: Duration = Duration::from_millis(2_500);
+
 /// The response to a check is read up to this length, so that its connection can be used again.
 const MAX_PROBE_BYTES: usize = 64 * 1_024;
 
@@ -38,6 +41,8 @@ struct State {
 /// Why a server gets no runs.
 #[derive(Clone, Debug)]
 pub(crate) enum Unhealthy {
+    /// Its first check has no result yet.
+    Starting,
     /// No connection could be opened, for this reason.
     Unreachable(String),
     /// It accepts connections, and failed its check for this reason.
@@ -72,7 +77,10 @@ impl Server {
 
     /// Why the agent is unavailable, if it is.
     pub(crate) fn error(&self) -> Option<String> {
-        let (Unhealthy::Unreachable(reason) | Unhealthy::CheckFailed(reason)) = self.unhealthy()?;
+        let reason = match self.unhealthy()? {
+            Unhealthy::Starting => "its first health check has no result yet".to_owned(),
+            Unhealthy::Unreachable(reason) | Unhealthy::CheckFailed(reason) => reason,
+        };
         Some(format!(
             "its server at {} does not answer: {reason}",
             self.url()
@@ -84,16 +92,17 @@ impl Server {
         self.state.lock().result.is_some()
     }
 
-    /// Returns why the server must not get a run now. A server that could not be reached is checked first: it may have started since
-    /// the last check, and a refused connection costs no time.
+    /// Returns why the server must not get a run now. A server that has never answered a check, or could not be reached, is checked
+    /// first: it may have started in the meantime.
     pub(crate) async fn check_before_run(&self) -> Result<(), Unhealthy> {
         match self.unhealthy() {
             None => Ok(()),
-            Some(Unhealthy::Unreachable(_)) => {
+            Some(failed @ Unhealthy::CheckFailed(_)) => Err(failed),
+            Some(last) => {
                 // Few runs need it, and it needs much room.
-                Box::pin(self.check_once(false)).await.unwrap_or(Ok(()))
+                let checked = Box::pin(timeout(CHECK_WAIT, self.check_once(false))).await;
+                checked.map_or(Err(last), |result| result.unwrap_or(Ok(())))
             }
-            Some(failed) => Err(failed),
         }
     }
 

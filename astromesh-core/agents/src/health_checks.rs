@@ -1,7 +1,7 @@
 //! Runs the health checks of the agents' servers. Each check has its own schedule, so one that hangs delays no other.
 
 use crate::AgentRegistry;
-use crate::agent_server::{Server, Unhealthy};
+use crate::agent_server::{CHECK_WAIT, Server, Unhealthy};
 use futures_util::future::join_all;
 use maia::Label;
 use std::future::pending;
@@ -9,10 +9,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// How long the start of the node and a reload wait for the first checks of new agents.
-const FIRST_CHECK_WAIT: Duration = Duration::from_millis(2_500);
-
-/// An agent that is unavailable after that is checked again after at most this time.
+/// An agent that is unavailable after its first check is checked again after at most this time.
 const SECOND_CHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// One check, and the agents whose files ask for exactly this one.
@@ -27,16 +24,9 @@ impl AgentRegistry {
     /// succeeds.
     pub async fn check_new_agents(&self) {
         let checks = self.checks(|server| !server.is_checked());
-        drop(
-            timeout(
-                FIRST_CHECK_WAIT,
-                join_all(checks.iter().map(SharedCheck::run)),
-            )
-            .await,
-        );
+        drop(timeout(CHECK_WAIT, join_all(checks.iter().map(SharedCheck::run))).await);
         for (name, server) in self.http_servers().filter(|(_, it)| !it.is_checked()) {
-            let reason = "no answer to its first health check yet".to_owned();
-            server.record(name, Err(Unhealthy::CheckFailed(reason)));
+            server.record(name, Err(Unhealthy::Starting));
         }
     }
 
@@ -44,7 +34,7 @@ impl AgentRegistry {
     pub(crate) async fn keep_checking(&self, changed: &Notify) {
         let checks = self.checks(|_| true);
         join_all(checks.iter().map(|check| check.repeat(changed))).await;
-        pending().await
+        pending::<()>().await;
     }
 
     fn checks(&self, is_wanted: impl Fn(&Server) -> bool) -> Vec<SharedCheck<'_>> {
