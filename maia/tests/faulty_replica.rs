@@ -2,6 +2,8 @@
 //!
 //! `cargo test -p astromesh-maia --test maia faulty_replica -- --nocapture` prints the figures.
 
+#![allow(clippy::print_stdout, reason = "the manual cites the figures")]
+
 use maia::selector::{
     Candidate, LeastConnections, LoadTracker, Outcome, ReplicaRequest, RequestGuard, RequestInfo,
     RoutingTable, Selection,
@@ -92,10 +94,14 @@ enum Event {
 fn table(scenario: &Scenario, loads: &Arc<LoadTracker>, agent: &Label) -> RoutingTable {
     let member = |number: usize| {
         let name = format!("node-{number}");
-        let url = format!("http://{name}:8000").parse().unwrap();
+        let url = format!("http://{name}:8000").parse().expect("a URL");
         let mut member = Member::new(Identity {
             agents: vec![agent.clone()],
-            ..Identity::new(name.parse().unwrap(), name.parse().unwrap(), url)
+            ..Identity::new(
+                name.parse().expect("plain"),
+                name.parse().expect("plain"),
+                url,
+            )
         });
         member.is_local = number == 0 && scenario.is_local;
         member
@@ -109,14 +115,17 @@ fn table(scenario: &Scenario, loads: &Arc<LoadTracker>, agent: &Label) -> Routin
 }
 
 fn simulate(scenario: &Scenario, rule: Rule, seed: u64) -> Figures {
-    let (loads, agent) = (Arc::new(LoadTracker::default()), "echo".parse().unwrap());
+    let (loads, agent) = (
+        Arc::new(LoadTracker::default()),
+        "echo".parse().expect("plain"),
+    );
     let candidates = table(scenario, &loads, &agent).candidates(Capability::Agent(&agent));
     let members: Vec<Candidate<'_>> = candidates.iter().collect();
     let (mut rng, mut figures) = (Rng::from_seed(seed), Figures::default());
     // By their time, and then in the order in which they were planned.
     let (mut events, mut order) = (BTreeMap::new(), 0..);
     let mut plan = |events: &mut BTreeMap<_, _>, at: u64, event| {
-        events.insert((at, order.next().unwrap()), event);
+        events.insert((at, order.next().expect("it is endless")), event);
     };
     let first_requests = match scenario.clients {
         Clients::Waiting(count) => count,
@@ -140,10 +149,15 @@ fn simulate(scenario: &Scenario, rule: Rule, seed: u64) -> Figures {
                     let request = RequestInfo::default();
                     let mut selection =
                         Selection::new(LeastConnections, Rng::from_seed(rng.draw()));
-                    let chosen = selection.next(&candidates, &request, |_| true).unwrap();
+                    let chosen = selection
+                        .next(&candidates, &request, |_| true)
+                        .expect("there are members");
                     let place = members.iter().position(|it| it.id() == chosen.id());
                     let begin = || selection.begin(&candidates, &request, &chosen);
-                    (place.unwrap(), (rule == Rule::Replicas).then(begin))
+                    (
+                        place.expect("it is a member"),
+                        (rule == Rule::Replicas).then(begin),
+                    )
                 };
                 sent += 1;
                 let is_bad = match scenario.bad_requests {
@@ -239,7 +253,9 @@ fn worst(rule: Rule, fault: Fault, bad_percent: usize) -> (u64, Scenario) {
         let failed = simulate(&scenario, rule, seed).failed;
         (failed * 1_000_000 / share as u64, scenario)
     });
-    ratios.max_by_key(|(ratio, _)| *ratio).unwrap()
+    ratios
+        .max_by_key(|(ratio, _)| *ratio)
+        .expect("there are scenarios")
 }
 
 const fn fault(answer: Answer, after: u64, percent: usize) -> Fault {

@@ -20,10 +20,17 @@ struct Gateway {
 
 fn view(names: &[&str]) -> View {
     let member = |name: &&str| {
-        let url = format!("http://{name}:8000").parse().unwrap();
+        let url = format!("http://{name}:8000").parse().expect("a URL");
         Member::new(Identity {
-            agents: vec!["faulty".parse().unwrap(), "good".parse().unwrap()],
-            ..Identity::new(name.parse().unwrap(), name.parse().unwrap(), url)
+            agents: vec![
+                "faulty".parse().expect("plain"),
+                "good".parse().expect("plain"),
+            ],
+            ..Identity::new(
+                name.parse().expect("plain"),
+                name.parse().expect("plain"),
+                url,
+            )
         })
     };
     View {
@@ -43,7 +50,7 @@ impl Gateway {
 
     fn candidates(&self, agent: &str) -> Candidates {
         self.table
-            .candidates(Capability::Agent(&agent.parse().unwrap()))
+            .candidates(Capability::Agent(&agent.parse().expect("plain")))
     }
 
     /// Returns the member that gets a request.
@@ -51,7 +58,9 @@ impl Gateway {
         let (candidates, request) = (self.candidates(agent), RequestInfo { affinity_key });
         let rng = Rng::from_seed(self.rng.draw());
         let mut selection = Selection::new(BoundedAffinity::default(), rng);
-        let chosen = selection.next(&candidates, &request, |_| true).unwrap();
+        let chosen = selection
+            .next(&candidates, &request, |_| true)
+            .expect("there are members");
         let _in_flight = chosen.load.begin();
         (
             chosen.id().to_string(),
@@ -75,7 +84,11 @@ impl Gateway {
     }
 
     fn health_of_ana(&self, agent: &str) -> Health {
-        self.candidates(agent).iter().next().unwrap().health()
+        self.candidates(agent)
+            .iter()
+            .next()
+            .expect("ana is the first")
+            .health()
     }
 
     fn review(&self, seconds: u64) {
@@ -121,7 +134,7 @@ fn failures_of_one_agent_count_only_for_that_agent() {
 #[test]
 fn a_failed_connection_counts_for_all_agents() {
     let mut gateway = Gateway::new(&["ana", "bob"]);
-    let ana = gateway.loads.member(&"ana".parse().unwrap());
+    let ana = gateway.loads.member(&"ana".parse().expect("plain"));
     ana.connection_failed();
     for agent in ["good", "faulty"] {
         assert_eq!(gateway.health_of_ana(agent), Health::Unreachable);
@@ -130,7 +143,11 @@ fn a_failed_connection_counts_for_all_agents() {
     let _probe = ana.begin();
     let (candidates, request) = (gateway.candidates("faulty"), RequestInfo::default());
     let selection = Selection::new(LeastConnections, Rng::from_seed(gateway.rng.draw()));
-    let probe = selection.begin(&candidates, &request, &candidates.iter().next().unwrap());
+    let probe = selection.begin(
+        &candidates,
+        &request,
+        &candidates.iter().next().expect("ana is the first"),
+    );
     probe.failed("HTTP 500");
     assert_eq!(
         gateway.health_of_ana("good"),
@@ -142,7 +159,7 @@ fn a_failed_connection_counts_for_all_agents() {
 #[test]
 fn a_replica_that_refuses_what_others_accept_is_named() {
     let status = with_ejected_replica().loads.failing_replicas().remove(0);
-    let reason = status.failures.ejection.unwrap();
+    let reason = status.failures.ejection.expect("it is ejected");
     assert!(
         reason.starts_with("it refused its last ") && reason.ends_with(": HTTP 401"),
         "{reason}"
@@ -227,7 +244,7 @@ fn bad_requests_that_only_one_member_may_take_do_not_eject_it() {
     for _ in 0..200 {
         let mut selection = Selection::new(LeastConnections, Rng::from_seed(1));
         let ana = selection.next(&candidates, &request, |it| it.id().as_str() == "ana");
-        refuse(&selection.begin(&candidates, &request, &ana.unwrap()));
+        refuse(&selection.begin(&candidates, &request, &ana.expect("there are members")));
         others_at_ana += u32::from(gateway.succeed("good", None) == "ana");
     }
     assert!((80..120).contains(&others_at_ana), "{others_at_ana}");
@@ -253,7 +270,10 @@ fn a_replica_that_refuses_all_sessions_is_ejected() {
 #[test]
 fn load_decides_while_a_client_floods_all_replicas_with_bad_requests() {
     let mut gateway = Gateway::new(&["ana", "bob", "eve"]);
-    gateway.loads.member(&"ana".parse().unwrap()).report(10);
+    gateway
+        .loads
+        .member(&"ana".parse().expect("plain"))
+        .report(10);
     let mut at_ana = 0;
     for _ in 0..200 {
         (0..10).for_each(|_| refuse(&gateway.send("good", None).1));
@@ -275,7 +295,7 @@ fn only_several_refusals_make_another_member_warm_up() {
             member.warm_up = u32::from(member.id().as_str() == "bob");
             true
         });
-        let chosen = chosen.unwrap();
+        let chosen = chosen.expect("there are members");
         refuse(&selection.begin(&candidates, &request, &chosen));
         chosen.id().to_string()
     };

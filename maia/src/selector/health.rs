@@ -31,6 +31,9 @@ const TOO_SLOW: f32 = 3.0;
 /// A latency that exceeds the baseline by less than this is normal, whatever the ratio.
 const JITTER: Duration = Duration::from_millis(2);
 
+/// After this time an answer is overdue, as long as no usual latency is known.
+const OVERDUE_AT_FIRST: Duration = Duration::from_secs(1);
+
 /// How long a slow member is ejected at first. Each failed probe doubles the pause.
 const SLOW_PAUSE: Duration = Duration::from_millis(500);
 
@@ -101,6 +104,16 @@ impl LatencyBaseline {
             1.0
         } else {
             (latency / usual).min(FAILURE)
+        }
+    }
+
+    /// Whether an answer should have begun after this time.
+    pub(super) fn is_overdue(&self, waited: Duration) -> bool {
+        let is_known = *locked(&self.0) > 0.0;
+        if is_known {
+            self.ratio(waited) > 1.0
+        } else {
+            waited >= OVERDUE_AT_FIRST
         }
     }
 

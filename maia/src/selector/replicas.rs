@@ -257,6 +257,8 @@ impl Replica {
                 self.monitor.answered(outcome, usual);
                 match outcome {
                     Outcome::Success(_) => self.succeeded(key, all),
+                    // The caller may only have skipped this member.
+                    Outcome::Abandoned(waited) if !usual.is_overdue(waited) => {}
                     Outcome::Failure | Outcome::Abandoned(_) => drop(self.missed(sent, all)),
                     Outcome::Ignored => {}
                 }
