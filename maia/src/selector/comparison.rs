@@ -70,6 +70,8 @@ pub(super) struct Comparison {
     /// All misses of this comparison.
     misses: u64,
     has_refused: bool,
+    /// Whether each request so far has failed. A few more then eject the replica, so it need not wait.
+    has_only_failed: bool,
     /// Its next turn comes when so many requests have been sent to all replicas.
     pub(super) next_turn: u64,
 }
@@ -117,13 +119,14 @@ impl Comparison {
             successes: 0,
             misses: 0,
             has_refused: false,
+            has_only_failed: true,
             next_turn,
         }
     }
 
     /// The turn of the replica after `sent` requests to all replicas.
     pub(super) fn turn(&self, all: Tally, sent: u64) -> Turn {
-        if self.is_like_the_others(all) {
+        if self.has_only_failed || self.is_like_the_others(all) {
             Turn::Free
         } else if sent < self.next_turn {
             Turn::Waiting
@@ -156,12 +159,14 @@ impl Comparison {
         self.limit_window(all);
         self.window.own.accepted += 1;
         self.successes += 1;
+        self.has_only_failed = false;
         self.begin_series(all);
         self.successes >= ENOUGH_SUCCESSES.min(2 * self.misses)
     }
 
     /// Adds a request that was refused, failed or got no answer.
-    pub(super) fn add_miss(&mut self, all: Tally) {
+    pub(super) fn add_miss(&mut self, all: Tally, is_failure: bool) {
+        self.has_only_failed &= is_failure;
         self.limit_window(all);
         if self.successes > 0 || self.series.own.missed >= 2 * WINDOW {
             self.begin_series(all);

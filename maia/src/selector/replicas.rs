@@ -259,12 +259,13 @@ impl Replica {
                     Outcome::Success(_) => self.succeeded(key, all),
                     // The caller may only have skipped this member.
                     Outcome::Abandoned(waited) if !usual.is_overdue(waited) => {}
-                    Outcome::Failure | Outcome::Abandoned(_) => drop(self.missed(sent, all)),
+                    Outcome::Abandoned(_) => drop(self.missed(sent, all, false)),
+                    Outcome::Failure => drop(self.missed(sent, all, true)),
                     Outcome::Ignored => {}
                 }
             }
             Ending::Refused(reason) => self.refused(sent, reason, all),
-            Ending::Unanswered => drop(self.missed(sent, all)),
+            Ending::Unanswered => drop(self.missed(sent, all, false)),
         }
         if sent.is_probe {
             self.monitor.abandon_probe();
@@ -285,10 +286,10 @@ impl Replica {
         all.accepted += 1;
     }
 
-    fn missed(&mut self, sent: &Sent, all: &mut Tally) -> &mut Comparison {
+    fn missed(&mut self, sent: &Sent, all: &mut Tally, is_failure: bool) -> &mut Comparison {
         let new = || Box::new(Comparison::new(*all, sent.next_turn()));
         let comparison = self.comparison.get_or_insert_with(new);
-        comparison.add_miss(*all);
+        comparison.add_miss(*all, is_failure);
         all.missed += 1;
         comparison
     }
@@ -308,7 +309,7 @@ impl Replica {
             None if sent.placement.alternatives == 0 => return,
             None => turn == Turn::Due,
         };
-        let comparison = self.missed(sent, all);
+        let comparison = self.missed(sent, all, false);
         comparison.note_refusal(is_sample);
         if let Some(evidence) = comparison.evidence(*all) {
             self.monitor.eject(format!("{evidence}: {reason}"));
