@@ -5,7 +5,7 @@ use maia::Rng;
 /// Splits `stream` into packets that are not empty. The same seed gives the same places.
 pub fn split(mut stream: &[u8], seed: u8) -> Vec<&[u8]> {
     let mut rng = Rng::from_seed(seed.into());
-    // Long streams get long packets, so that no input takes long.
+    // Long streams get long packets, because a parser may read an incomplete line again after each one.
     let longest = [1, 3, 16, 200][usize::from(seed % 4)].max(stream.len() / 64);
     let mut packets = Vec::new();
     while !stream.is_empty() {

@@ -57,7 +57,7 @@ fn the_http_client_reads_what_hyper_reads() {
 
 #[test]
 fn events_do_not_depend_on_how_their_stream_is_split() {
-    run_mutations("event_stream", 500);
+    run_mutations("event_stream", 10_000);
 }
 
 #[test]

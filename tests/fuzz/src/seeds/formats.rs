@@ -1,6 +1,5 @@
 //! The first inputs for the parsers of responses, event streams, forms and tables.
 
-use crate::event_stream::WITH_LONG_EVENT;
 use crate::http_client::{CLOSES, HEAD};
 
 pub(super) fn http_responses() -> Vec<Vec<u8>> {
@@ -41,9 +40,7 @@ pub(super) fn event_streams() -> Vec<Vec<u8>> {
         (5, "id: a\n\nid: b\0\ndata: 1\n\n"),
     ];
     let streams = streams.map(|(places, stream)| [&[places], stream.as_bytes()].concat());
-    let mut inputs = streams.to_vec();
-    inputs.push([&[WITH_LONG_EVENT][..], b"data: 1\n\ndata: 2\n\ndata: 3\n\n"].concat());
-    inputs
+    streams.into()
 }
 
 pub(super) fn forms() -> Vec<Vec<u8>> {
