@@ -192,10 +192,12 @@ impl Year {
         fs::rename(next, path).unwrap();
     }
 
-    /// Replaces a file, and waits until each node has logged one more line that contains `line`.
-    async fn replace_and_wait(&self, name: &str, text: &str, line: &str) {
-        let nodes = self.workers.iter().chain([&self.gateway]);
-        let before: Vec<_> = nodes.map(|node| (node, node.logged(line).len())).collect();
+    /// Replaces a file, and waits until each of the nodes has logged one more line that contains `line`.
+    async fn replace_and_wait(&self, name: &str, text: &str, nodes: &[&DaemonProcess], line: &str) {
+        let before: Vec<_> = nodes
+            .iter()
+            .map(|node| (node, node.logged(line).len()))
+            .collect();
         self.replace(name, text);
         within(PATIENCE, line, async || {
             before
@@ -227,14 +229,16 @@ impl Year {
                 let old = self.keys.remove(0);
                 let new = self.keys[0].expose();
                 let both = format!("{}\n{new}", old.expose());
-                self.replace_and_wait("mesh", &both, "this node has the keys")
+                let nodes = [&self.gateway, &self.workers[0], &self.workers[1]];
+                self.replace_and_wait("mesh", &both, &nodes, "this node has the keys")
                     .await;
                 self.replace("mesh", &new);
             }
             Event::OtherApiKey => {
                 let key = format!("key-{}", self.month);
                 self.model.valid_keys.lock().unwrap().push(key.clone());
-                self.replace_and_wait("api", &key, "the model providers are now")
+                let workers = [&self.workers[0], &self.workers[1]];
+                self.replace_and_wait("api", &key, &workers, "the model providers are now")
                     .await;
                 // Requests in flight may still have the old key.
                 drop(load.pause().await);

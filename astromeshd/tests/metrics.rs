@@ -1,8 +1,8 @@
 //! Tests `/metrics`: the values are correct, and clients cannot create new label values.
 
 use crate::support::{
-    PATIENCE, get, kill_and_wait, member, node_that_ran, post, post_with, run, start_node,
-    wait_for_members,
+    PATIENCE, QUICK, get, kill_and_wait, member, node_that_ran, post, post_with, run, settings_in,
+    start_node, wait_for_members,
 };
 use astromeshd::Daemon;
 use hyper::HeaderMap;
@@ -10,6 +10,7 @@ use hyper::header::CONTENT_TYPE;
 use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Instant;
+use tempfile::TempDir;
 
 /// The metrics of a node at one moment.
 struct Scraped(String);
@@ -100,7 +101,12 @@ async fn metrics_count_requests_members_and_mesh_events() {
 }
 
 async fn count_requests_and_events(lint: fn(&Scraped)) {
-    let gateway = member("gateway", &[], GATEWAY).await;
+    // The folder stays, because after a second the node would count a missing file as a refused configuration.
+    let folder = TempDir::new().unwrap();
+    let spec = format!("mesh: {{enabled: true, {QUICK}}}\nservices: {{{GATEWAY}}}");
+    let gateway = Daemon::start(settings_in(&folder, "gateway", &spec))
+        .await
+        .unwrap();
     let worker = member("worker", &[&gateway], "").await;
     wait_for_members(&[&gateway, &worker]).await;
     for _ in 0..3 {
