@@ -34,7 +34,7 @@ impl Mesh {
     /// | it leaves, or a member with a greater id takes over | within three gossip rounds | no | only if gossip is delayed |
     /// | it dies | after [`Config::dead_timeout`](crate::Config::dead_timeout), and two rounds | no | no |
     /// | the network is cut | the same | no; a side without a majority has none | yes, until the network is whole again |
-    /// | it hangs or is suspended | the same | no; when it goes on, its task is dropped before it runs | the same, unless it is also cut off |
+    /// | its process is frozen or suspended | the same | no; when it goes on, its task is dropped before it runs | the same, unless it is also cut off |
     ///
     /// # What is guaranteed
     ///

@@ -154,7 +154,7 @@ impl Mesh {
         let mesh = (self.0.node.clone(), self.0.jobs.clone());
         #[cfg(feature = "tls")]
         let tls = self.0.tls.clone();
-        let serve = async move |listener: std::net::TcpListener, program: Runtime| {
+        let serve = async move |listener, program: Runtime| {
             // The protocol thread accepts the connections, even while the threads of the program are busy.
             let Ok(listener) = TcpListener::from_std(listener) else {
                 return;
