@@ -146,7 +146,7 @@ async fn a_reader_that_lags_is_told_and_goes_on_with_new_events() {
     // Each of these commands is rejected with an event.
     let forget = |id: &str| {
         mesh.node()
-            .tell(Command::Forget(id.parse().expect("an id")))
+            .tell(Command::Forget(id.parse().expect("an id")));
     };
     (0..2_000).for_each(|_| forget("old"));
     mesh.node().tell(Command::Drain);
