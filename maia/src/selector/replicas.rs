@@ -144,9 +144,10 @@ impl Replicas {
             number: self.sent.fetch_add(step, Ordering::Relaxed) + step,
             is_probe: false,
         };
-        if self.is_any_impaired()
-            && let Some(replica) = locked(&self.state).replicas.get_mut(id)
-        {
+        if !self.is_any_impaired() {
+            return sent;
+        }
+        if let Some(replica) = locked(&self.state).replicas.get_mut(id) {
             sent.is_probe = replica.monitor.begin();
             if let (true, Some(comparison)) = (takes_turn, &mut replica.comparison) {
                 comparison.next_turn = sent.next_turn();
