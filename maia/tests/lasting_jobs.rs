@@ -125,12 +125,19 @@ async fn each_job_is_done_although_members_die() {
         .into_iter()
         .map(|(number, id)| (number, id.expect("it is stored")))
         .collect();
-    sleep(Duration::from_millis(500)).await;
-    let begun = log.lock().expect("no panic").clone();
-    for name in ["ana", "bob", "eve"] {
-        let own = begun.iter().filter(|(member, _)| member == name).count();
-        assert!((2..=20).contains(&own), "{name} has begun {own}: {begun:?}");
-    }
+    let begun = || {
+        let log = log.lock().expect("no panic");
+        ["ana", "bob", "eve"].map(|name| log.iter().filter(|(member, _)| member == name).count())
+    };
+    let all_work = async {
+        while begun().iter().any(|count| *count < 2) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, all_work)
+        .await
+        .expect("each member gets jobs");
+    assert!(begun().iter().all(|count| *count <= 20), "{:?}", begun());
 
     // Also the member that has taken all jobs.
     ana.kill().await;
