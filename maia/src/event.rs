@@ -29,7 +29,8 @@ pub enum Event {
     /// A member is alive again: it answered, or a new heartbeat arrived. `after` is how long it had been suspect, dead
     /// or left, and `reason` is why.
     Recovered(MemberEvent),
-    /// A member is dead: it has sent no heartbeat for `dead_timeout`. `after` is the time since its last heartbeat.
+    /// A member is dead: it has sent no heartbeat for `dead_timeout`, or for the shorter time of a
+    /// [`FailureDetector`](crate::FailureDetector). `after` is the time since its last heartbeat.
     Dead(MemberEvent),
     /// A member has left the mesh. `after` is how long its incarnation has been known.
     Left(MemberEvent),

@@ -20,7 +20,7 @@ pub enum Status {
     Alive,
     /// No heartbeat for `failure_timeout`, and no probe reached it.
     Suspect,
-    /// No heartbeat for `dead_timeout`.
+    /// No heartbeat for `dead_timeout`, or for the shorter time of a [`FailureDetector`](crate::FailureDetector).
     Dead,
     /// It has left the mesh. On the wire that is `dead`, which 0.40 nodes understand.
     #[cfg_attr(feature = "wire", serde(rename = "dead", skip_deserializing))]

@@ -32,7 +32,7 @@ impl Mesh {
     /// | what happens to the leader | when the next one begins | two at once, with `expected_nodes` | without it |
     /// | --- | --- | --- | --- |
     /// | it leaves, or a member with a greater id takes over | within three gossip rounds | no | only if gossip is delayed |
-    /// | it dies | after [`Config::dead_timeout`](crate::Config::dead_timeout), and two rounds | no | no |
+    /// | it dies | after [`Config::dead_timeout`](crate::Config::dead_timeout) or when the failure detector says so, and two rounds | no | no |
     /// | the network is cut | the same | no; a side without a majority has none | yes, until the network is whole again |
     /// | its process is frozen or suspended | the same | no; when it goes on, its task is dropped before it runs | the same, unless it is also cut off |
     ///
