@@ -5,6 +5,7 @@
 
 use crate::error::ConfigError;
 use crate::suggest::{quote, suggestion};
+use crate::yaml_depth;
 use figment::error::{Actual, Kind};
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
@@ -59,6 +60,7 @@ impl fmt::Debug for ConfigFile {
 impl ConfigFile {
     /// Reads the `text` of the file `name`, which must be of this `kind`.
     pub(crate) fn new(name: &str, text: &str, kind: &str) -> Result<Self, ConfigError> {
+        yaml_depth::check(text).map_err(|reason| ConfigError::new(name, reason))?;
         let is_indented_with_tab = |line: &str| line.trim_start_matches(' ').starts_with('\t');
         let advice = if text.lines().any(is_indented_with_tab) {
             "; indent with spaces, not with tabs".to_owned()

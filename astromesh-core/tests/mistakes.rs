@@ -30,6 +30,12 @@ fn error_of(flags: &Flags, environment: &Environment) -> String {
 }
 
 #[test]
+fn deep_nesting_is_refused_before_the_parser_reads_it() {
+    let error = error_of_file(&file(&format!("  api: {}", "[".repeat(1_000))));
+    assert!(error.contains("line 4 is nested more than 128"), "{error}");
+}
+
+#[test]
 fn an_error_in_the_file_has_its_line_and_key() {
     let mesh = |keys: &str| file(&format!("  mesh:\n    enabled: true\n{keys}"));
     for (text, message) in [

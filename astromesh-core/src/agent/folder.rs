@@ -172,6 +172,9 @@ fn withheld(name: String, error: &ConfigError) -> Withheld {
 
 /// The name of the agent in a file that may be invalid.
 fn agent_name(path: &Path, text: &str) -> String {
+    if crate::yaml_depth::check(text).is_err() {
+        return file_stem(path);
+    }
     let file: Value = serde_yaml::from_str(text).unwrap_or_default();
     let name = file
         .get("metadata")
