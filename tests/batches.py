@@ -66,7 +66,7 @@ class Exchange(http.server.BaseHTTPRequestHandler):
         self.answer({"id": "c", "object": "chat.completion", "created": 1, "model": "m", "choices": [choice], "usage": usage})
 
     def answer(self, value):
-        body = json.dumps(value).encode()
+        body = json.dumps(value, indent=2).encode()
         self.send_response(200)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))

@@ -2,6 +2,7 @@
 
 use astromesh_core::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
+use lab::untidy;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -117,7 +118,7 @@ impl Mock {
             .collect();
         self.respond_to_list_with(vec![answer(
             200,
-            &json!({"object": "list", "data": data}).to_string(),
+            &untidy::json(&json!({"object": "list", "data": data})),
         )]);
     }
 

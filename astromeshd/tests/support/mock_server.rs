@@ -1,12 +1,13 @@
 //! An HTTP server with scripted responses that records its requests, and responses of a model.
 
-use astromesh_core::http::{Body, full};
+use astromesh_core::http::Body;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, Response};
 use hyper_util::rt::TokioIo;
+use lab::untidy;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -137,15 +138,17 @@ async fn answer(
 }
 
 pub(crate) fn reply(status: u16, kind: &str, body: impl Into<String>) -> Option<Response<Body>> {
+    let body: String = body.into();
     let answer = Response::builder()
         .status(status)
         .header("content-type", kind)
-        .body(full(body.into()));
+        .header("content-length", body.len())
+        .body(untidy::body(&body));
     Some(answer.unwrap())
 }
 
 pub(crate) fn reply_json(status: u16, body: &Value) -> Option<Response<Body>> {
-    reply(status, "application/json", body.to_string())
+    reply(status, "application/json", untidy::json(body))
 }
 
 /// A model response with `text`.
@@ -209,7 +212,7 @@ pub(crate) fn stream_response(text: &str, tools: &[(&str, Value)]) -> Option<Res
     chunks.push(last);
     let events: String = chunks
         .iter()
-        .map(|chunk| format!("data: {chunk}\n\n"))
+        .map(|chunk| format!("data: {}\n\n", untidy::json_line(chunk)))
         .collect();
     reply(
         200,

@@ -7,6 +7,7 @@ mod daemon_process;
 mod members;
 mod ollama;
 mod request_load;
+pub mod untidy;
 mod virtual_network;
 
 pub use daemon_process::{DaemonProcess, memory_bytes, program, spec, wrap};

@@ -4,11 +4,12 @@ mod answer;
 mod registry;
 mod store;
 
+use crate::untidy;
 use astromesh_core::http::outbound::OutboundClient;
-use astromesh_core::http::{Body, BoxError, full};
+use astromesh_core::http::{Body, BoxError};
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::{Bytes, Frame, Incoming};
+use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -366,9 +367,9 @@ fn missing(model: &str) -> Response<Body> {
 fn reply(status: u16, body: &Value) -> Response<Body> {
     let body = match body {
         Value::Null => String::new(),
-        body => body.to_string(),
+        body => untidy::json(body),
     };
-    let mut response = Response::new(full(body));
+    let mut response = Response::new(untidy::body(&body));
     *response.status_mut() = StatusCode::from_u16(status).unwrap();
     response
 }
@@ -395,7 +396,9 @@ where
         Some((lines.recv().await?, (lines, tasks)))
     });
     let lines = stream::once(async { first }).chain(rest);
-    let frames = lines.map(|line| Ok::<_, BoxError>(Frame::data(Bytes::from(format!("{line}\n")))));
+    let parts =
+        lines.flat_map(|line| stream::iter(untidy::parts(&(untidy::json_line(&line) + "\n"))));
+    let frames = parts.map(|part| Ok::<_, BoxError>(Frame::data(part)));
     Response::new(Body::new(StreamBody::new(frames)))
 }
 

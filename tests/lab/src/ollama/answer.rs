@@ -2,6 +2,7 @@
 
 use super::State;
 use super::store::full_name;
+use crate::untidy;
 use astromesh_core::http::{Body, BoxError};
 use futures_util::stream;
 use http_body_util::StreamBody;
@@ -36,7 +37,7 @@ pub(super) async fn chat(state: &State, model: &str, body: &Value) -> Response<B
     let chunk = |delta: Value, end: Value| {
         let choice = json!({"index": 0, "delta": delta, "finish_reason": end});
         let chunk = json!({"id": "c", "object": "chat.completion.chunk", "created": 1, "model": "m", "choices": [choice]});
-        format!("data: {chunk}\n\n")
+        format!("data: {}\n\n", untidy::json_line(&chunk))
     };
     let mut events: Vec<String> = words
         .into_iter()
