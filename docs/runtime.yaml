@@ -228,6 +228,8 @@ spec:
     channel_body_bytes: 1048576
     # Messages to channels that are being answered by callback. Further ones get 503.
     callbacks: 64
+    # Disk space
+    batch_disk_bytes: 10737418240
     # Time until a new connection sends something.
     first_byte_timeout: 5s
     # Time for the header of a request.

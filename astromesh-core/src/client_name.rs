@@ -16,6 +16,9 @@ use std::sync::Arc;
 /// Begins the name of a machine. Names of tokens have no colon.
 const MACHINE: &str = "machine:";
 
+/// Ends the name under which the batches of a client run.
+const BATCH: &str = "/batch";
+
 const NAME: HeaderName = HeaderName::from_static("x-astromesh-client-name");
 
 /// Open WebUI names its user here, percent-encoded. (`include_user_info_headers` in `backend/open_webui/utils/headers.py`)
@@ -65,6 +68,16 @@ impl ClientName {
     /// The people who write to this channel.
     pub fn of_channel(channel: &Label) -> Self {
         Self(format!("channel:{channel}").into())
+    }
+
+    /// The batches of this client. They count as a client of their own, so that its other requests do not queue behind them.
+    pub fn of_batches(&self) -> Self {
+        Self(format!("{self}{BATCH}").into())
+    }
+
+    /// Whether this is the name of a client's batches.
+    pub fn is_batch(&self) -> bool {
+        self.0.ends_with(BATCH)
     }
 
     /// The name that the first node has written into these headers. Nodes of earlier releases write none, so their clients are one.

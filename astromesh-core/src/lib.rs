@@ -12,6 +12,7 @@ pub mod text_file;
 
 pub mod api;
 pub mod arguments;
+pub mod batch_file;
 pub mod client_name;
 pub mod counters;
 pub mod event_splitter;
@@ -28,3 +29,4 @@ pub mod spreadsheet;
 pub mod sse;
 pub mod text;
 pub mod tombstones;
+mod yaml_depth;

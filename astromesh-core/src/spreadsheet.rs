@@ -1,5 +1,8 @@
 //! Tables for spreadsheets, as RFC 4180 describes them, with the line breaks of Unix.
 
+/// What a formula begins with.
+const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+
 /// Adds a line with these fields.
 pub fn add_line(table: &mut String, fields: &[String]) {
     let fields: Vec<String> = fields.iter().map(|text| field(text)).collect();
@@ -15,13 +18,22 @@ fn field(text: &str) -> String {
     }
 }
 
+/// Whether a spreadsheet program would run a cell with this text. A plain number is no formula.
+pub fn is_formula(text: &str) -> bool {
+    let text = text.trim();
+    let is_number = text.strip_prefix(['+', '-']).is_some_and(|digits| {
+        let is_digit = |byte: u8| byte.is_ascii_digit() || byte == b'.';
+        digits.bytes().all(is_digit) && digits.parse::<f64>().is_ok()
+    });
+    text.starts_with(FORMULA_SIGNS) && !is_number
+}
+
 /// Spreadsheet programs run a cell that begins like a formula, so an apostrophe marks it as text. In some countries, they begin a new cell
 /// at each semicolon, whatever the quotes say.
-pub fn as_text(text: &str) -> String {
+fn as_text(text: &str) -> String {
     let (mut safe, mut begins_cell) = (String::with_capacity(text.len() + 2), true);
     for character in text.chars() {
-        if begins_cell && matches!(character, '=' | '+' | '-' | '@' | '＝' | '＋' | '－' | '＠')
-        {
+        if begins_cell && FORMULA_SIGNS.contains(&character) {
             safe.push('\'');
         }
         let is_separator = matches!(character, ',' | ';' | '|' | '"');

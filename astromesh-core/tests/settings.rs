@@ -242,7 +242,7 @@ fn every_key_of_the_file_is_read() {
     node_first_byte_timeout: 7, node_idle_timeout: 8, node_answer_timeout: 9,
     first_byte_timeout: 1, headers_timeout: 2, body_timeout: 3, idle_timeout: 4,
     sessions: 11, session_messages: 12, session_bytes: 13, session_copies: 0, all_sessions_bytes: 14, session_timeout: 15,
-    channel_body_bytes: 16, callbacks: 17, stop_timeout: 18, stop_delay: 1ms}
+    channel_body_bytes: 16, callbacks: 17, batch_disk_bytes: 50000000000, stop_timeout: 18, stop_delay: 1ms}
   mesh: {enabled: true, node_name: ana, bind: '0.0.0.0:9000', advertise: 'http://ana:9000', seeds: [bob:8000, 'srv://_maia._tcp.mesh'], name_servers: [10.0.0.10],
     heartbeat_interval: 1m, gossip_interval: 0.2, gossip_fanout: 4, failure_timeout: 600ms, dead_timeout: 2s,
     stable_after: 1.5, expected_nodes: 3}
@@ -325,6 +325,7 @@ fn every_key_of_the_file_is_read() {
             session_timeout: Duration::from_secs(15),
             channel_body_bytes: 16,
             callbacks: 17,
+            batch_disk_bytes: 50_000_000_000,
             stop_timeout: Duration::from_secs(18),
             stop_delay: Duration::from_millis(1),
         }

@@ -1,10 +1,13 @@
-//! Lists of prompts are finished whatever machine fails, and belong to their clients.
+//! Batches are finished whatever machine fails, and belong to their clients.
+
+mod files;
+mod servers;
 
 use crate::support::mock_server::{MockServer, reply, reply_json, text_response};
 use crate::support::{
     QUICK, client, folder_with_agent, kill_and_wait, post_with, settings_with, wait_for_members,
 };
-use astromesh_core::http::{Answer, empty};
+use astromesh_core::http::{Answer, empty, full};
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request};
@@ -12,11 +15,15 @@ use lab::{PATIENCE, within};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use tempfile::TempDir;
 
 /// What all nodes have in common.
 struct Mesh {
     model: MockServer,
+    /// The provider for `model`, and further settings, in YAML.
+    provider: String,
+    spec: String,
     keys: Keys,
     /// No node needs an agent.
     agents: TempDir,
@@ -25,6 +32,8 @@ struct Mesh {
 impl Mesh {
     fn new(model: MockServer) -> Self {
         Self {
+            provider: format!("{{name: p, base_url: '{}', models: [m]}}", model.url("/v1")),
+            spec: String::new(),
             model,
             keys: Key::generate().into(),
             agents: folder_with_agent("ana", "model: {primary: {provider: p, model: m}}"),
@@ -34,9 +43,9 @@ impl Mesh {
     /// Starts a node that keeps its lists in `home`.
     async fn start(&self, name: &str, home: &TempDir, seeds: &[&Daemon]) -> Daemon {
         let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
-        let (model, seeds) = (self.model.url("/v1"), seeds.join(", "));
+        let (provider, more, seeds) = (&self.provider, &self.spec, seeds.join(", "));
         let spec = format!(
-            "providers: [{{name: p, base_url: '{model}', models: [m]}}]\nmesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}"
+            "providers: [{provider}]\n{more}\nmesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}"
         );
         let variables = [("ASTROMESH_KEY", &*self.keys.expose())];
         let mut settings = settings_with(&self.agents, name, &spec, &variables);
@@ -60,42 +69,46 @@ impl Mesh {
         client().send_request(&node.url(), request).await.unwrap()
     }
 
+    async fn post_form(&self, name: &str, node: &Daemon, form: Vec<u8>) -> Answer {
+        let mut request = Request::post("/v1/files").body(full(form)).unwrap();
+        *request.headers_mut() = self.headers(name);
+        let kind = HeaderValue::from_static("multipart/form-data; boundary=x");
+        request.headers_mut().insert(CONTENT_TYPE, kind);
+        client().send_request(&node.url(), request).await.unwrap()
+    }
+
     /// Uploads this text as a file, and returns its id.
     async fn upload(&self, name: &str, node: &Daemon, text: &str) -> String {
-        let disposition = "Content-Disposition: form-data; name=";
-        let form = format!(
-            "--x\r\n{disposition}\"purpose\"\r\n\r\nbatch\r\n--x\r\n{disposition}\"file\"; filename=\"a\"\r\n\r\n{text}\r\n--x--\r\n"
-        );
-        let mut headers = self.headers(name);
-        let kind = HeaderValue::from_static("multipart/form-data; boundary=x");
-        headers.insert(CONTENT_TYPE, kind);
-        let file = post_with(&node.url(), "/v1/files", &form, headers).await;
-        assert_eq!(file.status, 200, "{}", file.detail());
-        file.json::<Value>().unwrap()["id"]
-            .as_str()
-            .unwrap()
-            .to_owned()
+        id_in(&self.post_form(name, node, form("", text.as_bytes())).await)
+    }
+
+    /// Creates a batch, and returns its id.
+    async fn create(&self, name: &str, node: &Daemon, batch: &Value) -> String {
+        let batch = batch.to_string();
+        id_in(&post_with(&node.url(), "/v1/batches", &batch, self.headers(name)).await)
     }
 
     /// Hands in this number of prompts, and returns the id of the batch.
-    async fn hand_in(&self, name: &str, node: &Daemon, lines: usize) -> String {
-        let lines = (0..lines).map(|line| {
-            let body = json!({"model": "m", "messages": [{"role": "user", "content": line}]});
-            let url = "/v1/chat/completions";
-            json!({"custom_id": line.to_string(), "method": "POST", "url": url, "body": body})
-                .to_string()
-        });
-        let file = self
-            .upload(name, node, &lines.collect::<Vec<_>>().join("\n"))
-            .await;
+    async fn hand_in(&self, name: &str, node: &Daemon, count: usize) -> String {
+        let file = self.upload(name, node, &requests(count)).await;
         let batch = json!({"input_file_id": file, "endpoint": "/v1/chat/completions"});
-        let batch = batch.to_string();
-        let batch = post_with(&node.url(), "/v1/batches", &batch, self.headers(name)).await;
-        assert_eq!(batch.status, 200, "{}", batch.detail());
-        batch.json::<Value>().unwrap()["id"]
-            .as_str()
-            .unwrap()
-            .to_owned()
+        self.create(name, node, &batch).await
+    }
+
+    /// Sends a background request, and returns its completed response.
+    async fn respond_in_background(&self, node: &Daemon, body: &str) -> Value {
+        let begun = post_with(&node.url(), "/v1/responses", body, self.headers("ana")).await;
+        let (path, mut response) = (format!("/v1/responses/{}", id_in(&begun)), Value::Null);
+        within(PATIENCE, "the response is completed", async || {
+            response = self
+                .call("ana", node, Method::GET, &path)
+                .await
+                .json()
+                .unwrap();
+            response["status"] == "completed"
+        })
+        .await;
+        response
     }
 
     async fn wait_until_completed(&self, name: &str, node: &Daemon, batch: &str) -> Value {
@@ -118,6 +131,45 @@ impl Mesh {
         assert_eq!(answer.status, 200, "{}", answer.detail());
         String::from_utf8(answer.body).unwrap()
     }
+}
+
+/// This number of requests, each on a line. The prompt of each is its number.
+fn requests(count: usize) -> String {
+    let requests = (0..count).map(|number| {
+        let body = json!({"model": "m", "messages": [{"role": "user", "content": number}]});
+        let (id, url) = (number.to_string(), "/v1/chat/completions");
+        json!({"custom_id": id, "method": "POST", "url": url, "body": body}).to_string()
+    });
+    requests.collect::<Vec<_>>().join("\n")
+}
+
+/// The form of an upload, after the fields in `before`.
+fn form(before: &str, file: &[u8]) -> Vec<u8> {
+    let disposition = "Content-Disposition: form-data; name=";
+    let head = format!(
+        "{before}--x\r\n{disposition}\"purpose\"\r\n\r\nbatch\r\n--x\r\n{disposition}\"file\"; filename=\"a\"\r\n\r\n"
+    );
+    [head.as_bytes(), file, b"\r\n--x--\r\n"].concat()
+}
+
+fn id_in(answer: &Answer) -> String {
+    assert_eq!(answer.status, 200, "{}", answer.detail());
+    let object: Value = answer.json().unwrap();
+    object["id"].as_str().unwrap().to_owned()
+}
+
+fn lines_of(file: &str) -> Vec<Value> {
+    let lines = file.lines();
+    lines
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+/// The file in which the node `name` stores the results of a batch.
+fn results_file(home: &TempDir, name: &str, batch: &str) -> PathBuf {
+    let id = batch.trim_start_matches("batch_");
+    home.path()
+        .join(format!("node-{name}/batches/{id}/results"))
 }
 
 #[tokio::test]

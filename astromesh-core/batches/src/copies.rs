@@ -55,12 +55,14 @@ impl Batches {
             }
             NodeCall::Lines { list } => ok(body_of_file(self.store.open_lines(list)?)),
             NodeCall::Results { list, lines } => {
-                let places = {
+                let (places, mut file) = {
                     let lists = self.lists.lock();
-                    let list = lists.get(&list).ok_or(io::ErrorKind::NotFound)?;
-                    list.index.places(lines.into_iter())
+                    let index = &lists.get(&list).ok_or(io::ErrorKind::NotFound)?.index;
+                    (
+                        index.places(lines.into_iter()),
+                        self.store.open_results(list)?,
+                    )
                 };
-                let mut file = self.store.open_results(list)?;
                 ok(body_of_texts(places.into_iter().map(move |place| {
                     let result = read_result(&mut file, place)?;
                     let mut line = serde_json::to_vec(&result)?;
@@ -99,10 +101,14 @@ impl Batches {
         terms: &Terms,
         from: KeeperId,
     ) -> io::Result<()> {
+        if self.is_over_disk_limit() {
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        }
         let answer = self.nodes.call(from, &NodeCall::Head { list: id }).await;
         let answer = answer.ok_or(io::ErrorKind::NotConnected)?;
         let head = read_bounded(answer.into_body(), MAX_HEAD_BYTES).await;
-        let head: Head = serde_json::from_slice(&head.map_err(io::Error::other)?)?;
+        let mut head: Head = serde_json::from_slice(&head.map_err(io::Error::other)?)?;
+        head.is_local = false;
         if head.terms != *terms {
             return Err(io::ErrorKind::InvalidData.into());
         }
@@ -136,10 +142,12 @@ impl Batches {
         lines: Vec<u32>,
         from: KeeperId,
     ) {
-        let answer = self
-            .nodes
-            .call(from, &NodeCall::Results { list, lines })
-            .await;
+        let answer = if self.is_over_disk_limit() {
+            None
+        } else {
+            let call = NodeCall::Results { list, lines };
+            self.nodes.call(from, &call).await
+        };
         let results = match answer {
             Some(answer) => read_results(answer.into_body()).await,
             None => Vec::new(),

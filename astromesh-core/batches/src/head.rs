@@ -1,5 +1,6 @@
 //! What never changes about a list: whose it is, when it ends, and what its client wants.
 
+use astromesh_core::batch_file::LineError;
 use astromesh_core::client_name::ClientName;
 use maia::UnixTime;
 use maia::jobs::{KeeperId, ListId, Terms};
@@ -19,6 +20,9 @@ pub(crate) struct Head {
     /// In unix seconds.
     pub(crate) created: u64,
     pub(crate) kind: Kind,
+    /// Whether its client is a program on this machine, which may use all model servers here. A replica never has this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_local: bool,
 }
 
 /// What a list is for its client.
@@ -39,6 +43,9 @@ pub(crate) enum Kind {
         metadata: Option<Map<String, Value>>,
         /// Why no line is run.
         errors: Vec<LineError>,
+        /// How long the output file and the error file are kept after the batch has ended.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        output_seconds: Option<u64>,
     },
     /// One request whose client does not wait.
     Response { model: String },
@@ -48,16 +55,6 @@ pub(crate) enum Kind {
         /// The text of the [`SessionOwner`](astromesh_core::session_owner::SessionOwner).
         session_owner: Option<String>,
     },
-}
-
-/// Why a line cannot be run.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct LineError {
-    pub(crate) code: String,
-    /// The number of the line in the file, from 1 on. `None`: the whole file is at fault.
-    pub(crate) line: Option<u32>,
-    pub(crate) message: String,
-    pub(crate) param: Option<String>,
 }
 
 /// The current time, in unix seconds.
@@ -92,6 +89,7 @@ impl Head {
             owner,
             created: now(),
             kind,
+            is_local: false,
         }
     }
 
@@ -101,6 +99,7 @@ impl Head {
             terms,
             owner: ClientName::default(),
             created: 0,
+            is_local: false,
             kind: Kind::File {
                 name: String::new(),
                 purpose: String::new(),

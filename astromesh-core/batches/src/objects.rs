@@ -1,9 +1,11 @@
 //! Files and batches as OpenAI's clients know them.
 
-use crate::head::{Head, Kind, LineError, PublicId};
+use crate::head::{Head, Kind, PublicId};
 use crate::nodes::{ListSummary, NodeCall};
+use crate::result_files::ResultFile;
 use crate::{Batches, KEEPERS};
 use astromesh_core::api::BatchStatus;
+use astromesh_core::batch_file::LineError;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{Response, json};
 use hyper::StatusCode;
@@ -22,7 +24,9 @@ impl Batches {
                 batch,
                 are_failures,
             } => self.results_object(batch, are_failures)?,
-            PublicId::Response(list) | PublicId::Run(list) => self.background_object(list)?,
+            PublicId::Response(list) | PublicId::Run(list) => {
+                return Some(json(StatusCode::OK, &self.background_object(list)?));
+            }
             PublicId::File(list) | PublicId::Batch(list) => self.summary(list)?.object,
         };
         Some(json(StatusCode::OK, &object))
@@ -86,7 +90,7 @@ impl Batches {
         let (head, last_at) = {
             let lists = self.lists.lock();
             let list = lists.get(&id)?;
-            (Arc::clone(&list.head), list.index.last_at)
+            (Arc::clone(&list.head), list.ended_at())
         };
         let object = match &head.kind {
             Kind::File {
@@ -118,7 +122,11 @@ impl Batches {
 
     /// Describes the output file of a batch, or the file with its errors.
     fn results_object(&self, batch: ListId, are_failures: bool) -> Option<Value> {
-        let head = self.summary(batch)?.head;
+        let lifetime = self.lifetime(ResultFile {
+            batch,
+            are_failures,
+        })?;
+        let head = self.head(batch)?;
         let id = PublicId::of_results(batch, are_failures);
         let bytes = self
             .lists
@@ -127,7 +135,10 @@ impl Batches {
             .index
             .output_bytes(are_failures);
         let name = format!("{id}.jsonl");
-        Some(file_object(&head, &id, &name, "batch_output", bytes))
+        let mut file = file_object(&head, &id, &name, "batch_output", bytes);
+        file["created_at"] = lifetime.created.into();
+        file["expires_at"] = lifetime.expires.into();
+        Some(file)
     }
 }
 
@@ -157,12 +168,13 @@ fn batch_object(
         window,
         metadata,
         errors,
+        ..
     } = &head.kind
     else {
         return Value::Null;
     };
     let lines = head.terms.lines;
-    let ended_at = |wanted: &str| (status == wanted).then_some(last_at.max(head.created));
+    let ended_at = |wanted: &str| (status == wanted).then_some(last_at);
     let results = |count: u32, are_failures| {
         let is_there = !matches!(status, "in_progress" | "finalizing") && count > 0;
         is_there.then(|| PublicId::of_results(id, are_failures))

@@ -73,6 +73,7 @@ impl Batches {
     }
 
     fn write(&self, id: ListId, results: &[StoredResult]) -> io::Result<()> {
+        let _writing = self.writing.lock();
         let length = self.lists.lock().get(&id).map(|list| list.index.length);
         // It may be removed meanwhile.
         let Some(length) = length else {

@@ -86,6 +86,8 @@ limits! {
     channel_body_bytes: usize = MIB;
     /// Messages to channels that are being answered by callback. Further ones get 503.
     callbacks: usize = 64;
+    /// Disk space for batches, their files and background requests. Above it, new ones get 507, and this node runs none.
+    batch_disk_bytes: u64 = 10 * 1_024 * MIB as u64;
 
     times:
 
@@ -165,6 +167,7 @@ impl HttpLimits {
         {
             let (min, max) = match name.as_str() {
                 "queued_requests" => (0, MAX),
+                "batch_disk_bytes" => (1, u128::from(u64::MAX)),
                 // Each answer waits for them.
                 "session_copies" => (0, 8),
                 // The HTTP library reads at least 8 KiB at a time.

@@ -46,6 +46,8 @@ pub(crate) struct NoAnswer {
     pub(crate) response: Response,
     /// A text that continues after the name of the provider.
     pub(crate) reason: String,
+    /// Whether the server failed after it had accepted the request, which may be the reason.
+    pub(crate) may_be_at_fault: bool,
 }
 
 impl NoAnswer {
@@ -54,6 +56,7 @@ impl NoAnswer {
             now,
             response: Response::default(),
             reason,
+            may_be_at_fault: false,
         }
     }
 
@@ -65,6 +68,7 @@ impl NoAnswer {
             now: Now::NextOrDeliver,
             response,
             reason: String::new(),
+            may_be_at_fault: false,
         }
     }
 }
@@ -172,7 +176,11 @@ impl Provider {
         in_flight: RequestGuard,
     ) -> Result<Response, NoAnswer> {
         let start = Instant::now();
-        let patience = client.first_byte_timeout.saturating_sub(*queued);
+        let mut patience = client.first_byte_timeout.saturating_sub(*queued);
+        if model_use.client.is_batch() {
+            // A batch asks again, so its request need not begin when little time is left for the answer.
+            patience /= 2;
+        }
         let slot = self.slot(request, model_use, patience).await;
         let now = Instant::now();
         *queued += now - start;
@@ -243,10 +251,15 @@ impl Provider {
             Now::OneMore if has_failed => Now::Next,
             now => now,
         };
+        let may_be_at_fault = matches!(
+            ending,
+            Ending::Broken | Ending::Answer(StatusCode::INTERNAL_SERVER_ERROR, ..)
+        );
         Err(NoAnswer {
             now,
             response,
             reason,
+            may_be_at_fault,
         })
     }
 

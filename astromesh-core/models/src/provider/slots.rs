@@ -57,7 +57,7 @@ struct Known {
     asked: Option<Instant>,
     told: Option<usize>,
     first_client: Option<ClientName>,
-    /// Whether several clients use the server.
+    /// Whether several clients use the server, or a batch uses an Ollama server.
     is_shared: bool,
     places: HashMap<Key, Arc<Places>>,
 }
@@ -116,7 +116,9 @@ impl Slots {
         let mut known = self.known.lock();
         let is_other =
             !is_batch && known.first_client.get_or_insert_with(|| client.clone()) != client;
-        if is_other && !known.is_shared {
+        // A batch keeps the server full for hours, and its requests would time out in Ollama's queue.
+        let fills_queue = !is_batch && client.is_batch() && queue == Queue::ForEachModel;
+        if (is_other || fills_queue) && !known.is_shared {
             known.is_shared = true;
             if self.parallel.or(known.told).is_none() {
                 known.begin_again(self.number(queue, &known), Some(Search::default()));

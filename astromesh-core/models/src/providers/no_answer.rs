@@ -6,7 +6,7 @@ use crate::provider::Provider;
 use crate::provider::open_request::NoAnswer;
 use crate::request::Wanted;
 use crate::{ApiFormat, ModelRequest};
-use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER};
+use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::{Response, forbid_retry, header_text};
 use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue};
@@ -35,6 +35,8 @@ pub(crate) struct Obstacles {
     has_unnamed_ollama: bool,
     /// How many servers broke off when they got the request, on all nodes.
     broken: u32,
+    /// Whether a server has answered 500, or has broken off for other requests as well.
+    has_server_error: bool,
 }
 
 impl Obstacles {
@@ -81,7 +83,10 @@ impl Obstacles {
                     self.refusal = Some(with_provider(name, response));
                 }
             }
-            Now::Next => self.add_failure(format!("{name} {reason}")),
+            Now::Next => {
+                self.has_server_error |= answer.may_be_at_fault;
+                self.add_failure(format!("{name} {reason}"));
+            }
             Now::OneMore => {
                 self.broken = self.broken.saturating_add(1);
                 self.add_failure(format!("{name} {reason}"));
@@ -139,6 +144,10 @@ impl Obstacles {
             if self.broken > 0 {
                 let broken = HeaderValue::from(self.broken);
                 response.headers_mut().insert(BROKEN_HEADER, broken);
+            }
+            if self.has_server_error {
+                let headers = response.headers_mut();
+                headers.insert(SERVER_ERROR_HEADER, HeaderValue::from_static("true"));
             }
             return response;
         }

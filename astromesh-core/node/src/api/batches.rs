@@ -3,7 +3,7 @@
 use crate::api::call::{Call, HandlerResult};
 use crate::api::models;
 use crate::app::App;
-use astromesh_batches::{BackgroundRun, Batches, RunRequest};
+use astromesh_batches::{BackgroundRun, Batches, RunOptions, RunRequest};
 use astromesh_core::api::BatchStatus;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{Response, common_error, error_response};
@@ -46,7 +46,7 @@ pub(crate) async fn open(models: &Arc<Models>) -> Option<Arc<Batches>> {
     opened.await.ok().flatten()
 }
 
-/// Runs a line like a request of a program on this node. If its client is revoked, the rest of the batch fails.
+/// Runs a request of a batch with the rights of its client. If its client is revoked, the rest of the batch fails.
 pub(crate) fn runner(app: &Arc<App>) -> RunRequest {
     let app = Arc::clone(app);
     Arc::new(move |mut request| {
@@ -69,12 +69,14 @@ pub(crate) fn runner(app: &Arc<App>) -> RunRequest {
                     .run_in_background(&agent, id, may_have_begun, request)
                     .await;
             }
+            let options: RunOptions = request.extensions_mut().remove().unwrap_or_default();
             let sender = Sender {
                 origin: RequestOrigin::Client,
                 address: Some(HeaderValue::from_static("127.0.0.1")),
-                is_local: false,
+                is_local: options.is_local,
                 may_run_agents: false,
-                may_wake: false,
+                is_background: true,
+                may_continue: options.has_reader,
             };
             let answer = models::serve(&app, sender, request).await;
             answer.unwrap_or_else(|refusal| refusal)
@@ -97,7 +99,10 @@ pub(crate) async fn begin_run(app: &Arc<App>, agent: &Label, request: Request<By
 pub(crate) async fn files_and_batches(call: Call<'_>) -> HandlerResult {
     let missing = || common_error(StatusCode::SERVICE_UNAVAILABLE, NO_FOLDER);
     let batches = call.app.batches.as_ref().ok_or_else(missing)?;
-    Ok(batches.answer(call.request, runner(call.app)).await)
+    let is_node = call.app.router.origin(call.headers()).is_node();
+    let is_local = !is_node && call.client.is_local(call.headers());
+    let run = runner(call.app);
+    Ok(batches.answer(call.request, is_local, run).await)
 }
 
 /// The lists that are not finished, for people. Slow nodes are left out.

@@ -2,8 +2,8 @@
 
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
-use astromesh_batches::is_background;
 use astromesh_core::api::ModelList;
+use astromesh_core::batch_file::BodyFields;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
@@ -24,7 +24,8 @@ pub(crate) async fn infer(call: Call<'_>) -> HandlerResult {
         address: Some(call.client.header_value.clone()),
         is_local: !origin.is_node() && call.client.is_local(call.headers()),
         may_run_agents: call.may_run_agents && origin == RequestOrigin::Client,
-        may_wake: true,
+        is_background: false,
+        may_continue: true,
     };
     serve(call.app, sender, call.request).await
 }
@@ -62,13 +63,14 @@ pub(crate) async fn serve(app: &Arc<App>, sender: Sender, request: Request<Body>
     if call.request.api == ModelApi::Responses
         && call.sender.origin == RequestOrigin::Client
         && let Some(batches) = &app.batches
-        && is_background(&call.request.body)
+        && BodyFields::of(&call.request.body).is_background()
     {
         // A node that has just started may not have the lists of its model servers yet.
         app.models.providers().refresh().await;
         if call.is_known() {
             let owner = ClientName::of_request(&call.head.headers);
-            return Ok(batches.begin_response(owner, &call.request.body).await);
+            let (is_local, body) = (call.sender.is_local, &call.request.body);
+            return Ok(batches.begin_response(owner, is_local, body).await);
         }
     }
     if let Some(response) = app.copies.answer_stop(&call).await {

@@ -1,0 +1,199 @@
+//! Sends one request of a batch until it has a result, and decides what each response means.
+
+use crate::RunRequest;
+use crate::event_log::EventLog;
+use crate::json_text::{on_one_line, raw};
+use crate::throttle::{Throttle, Turn};
+use crate::whole_answer::{StreamError, assemble, streamed_request};
+use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
+use astromesh_core::batch_file::BodyFields;
+use astromesh_core::http::response::{Response, is_event_stream};
+use astromesh_core::http::{chain, full, read_bounded};
+use astromesh_core::model_api::ModelApi;
+use astromesh_core::text::excerpt;
+use astromesh_core::text_file::plain_json;
+use hyper::body::Bytes;
+use hyper::header::RETRY_AFTER;
+use hyper::{HeaderMap, Request};
+use serde_json::value::RawValue;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The longest answer.
+const MAX_ANSWER_BYTES: usize = 32 * 1_024 * 1_024;
+
+/// After so many server errors or broken connections, a request has failed. All attempts but the first run alone.
+const MAX_FAILURES: usize = 2;
+
+/// After so many timeouts while it ran alone, a request has failed. Each attempt may cost money.
+const MAX_TIMEOUTS: usize = 2;
+
+/// How long a request waits for a server: as long as OpenAI's batches take at most.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// The status and the body of a response, or why there is none.
+pub(crate) type Outcome = Result<(u16, Box<RawValue>), String>;
+
+/// A request, and what is needed to send it.
+pub(crate) struct Attempts<'a> {
+    pub(crate) request: Request<Bytes>,
+    /// The throttle of its model. `None` for a run of an agent.
+    pub(crate) throttle: Option<&'a Throttle>,
+    /// Gets the events if the client wants a stream.
+    pub(crate) log: Option<&'a EventLog>,
+    /// After such a silence, a node gives up a stream.
+    pub(crate) idle_timeout: Duration,
+    pub(crate) run: &'a RunRequest,
+}
+
+/// What a response means for its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Final,
+    /// The server may have failed because of this request.
+    Failed,
+    /// The answer has not begun in time. The request may have waited in the server's queue.
+    TimedOut,
+    /// No server can take it now.
+    Delayed,
+}
+
+impl Verdict {
+    fn of_model(status: u16, headers: &HeaderMap) -> Self {
+        let has = |name| headers.contains_key(name);
+        match status {
+            // The server says it. Otherwise no server has the model now, and it was there when the batch began.
+            404 if has(PROVIDER_HEADER) => Self::Final,
+            503 if has(BROKEN_HEADER) || has(SERVER_ERROR_HEADER) => Self::Failed,
+            404 | 408 | 409 | 425 | 429 | 503 => Self::Delayed,
+            504 => Self::TimedOut,
+            500.. => Self::Failed,
+            _ => Self::Final,
+        }
+    }
+
+    fn of_agent(status: u16) -> Self {
+        match status {
+            404 | 429 | 503 => Self::Delayed,
+            // An agent may have acted. Where it may run twice, it has done so.
+            _ => Self::Final,
+        }
+    }
+}
+
+impl Attempts<'_> {
+    /// Sends the request until it has a result.
+    pub(crate) async fn run(&self) -> Outcome {
+        let (begin, mut pause) = (Instant::now(), FIRST_PAUSE);
+        let (mut failures, mut timeouts) = (0, 0);
+        let body = self.request.body();
+        let may_run_twice = !BodyFields::of(body).has_acting_tools();
+        let api = self.api().filter(|_| self.log.is_none());
+        let mut streamed = api.and_then(|api| streamed_request(api, body));
+        loop {
+            let turn = match self.throttle {
+                Some(throttle) => Some(throttle.turn(failures > 0).await),
+                None => None,
+            };
+            let sent = streamed.as_ref().unwrap_or(body).clone();
+            let response = (self.run)(self.request.clone().map(|_| full(sent))).await;
+            let wanted = retry_after(response.headers());
+            let (verdict, outcome) = self.read(response).await;
+            if refuses_stream(&outcome) && streamed.take().is_some() {
+                continue;
+            }
+            let is_final = match verdict {
+                Verdict::Final => {
+                    turn.as_ref().inspect(|turn| turn.answered());
+                    true
+                }
+                Verdict::Failed => {
+                    failures += 1;
+                    let is_final = failures >= MAX_FAILURES || !may_run_twice;
+                    turn.iter().filter(|_| is_final).for_each(Turn::failed);
+                    is_final
+                }
+                Verdict::TimedOut => {
+                    timeouts += usize::from(turn.as_ref().is_none_or(Turn::is_alone));
+                    turn.as_ref().inspect(|turn| turn.timed_out());
+                    timeouts >= MAX_TIMEOUTS || !may_run_twice
+                }
+                Verdict::Delayed => false,
+            };
+            if is_final || begin.elapsed() > RETRY_TIMEOUT {
+                return outcome.map(|(status, body)| (status, on_one_line(body)));
+            }
+            drop(turn);
+            sleep(wanted.unwrap_or(pause).min(LONGEST_PAUSE)).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// `None` for a run of an agent.
+    fn api(&self) -> Option<ModelApi> {
+        ModelApi::at(self.request.uri().path())
+    }
+
+    async fn read(&self, response: Response) -> (Verdict, Outcome) {
+        let (head, body) = response.into_parts();
+        let (status, start) = (head.status.as_u16(), Instant::now());
+        let judge = |status| match self.api() {
+            Some(_) => Verdict::of_model(status, &head.headers),
+            None => Verdict::of_agent(status),
+        };
+        let is_stream = head.status.is_success() && is_event_stream(&head.headers);
+        let body = match (self.api().filter(|_| is_stream), self.log) {
+            (Some(_), Some(log)) => {
+                let answer = log.read(body, MAX_ANSWER_BYTES).await;
+                let answer = answer.as_ref().map(raw);
+                answer.ok_or_else(|| "the answer has broken off".to_owned())
+            }
+            (Some(api), None) => match assemble(api, body, MAX_ANSWER_BYTES).await {
+                Ok(answer) => Ok(answer),
+                Err(StreamError::Reported(status, error)) => {
+                    return (judge(status), Ok((status, error)));
+                }
+                // Some servers send the headers at once, and then queue the request.
+                Err(StreamError::Silent(reason)) if start.elapsed() >= self.idle_timeout => {
+                    return (Verdict::TimedOut, Err(reason));
+                }
+                Err(StreamError::Silent(reason) | StreamError::Broken(reason)) => Err(reason),
+            },
+            (None, _) => {
+                let body = read_bounded(body, MAX_ANSWER_BYTES).await;
+                body.map_err(|error| chain(&error)).and_then(parse)
+            }
+        };
+        match (judge(status), body) {
+            (Verdict::Final, Err(reason)) if head.status.is_success() => {
+                (Verdict::Failed, Err(reason))
+            }
+            (verdict, body) => (verdict, body.map(|body| (status, body))),
+        }
+    }
+}
+
+fn parse(body: Bytes) -> Result<Box<RawValue>, String> {
+    let body = plain_json(body);
+    // A limit on tokens can end an answer within a character.
+    let text = String::from_utf8_lossy(&body);
+    serde_json::from_str(&text).map_err(|_| format!("the answer is not JSON: {}", excerpt(&text)))
+}
+
+/// Whether the server may answer the request without a stream. Some models and options have none.
+fn refuses_stream(outcome: &Outcome) -> bool {
+    let names_stream = |error: &RawValue| {
+        let text = error.get().to_lowercase();
+        let mut words = text.split(|letter: char| !letter.is_alphabetic());
+        words.any(|word| word.starts_with("stream"))
+    };
+    matches!(outcome, Ok((400 | 403 | 422, error)) if names_stream(error))
+}
+
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let seconds = headers.get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_secs(seconds).max(FIRST_PAUSE))
+}

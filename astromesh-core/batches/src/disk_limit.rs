@@ -1,0 +1,74 @@
+//! The limit on the disk space of batches, their files and background requests: `spec.limits.batch_disk_bytes`.
+
+use crate::head::{Kind, PublicId};
+use crate::rejection::{Rejection, reject};
+use crate::{Batches, List};
+use hyper::StatusCode;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// What the folder and the small files of a batch take.
+const FOLDER_BYTES: u64 = 16 * 1_024;
+
+/// Disk space for a file that is being written. It is released when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Reservation<'a> {
+    all: &'a AtomicU64,
+    bytes: u64,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.all.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Batches {
+    /// Reserves disk space for a new file with this length.
+    pub(crate) fn reserve(&self, bytes: u64) -> Result<Reservation<'_>, Rejection> {
+        let bytes = bytes + FOLDER_BYTES;
+        let all = &self.reserved_bytes;
+        let others = all.fetch_add(bytes, Ordering::Relaxed);
+        let reservation = Reservation { all, bytes };
+        let (used, limit) = (self.used_bytes() + others, self.disk_limit());
+        if used + bytes < limit {
+            return Ok(reservation);
+        }
+        let reason = format!(
+            "the batches and files on this node take {used} of {limit} bytes, which leaves no room for {bytes} more: delete some, or raise spec.limits.batch_disk_bytes"
+        );
+        Err(reject(StatusCode::INSUFFICIENT_STORAGE, reason))
+    }
+
+    /// Whether results and replicas of other nodes have filled the space. Logs when that begins.
+    pub(crate) fn is_over_disk_limit(&self) -> bool {
+        let is_over = self.used_bytes() >= self.disk_limit();
+        let was_over = self.was_over_disk_limit.swap(is_over, Ordering::Relaxed);
+        if is_over && !was_over {
+            log::warn!(
+                "this node runs no batches, because they have reached spec.limits.batch_disk_bytes: delete some, or raise the limit"
+            );
+        }
+        is_over
+    }
+
+    fn disk_limit(&self) -> u64 {
+        self.nodes.router.settings.limits.batch_disk_bytes
+    }
+
+    fn used_bytes(&self) -> u64 {
+        let lists = self.lists.lock();
+        // A batch shares its requests with its input file, as long as that exists.
+        let is_shared = |list: &List| {
+            let Kind::Batch { input_file, .. } = &list.head.kind else {
+                return false;
+            };
+            let file = PublicId::parse(input_file).and_then(|file| lists.get(&file.list()));
+            file.is_some_and(|file| file.input_bytes > 0)
+        };
+        let bytes = |list: &List| {
+            let input = if is_shared(list) { 0 } else { list.input_bytes };
+            FOLDER_BYTES + input + list.index.length
+        };
+        lists.values().map(bytes).sum()
+    }
+}

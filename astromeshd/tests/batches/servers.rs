@@ -1,0 +1,225 @@
+//! Batches get their answers from ordinary model servers: untidy ones, slow ones, and those that a request breaks.
+
+use super::{Mesh, lines_of};
+use crate::support::mock_server::{
+    MockServer, ReceivedRequest, reply, reply_json, stream_response, text_response,
+};
+use crate::support::model_servers::ModelServer;
+use crate::support::{kill_and_wait, post_with};
+use astromesh_core::http::{Body, BoxError};
+use futures_util::stream;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use serde_json::{Value, json};
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+fn prompt(request: &ReceivedRequest) -> u64 {
+    request.json()["messages"][0]["content"].as_u64().unwrap()
+}
+
+#[tokio::test]
+async fn indented_answers_that_an_earlier_release_has_stored_are_recovered() {
+    let mesh = Mesh::new(MockServer::new(|_, _| text_response("yes")).await);
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 3).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    let output = mesh.output("ana", &node, &state).await;
+    assert_eq!(lines_of(&output).len(), 3);
+    kill_and_wait(node).await;
+
+    let file = super::results_file(&home, "desk", &batch);
+    let stored = fs::read_to_string(&file).unwrap();
+    assert!(stored.contains(r#""body":{""#), "{stored}");
+    fs::write(&file, stored.replace(r#""body":{""#, "\"body\":{\n  \"")).unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(mesh.output("ana", &node, &state).await, output);
+    assert_eq!(mesh.model.requests().len(), 3);
+    node.kill().await;
+}
+
+#[tokio::test]
+async fn an_answer_goes_on_while_tokens_come() {
+    // Without a stream, the answer takes longer than the node waits.
+    let model = MockServer::new(|request, _| {
+        let done = json!({"type": "response.completed", "response": {"status": "completed", "output": ["done"]}});
+        match (request.json()["stream"] == true, &*request.path) {
+            (false, _) => None,
+            (true, "/v1/responses") => reply(200, "text/event-stream", format!("data: {done}\n\n")),
+            (true, _) => stream_response("a löng answer", &[]),
+        }
+    });
+    let mesh = Mesh::new(model.await);
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 1).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    let line = lines_of(&mesh.output("ana", &node, &state).await).remove(0);
+    let answer = &line["response"]["body"];
+    assert_eq!(answer["object"], "chat.completion");
+    assert_eq!(answer["choices"][0]["message"]["content"], "a löng answer");
+    assert_eq!(answer["usage"]["total_tokens"], 12);
+    let body = r#"{"model": "m", "input": "a", "background": true}"#;
+    assert_eq!(
+        mesh.respond_in_background(&node, body).await["output"],
+        json!(["done"])
+    );
+    node.kill().await;
+}
+
+#[tokio::test]
+async fn a_server_that_refuses_streams_gets_the_request_as_it_is() {
+    let model = MockServer::new(|request, _| {
+        if request.json()["stream"] == true {
+            return reply_json(
+                400,
+                &json!({"error": {"message": "cannot stream this model"}}),
+            );
+        }
+        text_response("yes")
+    });
+    let mesh = Mesh::new(model.await);
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 1).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(state["request_counts"]["completed"], 1);
+    node.kill().await;
+}
+
+#[tokio::test]
+async fn a_background_request_keeps_the_order_of_its_keys() {
+    let model = MockServer::new(|_, _| reply_json(200, &json!({"status": "completed"})));
+    let mesh = Mesh::new(model.await);
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let schema = r#"{"reasoning": 1.50, "confidence": {}, "answer": {}}"#;
+    let body =
+        format!("{{\"model\": \"m\", \"background\": true, \"text\": {{\n\"schema\": {schema}}}}}");
+    mesh.respond_in_background(&node, &body).await;
+    let sent = mesh.model.requests().remove(0).body;
+    assert!(sent.contains(schema), "{sent}");
+    node.kill().await;
+}
+
+#[tokio::test]
+async fn a_request_that_times_out_among_others_has_not_failed() {
+    // All five requests wait in the queue for longer than the node does, and one of them twice.
+    let model = MockServer::new(|_, earlier| text_response("yes").filter(|_| earlier >= 6));
+    let mut mesh = Mesh::new(model.await);
+    mesh.spec = "limits: {inference_first_byte_timeout: 1s}".to_owned();
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 5).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(state["request_counts"]["completed"], 5);
+    node.kill().await;
+}
+
+#[tokio::test]
+async fn a_poison_job_fails_after_two_attempts() {
+    let model = MockServer::new(|request, _| match prompt(request) {
+        3 => reply_json(
+            500,
+            &json!({"error": {"message": "cannot parse the grammar"}}),
+        ),
+        _ => text_response("yes"),
+    });
+    let mesh = Mesh::new(model.await);
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 8).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(
+        state["request_counts"],
+        json!({"total": 8, "completed": 7, "failed": 1})
+    );
+    let requests = mesh.model.requests();
+    assert_eq!(requests.iter().filter(|it| prompt(it) == 3).count(), 2);
+    node.kill().await;
+}
+
+#[tokio::test]
+async fn the_requests_beside_a_poison_job_do_not_fail() {
+    // The poison job breaks off all answers that have begun, or begin soon after it.
+    let crashes = Arc::new(Crashes::default());
+    let model = MockServer::new(move |request, _| {
+        let (is_poison, crashes) = (prompt(request) == 0, Arc::clone(&crashes));
+        let response = text_response("yes")?;
+        Some(response.map(|body| delayed(body, async move { crashes.survives(is_poison).await })))
+    });
+    let mesh = Mesh::new(model.await);
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 4).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(
+        state["request_counts"],
+        json!({"total": 4, "completed": 3, "failed": 1})
+    );
+    node.kill().await;
+}
+
+/// How often a server has crashed.
+#[derive(Default)]
+struct Crashes(AtomicUsize);
+
+impl Crashes {
+    async fn survives(&self, is_poison: bool) -> bool {
+        let before = self.0.load(Ordering::SeqCst);
+        sleep(Duration::from_millis(250)).await;
+        self.0.fetch_add(usize::from(is_poison), Ordering::SeqCst);
+        sleep(Duration::from_millis(250)).await;
+        self.0.load(Ordering::SeqCst) == before
+    }
+}
+
+/// A body that is sent after `work`, or breaks off if that returns false.
+fn delayed(body: Body, work: impl Future<Output = bool> + Send + 'static) -> Body {
+    let frame = async move {
+        if !work.await {
+            return Err(BoxError::from("the server has crashed"));
+        }
+        Ok(Frame::data(body.collect().await?.to_bytes()))
+    };
+    Body::new(StreamBody::new(stream::once(frame)))
+}
+
+#[tokio::test]
+async fn an_ollama_server_gets_one_request_of_a_batch_at_a_time() {
+    let running = Arc::new(AtomicUsize::new(0));
+    let most = Arc::new(AtomicUsize::new(0));
+    let seen = Arc::clone(&most);
+    let ollama = ModelServer::Ollama.start_with(&["m:latest"], move |request, _| {
+        if request.path != "/v1/chat/completions" {
+            return reply_json(200, &json!({}));
+        }
+        seen.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+        let running = Arc::clone(&running);
+        let work = async move {
+            sleep(Duration::from_millis(100)).await;
+            running.fetch_sub(1, Ordering::SeqCst) > 0
+        };
+        Some(text_response("yes")?.map(|body| delayed(body, work)))
+    });
+    let mut mesh = Mesh::new(ollama.await);
+    mesh.provider = ModelServer::Ollama.provider("p", &mesh.model);
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 5).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(state["request_counts"]["completed"], 5);
+    assert_eq!(most.load(Ordering::SeqCst), 1);
+
+    // A background request finds the model by its short name, as a chat does.
+    let body = r#"{"model": "m", "input": "a", "background": true}"#;
+    let begun = post_with(&node.url(), "/v1/responses", body, mesh.headers("ana")).await;
+    assert_eq!(begun.json::<Value>().unwrap()["background"], true);
+    node.kill().await;
+}
