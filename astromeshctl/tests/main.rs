@@ -1,6 +1,7 @@
 //! Tests of the command line, with daemons that are real or answer from a script.
 
 mod arguments;
+mod batch;
 mod completion;
 mod daemon;
 mod exits;

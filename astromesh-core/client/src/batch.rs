@@ -1,18 +1,26 @@
-//! Batches: submits a list of prompts, waits until the nodes have answered them, and downloads the results.
+//! Batches: submits requests, waits until the nodes have answered them, and downloads the results.
 //!
 //! The nodes work on without the client. A hash of the requests in the metadata lets the same input find its batch again.
 
+mod header;
 pub mod input;
+pub mod results;
+mod rows;
 pub mod table;
+pub mod template;
+pub mod text;
 
 use crate::api::Json;
 use crate::client::DaemonClient;
 use crate::error::ClientError;
+use astromesh_core::batch_file::LineError;
 use astromesh_core::session_owner::hmac_digits;
 use input::Input;
 use jiff::Timestamp;
+use results::Results;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::iter::successors;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +32,9 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The key in the metadata of a batch by which the same command finds it again.
 const CONTENT: &str = "content";
+
+/// The key in the metadata that names the batch whose failed requests a batch retries.
+const RETRY_OF: &str = "retry_of";
 
 /// What the daemon says of a batch.
 #[derive(Clone, Debug, Deserialize)]
@@ -46,17 +57,25 @@ pub struct Batch {
 /// Why the daemon rejected the input of a batch.
 #[derive(Clone, Debug, Deserialize)]
 pub struct BatchErrors {
-    /// The errors.
-    pub data: Vec<BatchError>,
+    /// The errors. Their messages are not escaped.
+    pub data: Vec<LineError>,
 }
 
-/// An error in the input.
-#[derive(Clone, Debug, Deserialize)]
-pub struct BatchError {
-    /// The line of the file, if the error is in one.
-    pub line: Option<u32>,
-    /// The cause, not escaped.
-    pub message: String,
+impl Batch {
+    /// Whether it gets further results.
+    pub fn is_running(&self) -> bool {
+        matches!(&*self.status, "validating" | "in_progress" | "finalizing")
+    }
+
+    /// Whether a client has cancelled it.
+    pub fn is_cancelled(&self) -> bool {
+        self.status == "cancelled"
+    }
+
+    fn has(&self, key: &str, value: &str) -> bool {
+        let found = self.metadata.as_ref().and_then(|it| it.get(key));
+        self.status != "failed" && found.is_some_and(|found| found == value)
+    }
 }
 
 /// How many requests a batch has, and how many have ended.
@@ -108,13 +127,17 @@ pub async fn cancel(daemon: &DaemonClient, id: &str) -> Result<(), ClientError> 
         .map(drop)
 }
 
-/// Deletes a batch and its results on all machines.
+/// Deletes a batch, its retries and their results on all machines.
 pub async fn delete(daemon: &DaemonClient, id: &str) -> Result<(), ClientError> {
+    let known = list_all(daemon).await?;
+    for retry in retries(&known, id) {
+        discard(&daemon.with_new_deadline(), &retry.id).await?;
+    }
     let path = format!("/v1/batches/{id}");
     daemon.success(daemon.delete(&path).await?).map(drop)
 }
 
-/// As [`delete`], but it is no error if the daemon rejects the request.
+/// Deletes one batch. It is no error if the daemon rejects the request.
 pub async fn discard(daemon: &DaemonClient, id: &str) -> Result<(), ClientError> {
     daemon.delete(&format!("/v1/batches/{id}")).await.map(drop)
 }
@@ -128,41 +151,102 @@ pub fn time_left(batch: &Batch) -> Option<i64> {
     passed.checked_mul(left)?.checked_div(done)
 }
 
-/// Submits the requests, unless the daemon has a batch with the same ones that was not cancelled and has not failed.
+/// The batches of an input: the first one, and then each one that retries what the one before has left without an answer. Empty if the
+/// input is new. A cancelled batch that nobody has retried only counts with `with_cancelled`.
+///
+/// # Errors
+/// If the daemon does not respond.
+pub async fn find(
+    input: &Input,
+    daemon: &DaemonClient,
+    with_cancelled: bool,
+) -> Result<Vec<Batch>, ClientError> {
+    let (content, known) = (content(input), list_all(daemon).await?);
+    let firsts = known.iter().filter(|batch| batch.has(CONTENT, &content));
+    let chains = firsts.map(|first| {
+        let retries = retries(&known, &first.id);
+        [first]
+            .into_iter()
+            .chain(retries)
+            .cloned()
+            .collect::<Vec<_>>()
+    });
+    let is_abandoned = |chain: &Vec<Batch>| chain.len() == 1 && chain[0].is_cancelled();
+    let chain = chains.min_by_key(is_abandoned);
+    Ok(chain
+        .filter(|it| with_cancelled || !is_abandoned(it))
+        .unwrap_or_default())
+}
+
+async fn list_all(daemon: &DaemonClient) -> Result<Vec<Batch>, ClientError> {
+    let daemon = daemon.with_new_deadline();
+    Ok(list(&daemon, 10_000).await?.parse()?.data)
+}
+
+/// The batch that retries the batch `id`, the one that retries that one, and so on.
+fn retries<'a>(known: &'a [Batch], id: &str) -> impl Iterator<Item = &'a Batch> {
+    let retry_of = |id: &str| known.iter().find(|batch| batch.has(RETRY_OF, id));
+    successors(retry_of(id), move |batch| retry_of(&batch.id)).take(known.len())
+}
+
+fn content(input: &Input) -> String {
+    hmac_digits(b"batch", input.requests.as_bytes())
+}
+
+/// Submits all requests of an input.
 ///
 /// # Errors
 /// If the daemon does not respond, or rejects the file.
 pub async fn submit(input: &Input, daemon: &DaemonClient) -> Result<Batch, ClientError> {
-    let requests = input.requests();
-    let content = hmac_digits(b"batch", requests.as_bytes());
-    let known = list(daemon, 10_000).await?.parse()?;
-    let same = known.data.into_iter().find(|batch| {
-        let metadata = batch.metadata.iter().flatten();
-        let mut contents = metadata.filter(|(key, _)| *key == CONTENT);
-        contents.any(|(_, known)| *known == content)
-            && !matches!(batch.status.as_str(), "cancelled" | "failed")
-    });
-    if let Some(batch) = same {
-        return Ok(batch);
+    create(
+        &input.requests,
+        &input.endpoint,
+        (CONTENT, &content(input)),
+        daemon,
+    )
+    .await
+}
+
+/// Submits the requests that have no answer after the batch `last`. `None` if there are none.
+///
+/// # Errors
+/// As [`submit`].
+pub async fn retry(
+    input: &Input,
+    results: &Results,
+    last: &Batch,
+    daemon: &DaemonClient,
+) -> Result<Option<Batch>, ClientError> {
+    let requests = input.unanswered(results).collect::<Vec<_>>().join("\n");
+    if requests.is_empty() {
+        return Ok(None);
     }
-    let file = daemon.upload("/v1/files", &requests).await?;
+    let batch = create(&requests, &input.endpoint, (RETRY_OF, &last.id), daemon);
+    batch.await.map(Some)
+}
+
+async fn create(
+    requests: &str,
+    endpoint: &str,
+    metadata: (&str, &str),
+    daemon: &DaemonClient,
+) -> Result<Batch, ClientError> {
+    let file = daemon.upload("/v1/files", requests).await?;
     let file: Uploaded = daemon.read(&daemon.success(file)?)?;
     let new = NewBatch {
         input_file_id: &file.id,
-        endpoint: input.endpoint(),
+        endpoint,
         completion_window: "24h",
-        metadata: BTreeMap::from([(CONTENT, &*content)]),
+        metadata: BTreeMap::from([metadata]),
     };
     let batch = daemon
         .with_new_deadline()
         .post_json("/v1/batches", &new)
-        .await?;
+        .await;
     // The batch has its own copy.
-    daemon
-        .with_new_deadline()
-        .delete(&format!("/v1/files/{}", file.id))
-        .await?;
-    Ok(batch)
+    let path = format!("/v1/files/{}", file.id);
+    let deleted = daemon.with_new_deadline().delete(&path).await;
+    batch.and_then(|batch| deleted.map(|_| batch))
 }
 
 /// Waits until a batch has ended. Calls `on_progress` about once a second.
@@ -175,10 +259,7 @@ pub async fn wait(
     mut on_progress: impl FnMut(&Batch),
 ) -> Result<Batch, ClientError> {
     let mut last_answer = Instant::now();
-    while matches!(
-        batch.status.as_str(),
-        "validating" | "in_progress" | "finalizing"
-    ) {
+    while batch.is_running() {
         on_progress(&batch);
         sleep(POLL_INTERVAL).await;
         let daemon = daemon.with_new_deadline();
@@ -191,18 +272,4 @@ pub async fn wait(
         }
     }
     Ok(batch)
-}
-
-/// The results of a batch, as the daemon writes them: the answers, then the failures.
-///
-/// # Errors
-/// If a download fails.
-pub async fn download_results(daemon: &DaemonClient, id: &str) -> Result<String, ClientError> {
-    let digits = id.trim_start_matches("batch_");
-    let mut text = String::new();
-    for kind in ["output", "errors"] {
-        let path = format!("/v1/files/file-{kind}-{digits}/content");
-        text += &daemon.text(&daemon.with_new_deadline().download(&path).await?)?;
-    }
-    Ok(text)
 }

@@ -1,16 +1,17 @@
-//! The command `batch`: hands in a list of prompts, waits for the answers and prints them. The nodes work on without this program: the same
-//! command finds the list again.
+//! The command `batch`: submits a file of requests, waits for the answers and prints them. The nodes work on without this program: the same
+//! command finds the batch again.
 
 use crate::context::Context;
 use crate::output::{CommandError, CommandOutput, CommandResult, Exit};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::text::style;
 use argh::{ArgsInfo, FromArgs};
-use astromesh_client::batch::input::{Input, InputError, InputOptions};
-use astromesh_client::batch::{self, Batch, BatchErrors, Counts};
+use astromesh_client::batch::input::{Input, InputError, InputOptions, describe};
+use astromesh_client::batch::results::Results;
+use astromesh_client::batch::{self, Batch, Counts};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
-use astromesh_core::text::{excerpt, one_line};
+use astromesh_core::text::one_line;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use std::fmt::Write as _;
@@ -21,7 +22,7 @@ use std::time::Duration;
 /// The default of `--timeout`. The daemon waits up to 10 s for other nodes, and these write to their disks.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Has a model answer a list of prompts, and prints the answers. The nodes work on if this program ends or machines fail: the same command finds the answers again. Without a file, it shows all lists.
+/// Has a model answer a file of requests, and prints the answers. The nodes work on if this program ends or machines fail: the same command finds the answers again. Without a file, it shows all batches.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
@@ -30,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
     example = "astromeshctl batch --model qwen3:8b --prompt 'Translate into German: {{name}}' shop.csv >german.csv"
 )]
 pub(crate) struct Options {
-    /// a text with a prompt on each line, a table (see --prompt), or requests in OpenAI's format; or the id of a list, to print its answers so far
+    /// a text with a prompt on each line, a table (see --prompt), or requests in OpenAI's format; or the id of a batch, to print its answers so far
     #[argh(positional, arg_name = "file|id")]
     what: Option<String>,
     /// the model that answers
@@ -39,16 +40,19 @@ pub(crate) struct Options {
     /// the prompt for each row of a table, with the names of columns in braces. The answers are in a new column
     #[argh(option, arg_name = "text")]
     prompt: Option<String>,
-    /// the encoding of a table that is not UTF-8, such as windows-1252
+    /// the encoding of a file that is not UTF-8, such as windows-1252
     #[argh(option, arg_name = "name")]
     encoding: Option<String>,
-    /// wait until all lines of the list have an answer
+    /// send only those requests of the file again that have failed or were cancelled, and print all answers
+    #[argh(switch)]
+    retry: bool,
+    /// wait until all requests of the batch have a result
     #[argh(switch)]
     wait: bool,
-    /// run no further lines of the list
+    /// run no further requests of the batch
     #[argh(switch)]
     cancel: bool,
-    /// delete the list and its answers on all machines
+    /// delete the batch and its answers on all machines
     #[argh(switch)]
     delete: bool,
 }
@@ -56,22 +60,64 @@ pub(crate) struct Options {
 /// Submits a file and prints its answers, or shows or changes the batches that exist.
 pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(TIMEOUT)?;
-    let Some(what) = &options.what else {
-        return show_all(daemon, context.json).await;
-    };
-    if what.starts_with("batch_") && !Path::new(what).exists() {
-        return use_batch(what, options, daemon, context.json).await;
+    let file = options.what.as_deref();
+    let file = file.filter(|it| !it.starts_with("batch_") || Path::new(it).exists());
+    match (file, &options.what) {
+        (Some(file), _) => run_file(file, options, daemon).await,
+        _ if options.retry => Err(CommandError::Setting {
+            name: "--retry",
+            why: "expected the file of the batch: add --retry to the command that submitted it"
+                .to_owned(),
+        }),
+        (None, Some(id)) => use_batch(id, options, daemon, context.json).await,
+        (None, None) => show_all(daemon, context.json).await,
     }
-    let input = read_input(what, options)?;
-    let batch = wait_with_progress(daemon, batch::submit(&input, daemon).await?).await?;
+}
+
+/// Prints the answers for a file. Submits it unless the nodes have it already.
+async fn run_file(file: &str, options: &Options, daemon: &DaemonClient) -> CommandResult {
+    let input = read_input(file, options)?;
+    let mut batches = batch::find(&input, daemon, options.retry).await?;
+    // An interrupted retry is continued, and not retried.
+    let must_retry = options.retry && batches.last().is_some_and(|it| !it.is_running());
+    let last = match batches.pop() {
+        Some(last) => last,
+        None => batch::submit(&input, daemon).await?,
+    };
+    let mut results = Results::default();
+    for earlier in batches {
+        results.download(daemon, &earlier.id).await?;
+    }
+    let mut last = finish(file, last, &mut results, daemon).await?;
+    if must_retry && let Some(retry) = batch::retry(&input, &results, &last, daemon).await? {
+        last = finish(file, retry, &mut results, daemon).await?;
+    }
+    let answers = input.with_answers(&results);
+    let output = CommandOutput::done(answers.strip_suffix('\n').unwrap_or(&answers));
+    let unanswered = input.unanswered(&results).count();
+    Ok(remark_on_unanswered(
+        output,
+        &last,
+        &results,
+        (unanswered, input.count()),
+    ))
+}
+
+/// Waits until a batch has ended, and adds its results.
+async fn finish(
+    file: &str,
+    batch: Batch,
+    results: &mut Results,
+    daemon: &DaemonClient,
+) -> Result<Batch, CommandError> {
+    let batch = wait_with_progress(daemon, batch).await?;
     if let Some(errors) = &batch.errors {
         batch::discard(&daemon.with_new_deadline(), &batch.id).await?;
-        return Err(invalid(what, errors));
+        let why = format!("{}: {}", one_line(file), describe(&errors.data));
+        return Err(CommandError::Setting { name: "batch", why });
     }
-    let results = batch::download_results(daemon, &batch.id).await?;
-    let answers = input.with_answers(results, daemon)?;
-    let answers = answers.strip_suffix('\n').unwrap_or(&answers);
-    Ok(remark_on_failures(CommandOutput::done(answers), &batch))
+    results.download(daemon, &batch.id).await?;
+    Ok(batch)
 }
 
 /// Prints the answers of a batch, cancels it or deletes it.
@@ -96,9 +142,30 @@ async fn use_batch(
     } else if json {
         return Ok(CommandOutput::done(body.text()?));
     }
-    let text = batch::download_results(daemon, id).await?;
-    let output = CommandOutput::done(text.trim_end());
-    Ok(remark_on_failures(output, &batch))
+    if let Some(errors) = &batch.errors {
+        let why = format!("the batch has failed: {}", describe(&errors.data));
+        return Err(CommandError::Failed { why });
+    }
+    let mut results = Results::default();
+    results.download(daemon, id).await?;
+    let output = CommandOutput::done(results.to_json_lines().trim_end());
+    let Counts {
+        total,
+        completed,
+        failed,
+    } = batch.request_counts;
+    let (total, completed) = (total as usize, completed as usize);
+    let unanswered = if batch.is_running() {
+        failed as usize
+    } else {
+        total.saturating_sub(completed.min(results.count()))
+    };
+    Ok(remark_on_unanswered(
+        output,
+        &batch,
+        &results,
+        (unanswered, total),
+    ))
 }
 
 /// Shows all batches of this client.
@@ -173,7 +240,7 @@ fn read_input(file: &str, options: &Options) -> Result<Input, CommandError> {
 
 /// Waits until a batch has ended. A terminal shows how far it is.
 async fn wait_with_progress(daemon: &DaemonClient, batch: Batch) -> Result<Batch, ClientError> {
-    if !matches!(batch.status.as_str(), "completed" | "failed") {
+    if batch.is_running() {
         let hint = "the nodes work on without this program: the same command finds the batch again";
         show(&format!("{}: {hint}\n", one_line(&batch.id)));
     }
@@ -210,25 +277,30 @@ fn show(text: &str) {
     drop(stderr().write_all(text.as_bytes()));
 }
 
-fn remark_on_failures(output: CommandOutput, batch: &Batch) -> CommandOutput {
-    match batch.request_counts.failed {
-        0 => output,
-        failed => {
-            let total = batch.request_counts.total;
-            let id = one_line(&batch.id);
-            let why =
-                format!("{failed} of {total} requests failed: astromeshctl batch {id} shows why");
-            output.but(Exit::Refused, &why)
-        }
+/// Says why `unanswered` of `total` requests have no answer after the batch, and how to get one.
+fn remark_on_unanswered(
+    output: CommandOutput,
+    batch: &Batch,
+    results: &Results,
+    (unanswered, total): (usize, usize),
+) -> CommandOutput {
+    if unanswered == 0 {
+        return output;
     }
-}
-
-fn invalid(file: &str, errors: &BatchErrors) -> CommandError {
-    let errors = errors.data.iter().take(5).map(|error| {
-        let line = error.line.map(|line| format!("line {line}: "));
-        line.unwrap_or_default() + &excerpt(&error.message)
-    });
-    let why = errors.collect::<Vec<_>>().join("; ");
-    let why = format!("{}: {why}", one_line(file));
-    CommandError::Setting { name: "batch", why }
+    let (id, count) = (
+        one_line(&batch.id),
+        format!("{unanswered} of {total} requests"),
+    );
+    let cause = match results.first_error() {
+        _ if batch.is_cancelled() => format!("the batch was cancelled, and {count} have no answer"),
+        Some(error) => {
+            format!("{count} failed, the first with \"{error}\": astromeshctl batch {id} shows why")
+        }
+        None => format!(
+            "{count} have no answer, or it was deleted: astromeshctl batch {id} shows the results"
+        ),
+    };
+    let why =
+        format!("{cause}. To send only these again, add --retry to the command with the file");
+    output.but(Exit::Refused, &why)
 }

@@ -1,9 +1,11 @@
 //! Reads a table for a batch, answers each prompt, and reads the result. No file may cause a panic. Each row must keep its cells, and
-//! have its answer in the column `answer`.
+//! have its answer in the new column.
 //!
 //! The first byte of an input chooses the encoding, and the first line after it is the prompt. The rest is the file.
 
-use astromesh_client::batch::table::{Table, Template};
+use astromesh_client::batch::table::Table;
+use astromesh_client::batch::template::Template;
+use astromesh_client::batch::text::FileText;
 use std::collections::BTreeMap;
 
 const ENCODINGS: [Option<&str>; 4] = [
@@ -25,37 +27,29 @@ pub fn run(input: &[u8]) {
     let mut lines = rest.splitn(2, |byte| *byte == b'\n');
     let prompt = String::from_utf8_lossy(lines.next().unwrap_or_default());
     let file = lines.next().unwrap_or_default();
-    let Ok(template) = Template::read(&prompt) else {
+    let read = |file: &[u8], encoding, prompt: &str| {
+        Table::read(FileText::decode(file, encoding)?, Template::read(prompt)?)
+    };
+    let Ok(table) = read(file, encoding, &prompt) else {
         return;
     };
-    let Ok(table) = Table::read(file, encoding, &template) else {
-        return;
-    };
-    let prompts = table.prompts(&template);
-    let answers = prompts.iter().map(|(row, _)| (*row, ANSWER)).collect();
+    let prompts: BTreeMap<_, _> = table.prompts().collect();
+    let answer = |row| prompts.contains_key(&row).then(|| ANSWER.to_owned());
     // The command line prints the table as a line.
-    let output = table.with_answers(&answers) + "\n";
+    let output = table.with_answers(answer) + "\n";
 
-    // A cell of the user with the name of the new column makes that name ambiguous. A byte order mark in a cell is not read again.
-    let unanswered = table.with_answers(&BTreeMap::new()).to_lowercase();
-    let has_inner_mark = unanswered
-        .chars()
-        .skip(1)
-        .any(|letter| letter == '\u{feff}');
+    // A title with the name of the new column makes that name ambiguous. Control characters in a cell are escaped.
+    let column = table.answer_column();
+    let unanswered = table.with_answers(|_| None).to_lowercase();
     // Empty lines are not written, so a later line can become the first one.
     let gains_separator_line =
         output.trim_start_matches('\u{feff}').starts_with("sep=") && !file.starts_with(b"sep=");
-    if unanswered.matches("answer").count() > 1 || has_inner_mark || gains_separator_line {
+    if unanswered.matches(&column).count() > 1 || output.contains("\\u") || gains_separator_line {
         return;
     }
-    let template = Template::read(&format!("{prompt}{{answer}}")).expect("one more column");
-    let answered = Table::read(output.as_bytes(), None, &template);
+    let answered = read(output.as_bytes(), None, &format!("{prompt} {{{column}}}"));
     let answered = answered.unwrap_or_else(|error| panic!("{output:?} {error}"));
-    let found: Vec<_> = answered
-        .prompts(&template)
-        .into_iter()
-        .map(|(_, text)| text)
-        .collect();
-    let expected: Vec<_> = prompts.into_iter().map(|(_, text)| text + ANSWER).collect();
-    assert_eq!(found, expected, "in {output:?}");
+    let found: Vec<_> = answered.prompts().map(|(_, text)| text).collect();
+    let expected = prompts.into_values().map(|text| format!("{text} {ANSWER}"));
+    assert_eq!(found, expected.collect::<Vec<_>>(), "in {output:?}");
 }

@@ -1,275 +1,181 @@
-//! Tables as spreadsheet programs save them, and the prompt for each row.
+//! Tables as spreadsheet programs save them: the prompt for each row, and the same table with the answers.
 //!
-//! The prompt names columns, so the row with these names is the header, and the separator is the one that makes it so. Titles above it and
-//! empty rows stay as they are.
+//! Only the text is kept. Its rows are read again when they are needed, so a table takes little more memory than its file.
 
-use astromesh_core::spreadsheet::as_text;
-use astromesh_core::suggest::did_you_mean;
-use astromesh_core::text::one_line;
-use astromesh_core::text_file::decode;
-use csv::{ReaderBuilder, Terminator, WriterBuilder};
-use encoding_rs::Encoding;
-use std::collections::BTreeMap;
-
-/// What spreadsheet programs put between cells, depending on the country.
-const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
-
-/// The header is among so many first rows.
-const TITLES: usize = 50;
+use crate::batch::header::{Header, is_same};
+use crate::batch::rows::{Row, Rows};
+use crate::batch::template::Template;
+use crate::batch::text::FileText;
+use astromesh_core::spreadsheet::is_formula;
+use astromesh_core::text::printable;
+use csv::{Terminator, WriterBuilder};
 
 /// The name of the new column.
 const ANSWER: &str = "answer";
 
-/// The only column of a text.
+/// The name of the only column of a text.
 const PROMPT: &str = "prompt";
 
-/// A prompt with the names of columns in braces.
-#[derive(Debug)]
-pub struct Template(Vec<Part>);
-
-#[derive(Debug, PartialEq, Eq)]
-enum Part {
-    Text(String),
-    Column(String),
-}
-
-/// The rows of a file, and how it was written.
+/// A table, or a text with a prompt on each line.
 #[derive(Debug)]
 pub struct Table {
-    rows: Vec<Vec<String>>,
-    /// The place of the header among them.
-    header: usize,
-    separator: u8,
-    /// Whether the file begins with a byte order mark. Excel reads UTF-8 only with one.
-    has_mark: bool,
-    /// Whether lines end as on Windows.
-    has_returns: bool,
-}
-
-/// A row, and the header that names its cells.
-#[derive(Clone, Copy, Debug)]
-struct Row<'a> {
-    header: &'a [String],
-    cells: &'a [String],
-}
-
-impl Row<'_> {
-    fn cell(&self, column: &str) -> &str {
-        let place = self.header.iter().position(|name| is_same(name, column));
-        let cell = place.and_then(|place| self.cells.get(place));
-        cell.map_or("", |cell| cell.trim())
-    }
-}
-
-fn is_same(one: &str, other: &str) -> bool {
-    one.trim().to_lowercase() == other.trim().to_lowercase()
-}
-
-impl Template {
-    /// Reads a prompt such as `Translate {name}`. The error says why it is not valid.
-    pub fn read(prompt: &str) -> Result<Self, String> {
-        let (mut parts, mut rest) = (Vec::new(), prompt);
-        while let Some((text, after)) = rest.split_once('{') {
-            let Some((column, after)) = after.split_once('}') else {
-                return Err(format!("{{{after} has no closing brace"));
-            };
-            parts.extend([Part::Text(text.to_owned()), Part::Column(column.to_owned())]);
-            rest = after;
-        }
-        if parts.is_empty() {
-            let why = "expected the name of a column in braces, as in 'Translate {name}'";
-            return Err(why.to_owned());
-        }
-        parts.push(Part::Text(rest.to_owned()));
-        Ok(Self(parts))
-    }
-
-    fn columns(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter_map(|part| match part {
-            Part::Column(name) => Some(name.as_str()),
-            Part::Text(_) => None,
-        })
-    }
-
-    fn fill(&self, row: Row<'_>) -> String {
-        let parts = self.0.iter().map(|part| match part {
-            Part::Text(text) => text,
-            Part::Column(name) => row.cell(name),
-        });
-        parts.collect()
-    }
+    file: FileText,
+    header: Header,
+    /// `None` for a text, which has no header and no quoted cells.
+    template: Option<Template>,
+    /// The column for each name of the template.
+    columns: Vec<Option<usize>>,
 }
 
 impl Table {
     /// Reads a table that has the columns of a prompt.
-    pub fn read(bytes: &[u8], encoding: Option<&str>, template: &Template) -> Result<Self, String> {
-        let (text, has_mark) = text_of(bytes, encoding)?;
-        // Excel writes and reads this line.
-        let named = text
-            .strip_prefix("sep=")
-            .and_then(|rest| rest.bytes().next())
-            .filter(|separator| separator.is_ascii() && !b"\"\r\n".contains(separator));
-        let separators = named.map_or(SEPARATORS.to_vec(), |separator| vec![separator]);
-        let has_all = |row: &Vec<String>| {
-            let has = |column| row.iter().any(|cell| is_same(cell, column));
-            template.columns().all(has)
-        };
-        let tables = separators
-            .into_iter()
-            .map(|separator| (separator, rows(&text, separator)));
-        let tables: Vec<_> = tables.collect();
-        // Of several, the first one is the usual one.
-        let fitting = tables.iter().rev().filter_map(|(separator, rows)| {
-            let header = rows.iter().take(TITLES).position(has_all)?;
-            Some((rows[header].len(), header, *separator, rows))
-        });
-        let Some((_, header, separator, rows)) = fitting.max_by_key(|(columns, ..)| *columns)
-        else {
-            return Err(missing(template, &tables));
-        };
+    ///
+    /// # Errors
+    /// If it lacks a column, or can be read in more than one way. The message follows the name of the file.
+    pub fn read(file: FileText, template: Template) -> Result<Self, String> {
+        let header = Header::find(&file.text, &template)?;
+        let columns = template.names().map(|name| header.column(name));
+        let columns = columns.collect::<Result<_, _>>()?;
+        let width = header.names.len();
+        for (place, row) in Rows::new(&file.text, header.separator).enumerate() {
+            let Row { line, cells } = row?;
+            let mut extra = cells.iter().skip(width);
+            if place > header.place && extra.any(|cell| !cell.trim().is_empty()) {
+                let (count, separator) = (cells.len(), header.separator.unwrap_or_default());
+                return Err(format!(
+                    "line {line} has {count} cells, and the header {width}: put a cell that contains the separator {separator:?} in quotation marks"
+                ));
+            }
+        }
         Ok(Self {
-            rows: rows.clone(),
+            file,
             header,
-            separator,
-            has_mark,
-            has_returns: text.contains("\r\n"),
+            template: Some(template),
+            columns,
         })
     }
 
     /// A text with a prompt on each line, as a table with one column.
-    pub fn of_lines(text: &str) -> (Template, Self) {
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        let rows = [PROMPT].into_iter().chain(lines);
-        let table = Self {
-            rows: rows.map(|line| vec![line.to_owned()]).collect(),
-            header: 0,
-            separator: b',',
-            has_mark: false,
-            has_returns: false,
-        };
-        (Template(vec![Part::Column(PROMPT.to_owned())]), table)
+    pub fn of_lines(file: FileText) -> Self {
+        Self {
+            file,
+            header: Header {
+                separator: None,
+                place: 0,
+                names: vec![PROMPT.to_owned()],
+            },
+            template: None,
+            columns: vec![Some(0)],
+        }
     }
 
-    /// The places of the rows for which there is a prompt. Totals, units and empty rows have nothing in the columns that it names.
-    pub fn prompts(&self, template: &Template) -> Vec<(usize, String)> {
-        let header = &self.rows[self.header];
-        let rows = self.rows.iter().enumerate().skip(self.header + 1);
-        let rows = rows.map(|(place, cells)| (place, Row { header, cells }));
-        let rows = rows.filter(|(_, row)| {
-            let mut columns = template.columns();
-            columns.any(|column| !row.cell(column).is_empty())
-        });
-        rows.map(|(place, row)| (place, template.fill(row)))
-            .collect()
+    /// The prompts, each with the place of its row. Totals, units and empty rows have none: they have nothing in the prompt's columns.
+    pub fn prompts(&self) -> impl Iterator<Item = (usize, String)> {
+        let rows = self.rows().enumerate().skip(self.header.place + 1);
+        rows.filter_map(|(place, row)| {
+            let cell = |column: usize| row.cells.get(column).map_or("", |cell| cell.trim());
+            let cells = self.columns.iter().map(|column| column.map(cell));
+            let first = cells.clone().flatten().find(|cell| !cell.is_empty())?;
+            let prompt = match &self.template {
+                Some(template) => template.fill(cells),
+                None => first.to_owned(),
+            };
+            Some((place, prompt))
+        })
     }
 
-    /// The same table with another column.
-    pub fn with_answers(&self, answers: &BTreeMap<usize, &str>) -> String {
-        let terminator = match self.has_returns {
-            true => Terminator::CRLF,
-            false => Terminator::Any(b'\n'),
-        };
-        let writer = WriterBuilder::new()
-            .delimiter(self.separator)
+    /// The same table with another column. `answer` returns the answer for the place of a row.
+    pub fn with_answers(&self, answer: impl Fn(usize) -> Option<String>) -> String {
+        let has_returns = self.file.text.contains("\r\n");
+        let mut writer = WriterBuilder::new()
+            .delimiter(self.header.separator.map_or(b',', |it| it as u8))
             .flexible(true)
-            .terminator(terminator)
+            .terminator(if has_returns {
+                Terminator::CRLF
+            } else {
+                Terminator::Any(b'\n')
+            })
             .from_writer(Vec::new());
-        let mut writer = writer;
-        // A row may have more cells than the header.
-        let widths = self.rows[self.header..].iter().map(Vec::len);
-        let width = widths.max().unwrap_or_default();
-        for (place, row) in self.rows.iter().enumerate() {
-            let mut row = row.clone();
-            if place >= self.header {
-                row.resize(width, String::new());
-                row.push(match answers.get(&place) {
-                    _ if place == self.header => ANSWER.to_owned(),
-                    Some(answer) => as_text(answer),
-                    None => String::new(),
+        for (place, row) in self.rows().enumerate() {
+            // The cells of a user's table may be formulas on purpose.
+            let convert = if self.template.is_some() {
+                escaped
+            } else {
+                as_text
+            };
+            let mut cells: Vec<_> = row.cells.iter().map(|cell| convert(cell)).collect();
+            if place >= self.header.place {
+                cells.resize(self.header.names.len(), String::new());
+                cells.push(if place == self.header.place {
+                    self.answer_column()
+                } else {
+                    answer(place).as_deref().map(as_text).unwrap_or_default()
                 });
             }
-            writer
-                .write_record(&row)
-                .expect("writing to memory does not fail");
+            let written = writer.write_record(&cells);
+            written.expect("writing to memory does not fail");
         }
-        let bytes = writer
-            .into_inner()
-            .expect("writing to memory does not fail");
+        let bytes = writer.into_inner();
+        let bytes = bytes.expect("writing to memory does not fail");
         let text = String::from_utf8(bytes).expect("all cells are text");
-        let mark = if self.has_mark { "\u{feff}" } else { "" };
+        let mark = if self.file.has_mark { "\u{feff}" } else { "" };
         format!("{mark}{}", text.strip_suffix('\n').unwrap_or(&text))
     }
-}
 
-/// Returns the text of a file, and whether it has a byte order mark.
-fn text_of(bytes: &[u8], encoding: Option<&str>) -> Result<(String, bool), String> {
-    if bytes.starts_with(b"PK\x03\x04") {
-        return Err("is a workbook: save the table as \"CSV UTF-8\"".to_owned());
-    }
-    if let Some(name) = encoding {
-        let encoding = Encoding::for_label(name.as_bytes());
-        let encoding = encoding.ok_or_else(|| format!("--encoding: {name} is not known"))?;
-        let (text, _, has_errors) = encoding.decode(bytes);
-        return match has_errors {
-            true => Err(format!("is not written in {name}")),
-            // Excel needs the mark to read the answers.
-            false => Ok((text.into_owned(), true)),
-        };
-    }
-    let has_mark = Encoding::for_bom(bytes).is_some();
-    let text = decode(bytes).ok_or(
-        "expected UTF-8: save it as \"CSV UTF-8\", or name its encoding, such as --encoding windows-1252",
-    )?;
-    Ok((text, has_mark))
-}
-
-fn rows(text: &str, separator: u8) -> Vec<Vec<String>> {
-    let reader = ReaderBuilder::new()
-        .delimiter(separator)
-        .has_headers(false)
-        .flexible(true)
-        .from_reader(text.as_bytes());
-    let records = reader.into_records().filter_map(Result::ok);
-    records
-        .map(|row| row.iter().map(str::to_owned).collect())
-        .collect()
-}
-
-/// Names a column that no row has.
-fn missing(template: &Template, tables: &[(u8, Vec<Vec<String>>)]) -> String {
-    let rows = tables.iter().flat_map(|(_, rows)| rows.iter().take(TITLES));
-    // Of several, the first one is the header.
-    let likely = rows
-        .rev()
-        .max_by_key(|row| row.iter().filter(|cell| !cell.is_empty()).count());
-    let names: Vec<&str> = likely
-        .into_iter()
-        .flatten()
-        .map(|name| name.trim())
-        .collect();
-    let has = |column: &&str| names.iter().any(|name| is_same(name, column));
-    match template.columns().find(|column| !has(column)) {
-        Some(column) => {
-            let hint = did_you_mean(column, &names);
-            let found: Vec<_> = names.iter().take(20).map(|name| one_line(name)).collect();
-            format!("has no column {column:?}{hint}; found {}", found.join(", "))
+    /// The name of the new column: `answer`, or `answer_2` and so on if the table is the output of an earlier batch.
+    pub fn answer_column(&self) -> String {
+        let (mut name, mut number) = (ANSWER.to_owned(), 1);
+        while self.header.names.iter().any(|other| is_same(other, &name)) {
+            number += 1;
+            name = format!("{ANSWER}_{number}");
         }
-        None => "has no row with the names of all columns in the prompt".to_owned(),
+        name
     }
+
+    fn rows(&self) -> Box<dyn Iterator<Item = Row<'_>> + '_> {
+        let text = &self.file.text;
+        if self.template.is_some() {
+            // `read` has found no error.
+            return Box::new(Rows::new(text, self.header.separator).flatten());
+        }
+        let lines = text.split(['\n', '\r']).map(str::trim);
+        let lines = [PROMPT]
+            .into_iter()
+            .chain(lines.filter(|it| !it.is_empty()));
+        Box::new(lines.map(|line| Row {
+            line: 0,
+            cells: vec![line.into()],
+        }))
+    }
+}
+
+/// A cell that no spreadsheet program runs as a formula.
+fn as_text(cell: &str) -> String {
+    let mark = if is_formula(cell) { "'" } else { "" };
+    format!("{mark}{}", escaped(cell))
+}
+
+/// A cell whose control characters cannot act on a terminal. Line breaks and tabs stay.
+fn escaped(cell: &str) -> String {
+    let lines = cell.split("\r\n");
+    let lines = lines.map(|line| printable(&line.replace('\r', "\\u000d")));
+    lines.collect::<Vec<_>>().join("\r\n")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
+
+    fn read(file: &[u8], encoding: Option<&str>, prompt: &str) -> Result<Table, String> {
+        let template = Template::read(prompt)?;
+        Table::read(FileText::decode(file, encoding)?, template)
+    }
 
     fn answer(file: &[u8], encoding: Option<&str>, prompt: &str) -> Result<String, String> {
-        let template = Template::read(prompt)?;
-        let table = Table::read(file, encoding, &template)?;
-        let prompts = table.prompts(&template);
-        let answers = prompts
-            .iter()
-            .map(|(place, prompt)| (*place, prompt.as_str()));
-        Ok(table.with_answers(&answers.collect()))
+        let table = read(file, encoding, prompt)?;
+        let prompts: BTreeMap<_, _> = table.prompts().collect();
+        Ok(table.with_answers(|row| prompts.get(&row).cloned()))
     }
 
     #[test]
@@ -332,9 +238,55 @@ mod tests {
     }
 
     #[test]
-    fn all_answers_are_in_one_column_if_a_row_is_longer_than_the_header() {
-        let found = answer(b"n\na,b\nc", None, "<{n}>");
-        assert_eq!(found.as_deref(), Ok("n,,answer\na,b,<a>\nc,,<c>"));
+    fn each_cell_is_asked_whole() {
+        for (file, expected) in [
+            (
+                "n\nKabel 1,5 m\na;b|c\n\"d, e\"",
+                &["Kabel 1,5 m", "a;b|c", "d, e"][..],
+            ),
+            ("n\tm\n\"Best\" of 5\" disks\t1", &["\"Best\" of 5\" disks"]),
+            ("n,m\na,1,,\nb", &["a", "b"]),
+            ("n;m\ra;1\rb;2\r", &["a", "b"]),
+            ("N\n\nid,n\n1,a\n2,b", &["a", "b"]),
+            ("N\nid;n\n1;a\n2;b", &["a", "b"]),
+            ("N,,\n,,\nid,n,m\n1,a,2", &["a"]),
+            ("By id, n, date\nid;n\n1;a", &["a"]),
+            (",n\n0,n\n1,a", &["n", "a"]),
+        ] {
+            let table = read(file.as_bytes(), None, "{n}").expect(file);
+            let prompts: Vec<_> = table.prompts().map(|(_, prompt)| prompt).collect();
+            assert_eq!(prompts, expected, "{file}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_column_may_have_any_signs() {
+        let found = answer(b"Price (EUR),n\n1,a", None, "{Price (EUR)} {x: 1}");
+        assert_eq!(found.as_deref(), Ok("Price (EUR),n,answer\n1,a,1 {x: 1}"));
+    }
+
+    #[test]
+    fn a_second_step_gets_a_column_of_its_own() {
+        let found = answer(b"n,Answer,answer_2\na,b,c", None, "<{answer}>");
+        assert_eq!(
+            found.as_deref(),
+            Ok("n,Answer,answer_2,answer_3\na,b,c,<b>")
+        );
+    }
+
+    #[test]
+    fn an_answer_is_unchanged_unless_it_begins_a_formula_or_controls_a_terminal() {
+        for text in [
+            "[1, -2]",
+            "{\"@a\": \"+1\"}",
+            "a:\r\n- b\n\t= c",
+            "-5.5",
+            "a|-",
+        ] {
+            assert_eq!(as_text(text), text);
+        }
+        assert_eq!(as_text(" -1+1"), "' -1+1");
+        assert_eq!(as_text("\u{1b}[2Ja\rb"), "\\u001b[2Ja\\u000db");
     }
 
     #[test]
@@ -362,6 +314,32 @@ mod tests {
             (b"name\nT\xfcr", None, "{name}", "--encoding"),
             (b"name\na", Some("x"), "{name}", "is not known"),
             (b"PK\x03\x04", None, "{name}", "workbook"),
+            (
+                b"n,m\na,1",
+                None,
+                "\\frac{a} {n}",
+                "are n, m. For braces that belong to the prompt, write {{",
+            ),
+            (
+                b"n,m\n\n\"a,1\nb,2",
+                None,
+                "{n}",
+                "line 3: a cell begins with a quotation mark",
+            ),
+            (
+                b"n,m\n\"a,1\n\"b,2",
+                None,
+                "{n}",
+                "line 2: a cell begins with a quotation mark",
+            ),
+            (
+                b"n,m\n\"a\nb\",1\nKabel 1,5 m,2",
+                None,
+                "{n}",
+                "line 4 has 3 cells",
+            ),
+            (b"n,n\na,b", None, "{n}", "several columns"),
+            (b"n\nn,m\na", None, "{n}", "line 1 or line 2"),
         ] {
             let error = answer(file, encoding, prompt).expect_err(expected);
             assert!(error.contains(expected), "{error}");
