@@ -1,6 +1,6 @@
 """A small real model: SmolLM2-135M-Instruct on llama.cpp's own server. Both are Python packages, 127 MB together.
 
-Usage: server.py PORT chat|embeddings
+Usage: server.py PORT chat|embeddings [MOST_TOKENS]
 """
 
 import importlib.util
@@ -19,6 +19,8 @@ parameters.chat_template = pathlib.Path(__file__).with_name("tools.jinja").read_
 if sys.argv[2] == "embeddings":
     parameters.embedding = True
     parameters.pooling_type = xllamacpp.llama_pooling_type.LLAMA_POOLING_TYPE_MEAN
+if len(sys.argv) > 3:
+    parameters.n_predict = int(sys.argv[3])
 parameters.n_ctx, parameters.n_parallel = 2048, 1
 # More threads wait for each other in a loop, which is slow on a machine with other work.
 parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = 1
