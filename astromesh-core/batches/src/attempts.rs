@@ -57,6 +57,8 @@ enum Verdict {
     Failed,
     /// The answer has not begun in time. The request may have waited in the server's queue.
     TimedOut,
+    /// The server has sent a stream that cannot be assembled.
+    NoStream,
     /// No server can take it now.
     Delayed,
 }
@@ -88,21 +90,22 @@ impl Attempts<'_> {
     /// Sends the request until it has a result.
     pub(crate) async fn run(&self) -> Outcome {
         let (begin, mut pause) = (Instant::now(), FIRST_PAUSE);
-        let (mut failures, mut timeouts) = (0, 0);
+        let (mut failures, mut timeouts, mut is_suspect) = (0, 0, false);
         let body = self.request.body();
         let may_run_twice = !BodyFields::of(body).has_acting_tools();
         let api = self.api().filter(|_| self.log.is_none());
         let mut streamed = api.and_then(|api| streamed_request(api, body));
         loop {
             let turn = match self.throttle {
-                Some(throttle) => Some(throttle.turn(failures > 0).await),
+                Some(throttle) => Some(throttle.turn(is_suspect).await),
                 None => None,
             };
             let sent = streamed.as_ref().unwrap_or(body).clone();
             let response = (self.run)(self.request.clone().map(|_| full(sent))).await;
             let wanted = retry_after(response.headers());
             let (verdict, outcome) = self.read(response).await;
-            if refuses_stream(&outcome) && streamed.take().is_some() {
+            let needs_whole = verdict == Verdict::NoStream || refuses_stream(&outcome);
+            if needs_whole && (may_run_twice || outcome.is_ok()) && streamed.take().is_some() {
                 continue;
             }
             let is_final = match verdict {
@@ -110,7 +113,7 @@ impl Attempts<'_> {
                     turn.as_ref().inspect(|turn| turn.answered());
                     true
                 }
-                Verdict::Failed => {
+                Verdict::Failed | Verdict::NoStream => {
                     failures += 1;
                     let is_final = failures >= MAX_FAILURES || !may_run_twice;
                     turn.iter().filter(|_| is_final).for_each(Turn::failed);
@@ -118,7 +121,9 @@ impl Attempts<'_> {
                 }
                 Verdict::TimedOut => {
                     timeouts += usize::from(turn.as_ref().is_none_or(Turn::is_alone));
-                    turn.as_ref().inspect(|turn| turn.timed_out());
+                    // A request that timed out alone says nothing about the queue.
+                    let first = turn.iter().filter(|_| !is_suspect);
+                    first.for_each(Turn::timed_out);
                     timeouts >= MAX_TIMEOUTS || !may_run_twice
                 }
                 Verdict::Delayed => false,
@@ -127,6 +132,7 @@ impl Attempts<'_> {
                 return outcome.map(|(status, body)| (status, on_one_line(body)));
             }
             drop(turn);
+            is_suspect |= verdict != Verdict::Delayed;
             sleep(wanted.unwrap_or(pause).min(LONGEST_PAUSE)).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
@@ -156,6 +162,7 @@ impl Attempts<'_> {
                 Err(StreamError::Reported(status, error)) => {
                     return (judge(status), Ok((status, error)));
                 }
+                Err(StreamError::Unreadable(reason)) => return (Verdict::NoStream, Err(reason)),
                 // Some servers send the headers at once, and then queue the request.
                 Err(StreamError::Silent(reason)) if start.elapsed() >= self.idle_timeout => {
                     return (Verdict::TimedOut, Err(reason));

@@ -1,7 +1,7 @@
 //! How many requests for a model the batches of this node send at once, after something has gone wrong.
 //!
 //! - After a timeout, half as many are sent, because the server has probably queued the request behind the others.
-//! - A request that may have broken a server runs alone. If it is a poison job, it then takes no other request with it.
+//! - A request that has failed or timed out runs alone. If it is a poison job, it then takes no other request with it.
 //! - If requests fail one after the other, the server is probably at fault. Growing pauses keep it from failing the whole batch.
 
 use parking_lot::Mutex;
@@ -74,7 +74,7 @@ impl State {
 }
 
 impl Throttle {
-    /// Waits until a request may be sent. A suspect may have broken a server before.
+    /// Waits until a request may be sent. A suspect has failed or timed out before, and runs alone.
     pub(crate) async fn turn(&self, is_suspect: bool) -> Turn<'_> {
         let limit = self.state.lock().limit().unwrap_or(PERMITS);
         let share = if is_suspect { PERMITS } else { PERMITS / limit };

@@ -44,8 +44,10 @@ pub(crate) enum StreamError {
     Reported(u16, Box<RawValue>),
     /// The stream ended before its first event.
     Silent(String),
-    /// The stream broke off, or is not valid.
+    /// The stream broke off, or is too long.
     Broken(String),
+    /// The stream has a form that cannot be assembled. The server may still send a whole answer.
+    Unreadable(String),
 }
 
 /// Reads a stream of the API `api`. The answer may have `max_bytes`.
@@ -68,8 +70,8 @@ pub(crate) async fn assemble(
             has_events = true;
             match event.data.trim() {
                 "" => {}
-                "[DONE]" if !answer.choices.is_empty() => return Ok(answer.finish(api)),
-                "[DONE]" => return Err(StreamError::Broken(reason)),
+                "[DONE]" if answer.is_finished() => return Ok(answer.finish(api)),
+                "[DONE]" => return Err(invalid("it ends without a finish_reason")),
                 event if api == ModelApi::Responses => {
                     if let Some(response) = final_response(event)? {
                         return Ok(response);
@@ -78,7 +80,8 @@ pub(crate) async fn assemble(
                 chunk => answer.add(serde_json::from_str(chunk).map_err(invalid)?)?,
             }
             if answer.bytes > max_bytes {
-                return Err(invalid(format!("it has more than {max_bytes} bytes")));
+                let reason = format!("the answer has more than {max_bytes} bytes");
+                return Err(StreamError::Broken(reason));
             }
         }
     }
@@ -92,7 +95,7 @@ pub(crate) async fn assemble(
 }
 
 fn invalid(error: impl ToString) -> StreamError {
-    StreamError::Broken(format!("the answer is not valid: {}", error.to_string()))
+    StreamError::Unreadable(format!("the answer is not valid: {}", error.to_string()))
 }
 
 fn reported(error: &Value) -> StreamError {
@@ -130,6 +133,8 @@ struct Answer {
     /// The latest value of each field beside the choices.
     fields: Map<String, Value>,
     choices: Vec<Value>,
+    /// Whether the last chunk has only the numbers of tokens, which servers send at the end.
+    ends_with_usage: bool,
     /// About how long the choices are.
     bytes: usize,
 }
@@ -139,7 +144,9 @@ impl Answer {
         if let Some(error) = chunk.get("error").filter(|error| !error.is_null()) {
             return Err(reported(error));
         }
+        self.ends_with_usage = chunk.get("usage").is_some_and(Value::is_object);
         if let Some(Value::Array(choices)) = chunk.remove("choices") {
+            self.ends_with_usage &= choices.is_empty();
             for mut choice in choices.into_iter().filter(Value::is_object) {
                 if choice["index"].is_null() {
                     choice["index"] = 0.into();
@@ -159,7 +166,7 @@ impl Answer {
 
     fn is_finished(&self) -> bool {
         let has_ended = |choice: &Value| choice["finish_reason"].is_string();
-        !self.choices.is_empty() && self.choices.iter().all(has_ended)
+        !self.choices.is_empty() && (self.choices.iter().all(has_ended) || self.ends_with_usage)
     }
 
     fn finish(mut self, api: ModelApi) -> Box<RawValue> {
@@ -310,7 +317,7 @@ mod tests {
     async fn a_completion_keeps_the_probabilities_of_all_tokens() {
         let chunk =
             |text: &str| json!({"choices": [{"text": text, "logprobs": {"tokens": [text]}}]});
-        let events = [chunk("a"), chunk("b")];
+        let events = [chunk("a"), chunk("b"), json!({"choices": [], "usage": {}})];
         let answer = read(ModelApi::Completions, &events, "data: [DONE]\n\n").await;
         let choice = json!({"index": 0, "text": "ab", "logprobs": {"tokens": ["a", "b"]}});
         assert_eq!(answer.expect("it is complete")["choices"], json!([choice]));
@@ -322,6 +329,8 @@ mod tests {
         let begun = chunk(0, text, None);
         let found = read(api, std::slice::from_ref(&begun), "").await;
         assert!(matches!(found, Err(StreamError::Broken(_))), "{found:?}");
+        let found = read(api, std::slice::from_ref(&begun), "data: [DONE]\n\n").await;
+        assert!(matches!(found, Err(StreamError::Unreadable(_))));
         let found = read(api, &vec![begun.clone(); 101], "data: [DONE]\n\n").await;
         assert!(matches!(found, Err(StreamError::Broken(_))), "{found:?}");
         let events = [begun, json!({"error": {"code": 400}})];
