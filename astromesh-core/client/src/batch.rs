@@ -33,6 +33,9 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The key in the metadata of a batch by which the same command finds it again.
 const CONTENT: &str = "content";
 
+/// The key for the hash of the template, which must match too. Batches of earlier releases lack it.
+const PROMPT: &str = "prompt";
+
 /// The key in the metadata that names the batch whose failed requests a batch retries.
 const RETRY_OF: &str = "retry_of";
 
@@ -73,8 +76,11 @@ impl Batch {
     }
 
     fn has(&self, key: &str, value: &str) -> bool {
-        let found = self.metadata.as_ref().and_then(|it| it.get(key));
-        self.status != "failed" && found.is_some_and(|found| found == value)
+        self.status != "failed" && self.value(key) == Some(value)
+    }
+
+    fn value(&self, key: &str) -> Option<&str> {
+        self.metadata.as_ref()?.get(key).map(String::as_str)
     }
 }
 
@@ -161,8 +167,11 @@ pub async fn find(
     daemon: &DaemonClient,
     with_cancelled: bool,
 ) -> Result<Vec<Batch>, ClientError> {
-    let (content, known) = (content(input), list_all(daemon).await?);
-    let firsts = known.iter().filter(|batch| batch.has(CONTENT, &content));
+    let (content, prompt) = (hash(&input.requests), hash(&input.prompt));
+    let known = list_all(daemon).await?;
+    let firsts = known.iter().filter(|batch| {
+        batch.has(CONTENT, &content) && batch.value(PROMPT).is_none_or(|it| it == prompt)
+    });
     let chains = firsts.map(|first| {
         let retries = retries(&known, &first.id);
         [first]
@@ -189,8 +198,8 @@ fn retries<'a>(known: &'a [Batch], id: &str) -> impl Iterator<Item = &'a Batch> 
     successors(retry_of(id), move |batch| retry_of(&batch.id)).take(known.len())
 }
 
-fn content(input: &Input) -> String {
-    hmac_digits(b"batch", input.requests.as_bytes())
+fn hash(text: &str) -> String {
+    hmac_digits(b"batch", text.as_bytes())
 }
 
 /// Submits all requests of an input.
@@ -198,13 +207,9 @@ fn content(input: &Input) -> String {
 /// # Errors
 /// If the daemon does not respond, or rejects the file.
 pub async fn submit(input: &Input, daemon: &DaemonClient) -> Result<Batch, ClientError> {
-    create(
-        &input.requests,
-        &input.endpoint,
-        (CONTENT, &content(input)),
-        daemon,
-    )
-    .await
+    let (content, prompt) = (hash(&input.requests), hash(&input.prompt));
+    let metadata = [(CONTENT, &*content), (PROMPT, &*prompt)];
+    create(&input.requests, &input.endpoint, metadata.into(), daemon).await
 }
 
 /// Submits the requests that have no answer after the batch `last`. `None` if there are none.
@@ -221,14 +226,19 @@ pub async fn retry(
     if requests.is_empty() {
         return Ok(None);
     }
-    let batch = create(&requests, &input.endpoint, (RETRY_OF, &last.id), daemon);
+    let batch = create(
+        &requests,
+        &input.endpoint,
+        [(RETRY_OF, &*last.id)].into(),
+        daemon,
+    );
     batch.await.map(Some)
 }
 
 async fn create(
     requests: &str,
     endpoint: &str,
-    metadata: (&str, &str),
+    metadata: BTreeMap<&str, &str>,
     daemon: &DaemonClient,
 ) -> Result<Batch, ClientError> {
     let file = daemon.upload("/v1/files", requests).await?;
@@ -237,7 +247,7 @@ async fn create(
         input_file_id: &file.id,
         endpoint,
         completion_window: "24h",
-        metadata: BTreeMap::from([metadata]),
+        metadata,
     };
     let batch = daemon
         .with_new_deadline()

@@ -22,6 +22,8 @@ pub struct Input {
     pub(super) requests: String,
     /// The path that all of them call.
     pub(super) endpoint: String,
+    /// The template of a table, as the user has written it. Empty for other files.
+    pub(super) prompt: String,
     /// The table that gets the answers. `None` if the file has requests.
     table: Option<Table>,
 }
@@ -80,7 +82,7 @@ impl Input {
             Some(template) => Table::read(file, template).map_err(fail)?,
         };
         let model = options.model.ok_or(InputError::NoModel)?;
-        Self::of_table(table, model).map_err(fail)
+        Self::of_table(table, model, options.prompt.unwrap_or_default()).map_err(fail)
     }
 
     fn of_requests(requests: String, model: Option<&str>) -> Result<Self, String> {
@@ -99,11 +101,12 @@ impl Input {
         Ok(Self {
             requests,
             endpoint: checked.endpoint.unwrap_or_default(),
+            prompt: String::new(),
             table: None,
         })
     }
 
-    fn of_table(table: Table, model: &str) -> Result<Self, String> {
+    fn of_table(table: Table, model: &str, template: &str) -> Result<Self, String> {
         match table.prompts().take(MAX_REQUESTS as usize + 1).count() {
             0 => return Err("has no prompts".to_owned()),
             count if count > MAX_REQUESTS as usize => {
@@ -127,6 +130,7 @@ impl Input {
         Ok(Self {
             requests,
             endpoint: CHAT.to_owned(),
+            prompt: template.to_owned(),
             table: Some(table),
         })
     }
