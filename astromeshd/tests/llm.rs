@@ -138,7 +138,8 @@ async fn tools_are_called_until_the_model_answers() {
     let second = messages_of(&requests[1]);
     assert_eq!(second[2].0, "tool");
     assert!(second[2].1.contains("\"timezone\":\"UTC\""), "{second:?}");
-    assert_eq!(second[3], ("tool".into(), r#"{"sky":"blue"}"#.into()));
+    let sky = lab::untidy::json(&json!({"sky": "blue"}));
+    assert_eq!(second[3], ("tool".into(), sky));
     let third = messages_of(&requests[2]);
     assert!(
         third[5]

@@ -13,18 +13,38 @@ import pathlib
 import subprocess
 import sys
 import time
+from typing import Any
+from urllib.request import Request, urlopen
 
 from servers import ROOT, get, start, temporary_folder, wait_for
 
 ROWS = 1_000
+CHAT = "/v1/chat/completions"
 SERVER_PORT, NODE_PORT = 8080, 8000
 PROGRAMS = ROOT / "target/debug"
+
+
+def errors_for_other_machine() -> list[str]:
+    """The error codes of a batch that comes through a proxy."""
+
+    def post(path: str, body: str, kind: str) -> Any:
+        headers = {"Content-Type": kind, "X-Forwarded-For": "10.0.0.9"}
+        with urlopen(Request(f"http://127.0.0.1:{NODE_PORT}{path}", body.encode(), headers), timeout=60) as response:
+            return json.load(response)
+
+    request = json.dumps({"custom_id": "1", "method": "POST", "url": CHAT, "body": {"model": "smollm2"}})
+    fields = {'"purpose"': "batch", '"file"; filename="a"': request}
+    form = "".join(f"--x\r\nContent-Disposition: form-data; name={name}\r\n\r\n{fields[name]}\r\n" for name in fields)
+    file = post("/v1/files", f"{form}--x--\r\n", "multipart/form-data; boundary=x")
+    batch = post("/v1/batches", json.dumps({"input_file_id": file["id"], "endpoint": CHAT}), "application/json")
+    return [error["code"] for error in batch["errors"]["data"]]
 
 
 def main() -> None:
     home = temporary_folder()
     # Answers of one token keep the test short.
-    start([sys.executable, ROOT / "examples/local_models/server.py", str(SERVER_PORT), "chat", "1"], SERVER_PORT, "/health")
+    server = [sys.executable, ROOT / "examples/local_models/server.py", str(SERVER_PORT), "chat", "1"]
+    start(server, SERVER_PORT, "/health")
     start([PROGRAMS / "astromeshd"], NODE_PORT, "/readyz", HOME=home)
     wait_for("the node has found the server", lambda: "smollm2" in get(NODE_PORT, "/v1/models")[1])
 
@@ -47,6 +67,7 @@ def main() -> None:
     assert answer["object"] == "chat.completion", answer
     assert answer["choices"][0]["message"] == {"role": "assistant", "content": rows[1][-1]}, answer
     assert answer["usage"]["completion_tokens"] > 0, answer
+    assert errors_for_other_machine() == ["model_not_found"], "a server that was found is only for this machine"
     print(f"{ROWS} rows are answered after {seconds:.0f} s")
 
 
