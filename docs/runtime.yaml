@@ -228,7 +228,7 @@ spec:
     channel_body_bytes: 1048576
     # Messages to channels that are being answered by callback. Further ones get 503.
     callbacks: 64
-    # Disk space
+    # Disk space for batches, their files and background requests. Above it, new ones get 507, and this node runs none.
     batch_disk_bytes: 10737418240
     # Time until a new connection sends something.
     first_byte_timeout: 5s
