@@ -11,6 +11,7 @@ use hyper::body::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
+use std::fmt::Display;
 
 /// The fields of a chunk whose text a server repeats, and does not continue.
 const REPEATED: [&str; 7] = [
@@ -94,8 +95,8 @@ pub(crate) async fn assemble(
     }
 }
 
-fn invalid(error: impl ToString) -> StreamError {
-    StreamError::Unreadable(format!("the answer is not valid: {}", error.to_string()))
+fn invalid(error: impl Display) -> StreamError {
+    StreamError::Unreadable(format!("the answer is not valid: {error}"))
 }
 
 fn reported(error: &Value) -> StreamError {
@@ -271,7 +272,8 @@ mod tests {
     }
 
     fn chunk(index: u32, delta: Value, end: Option<&str>) -> Value {
-        let choice = json!({"index": index, "delta": delta, "finish_reason": end});
+        let mut choice = json!({"index": index, "finish_reason": end});
+        choice["delta"] = delta;
         json!({"id": "c", "object": "chat.completion.chunk", "choices": [choice], "usage": null})
     }
 

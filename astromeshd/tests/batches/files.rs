@@ -136,7 +136,7 @@ async fn the_fields_of_a_form_have_a_limit() {
     for (before, expected) in [
         (field(1_025), "the field note is longer than 1024 bytes"),
         (
-            field(1_000).repeat(1_050),
+            field(1_000).repeat(1_000),
             "more than 1048576 bytes beside its file",
         ),
     ] {
