@@ -15,6 +15,8 @@ use tokio::net::TcpListener;
 struct Node {
     daemon: Daemon,
     model: MockServer,
+    /// The node removes the agent when its file is gone.
+    _folder: tempfile::TempDir,
 }
 
 impl Node {
@@ -27,6 +29,7 @@ impl Node {
         Self {
             daemon: Daemon::start(settings).await.unwrap(),
             model,
+            _folder: folder,
         }
     }
 

@@ -80,6 +80,8 @@ impl MockServer {
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
+                // Otherwise each part of a response waits for the acknowledgement of the one before.
+                drop(stream.set_nodelay(true));
                 let (script, log) = (Arc::clone(&script), Arc::clone(&log));
                 let service = service_fn(move |request| {
                     let (script, log) = (Arc::clone(&script), Arc::clone(&log));
