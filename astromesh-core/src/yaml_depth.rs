@@ -67,7 +67,7 @@ impl Scanner {
                     break;
                 }
                 (None, b'[' | b'{') if is_syntax => {
-                    (self.depth, is_in_word) = (self.depth + 1, false)
+                    (self.depth, is_in_word) = (self.depth + 1, false);
                 }
                 (None, b']' | b'}') if self.depth > 0 => {
                     (self.depth, is_in_word) = (self.depth - 1, false);
