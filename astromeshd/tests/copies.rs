@@ -233,7 +233,8 @@ async fn two_machines(library: &OllamaLibrary, models: &str) -> [Machine; 2] {
     wait_for_members(&[&first.node, &second.node]).await;
     within(PATIENCE, "the other node knows the model", async || {
         let nodes = servers(&second.node).await.nodes;
-        nodes[0].model_size("own").is_some()
+        // The first list of a node that has just started may lack its storage, and such a node is no source of models.
+        nodes[0].storage.is_some() && nodes[0].model_size("own").is_some()
     })
     .await;
     [first, second]

@@ -221,6 +221,10 @@ pub(super) async fn send(
         request = request.header(CONTENT_RANGE, range);
     }
     let request = request.body(body).map_err(|error| error.to_string())?;
+    let host = request.uri().host().unwrap_or_default();
+    if !(host.starts_with("127.") || matches!(host, "localhost" | "[::1]")) {
+        return Err(format!("the stand-in calls only this machine, not {host}"));
+    }
     let answer = state.client.send(request).await;
     let answer = answer.map_err(|error| error.to_string())?;
     match answer.status().as_u16() {
