@@ -2,7 +2,7 @@
 //! must read no complete response. The places at which the bytes are split must not matter.
 //!
 //! The first byte of an input chooses the method, and whether the server closes the connection. The second one chooses the places. The
-//! rest is the response. [`is_known_difference`] lists the responses on which the clients may disagree.
+//! rest is the response. `is_known_difference` lists the responses on which the clients may disagree.
 
 use crate::packets::split;
 use astromesh_core::http::{ClientConnection, empty};
