@@ -25,8 +25,8 @@ mod deaths;
 mod deletion;
 mod ejections;
 mod events;
-#[cfg(unix)]
 mod failure_detection;
+#[cfg(unix)]
 mod foreign_page;
 mod hangups;
 mod inference;
