@@ -153,10 +153,18 @@ fn old_gossip_does_not_bring_back_removed_members() {
 /// H4: `dan` missed that `bob` left, and still sends the old record of `bob`. The others have only a tombstone.
 #[test]
 fn a_node_that_missed_a_leave_does_not_bring_the_member_back() {
-    let config = Config {
-        forget_after: secs(1),
-        ..Config::default()
-    };
+    // With the default timeouts, the record is also ignored because it is stale. With long ones, only the tombstone blocks it.
+    for failure_timeout in [15, 40] {
+        miss_a_leave(Config {
+            forget_after: secs(1),
+            failure_timeout: secs(failure_timeout),
+            dead_timeout: secs(2 * failure_timeout),
+            ..Config::default()
+        });
+    }
+}
+
+fn miss_a_leave(config: Config) {
     let mut mesh = Sim::empty(7, config);
     for name in FIVE {
         mesh.start(name, if name == "ana" { &[] } else { &["ana"] });
