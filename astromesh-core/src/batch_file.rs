@@ -97,7 +97,7 @@ pub struct BodyFields<'a> {
 }
 
 impl<'a> BodyFields<'a> {
-    /// Reads a body. One that is no JSON object has none of the fields.
+    /// Reads the fields of a body. If the body is not a JSON object, all fields are missing.
     pub fn of(body: &'a [u8]) -> Self {
         serde_json::from_slice(body).unwrap_or_default()
     }

@@ -157,7 +157,7 @@ pub fn time_left(batch: &Batch) -> Option<i64> {
     passed.checked_mul(left)?.checked_div(done)
 }
 
-/// The batches of an input: the first one, and then each one that retries what the one before has left without an answer. Empty if the
+/// Returns the first batch of an input, followed by its retries in order. The list is empty if the
 /// input is new. A cancelled batch that nobody has retried only counts with `with_cancelled`.
 ///
 /// # Errors
@@ -192,7 +192,7 @@ async fn list_all(daemon: &DaemonClient) -> Result<Vec<Batch>, ClientError> {
     Ok(list(&daemon, 10_000).await?.parse()?.data)
 }
 
-/// The batch that retries the batch `id`, the one that retries that one, and so on.
+/// The retries of the batch `id`, in order. Each names the batch before it.
 fn retries<'a>(known: &'a [Batch], id: &str) -> impl Iterator<Item = &'a Batch> {
     let retry_of = |id: &str| known.iter().find(|batch| batch.has(RETRY_OF, id));
     successors(retry_of(id), move |batch| retry_of(&batch.id)).take(known.len())

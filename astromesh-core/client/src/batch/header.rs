@@ -1,6 +1,6 @@
 //! Finds the header and the separator of a table.
 //!
-//! The prompt names columns, so the header is a row with these names, and the separator is one that makes it so. Titles may stand above
+//! The prompt names columns, so the header is a row with these names. The separator must split that row into them. Titles may stand above
 //! the header, and a title may be the name of a column.
 
 use crate::batch::rows::{Row, Rows};
