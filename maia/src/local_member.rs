@@ -22,6 +22,8 @@ const MAX_DRIFT: Duration = Duration::from_secs(10);
 const SHORT_SLEEP: Duration = Duration::from_millis(100);
 /// How many rounds this node may be behind the others before it aligns its own.
 const MAX_ROUNDS_BEHIND: u64 = 3;
+/// How many rounds are counted for a suspension. The wall clock may only have been set, and by years.
+const MAX_ROUNDS_SLEPT: u64 = 1_000;
 
 #[derive(Debug)]
 pub(crate) struct LocalMember {
@@ -123,8 +125,11 @@ impl LocalMember {
         let ahead = wall.unix_millis().saturating_sub(self.wall_now(now));
         (self.wall, self.wall_at) = (wall, now);
         let slept = Duration::from_millis(ahead);
-        if slept > MAX_DRIFT && !self.has_left() {
-            self.begin_incarnation(now, Timestamp::default(), None);
+        if slept > MAX_DRIFT {
+            self.skip_rounds(self.rounds_in(slept).min(MAX_ROUNDS_SLEPT));
+            if !self.has_left() {
+                self.begin_incarnation(now, Timestamp::default(), None);
+            }
         } else if slept > SHORT_SLEEP {
             // Otherwise the next heartbeats would be late, and this node would be suspected too soon.
             self.schedule.origin_millis += ahead;
@@ -137,9 +142,7 @@ impl LocalMember {
     /// Begins a gossip round: writes a heartbeat that counts all rounds since the last one, also those that were missed.
     pub(crate) fn begin_round(&mut self, now: Instant, next_round: Instant) {
         self.next_round = next_round;
-        let rounds = now.since(self.epoch).as_nanos() / self.interval().as_nanos();
-        let rounds = u64::try_from(rounds).unwrap_or(u64::MAX);
-        self.round = (self.round + 1).max(self.epoch_round.saturating_add(rounds));
+        self.round = (self.round + 1).max(self.round_at(now));
         let heartbeat = self.heartbeat_millis();
         let drift = Duration::from_millis(heartbeat.abs_diff(self.wall_now(now)));
         if drift > MAX_DRIFT {
@@ -147,6 +150,23 @@ impl LocalMember {
         } else {
             self.write(heartbeat);
         }
+    }
+
+    /// The number of the round at `now`, if the rounds that were missed are counted.
+    fn round_at(&self, now: Instant) -> u64 {
+        let rounds = self.rounds_in(now.since(self.epoch));
+        self.epoch_round.saturating_add(rounds)
+    }
+
+    fn rounds_in(&self, time: Duration) -> u64 {
+        u64::try_from(time.as_nanos() / self.interval().as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    /// Counts rounds that passed while this node was away. It still has the records from before, and only its own
+    /// round shows a new node how old these are.
+    fn skip_rounds(&mut self, rounds: u64) {
+        self.round = self.round.saturating_add(rounds);
+        self.epoch_round = self.epoch_round.saturating_add(rounds);
     }
 
     /// Continues with the round number `highest`, the highest in the mesh, if this node is far behind it. The
@@ -237,6 +257,7 @@ impl LocalMember {
 
     /// Rejoins after leaving, with a new incarnation that begins with a round.
     pub(crate) fn rejoin(&mut self, now: Instant) {
+        self.skip_rounds(self.round_at(now).saturating_sub(self.round + 1));
         self.next_round = now;
         (self.ext.left, self.ext.draining) = (false, false);
         self.write_info();

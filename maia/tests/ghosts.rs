@@ -69,3 +69,45 @@ fn a_member_with_a_longer_gossip_interval_is_not_taken_for_dead() {
         mesh.run_for(Duration::from_millis(250));
     }
 }
+
+/// Such a node still has the records from before, and none of them is older than the others.
+#[test]
+fn a_node_that_was_away_passes_no_dead_member_on_to_a_new_one() {
+    type Step = fn(&mut Sim, &str);
+    let absences: [(&str, Step, Step); 3] = [
+        ("left", Sim::leave, Sim::rejoin),
+        ("suspended", Sim::suspend, Sim::resume),
+        ("paused", Sim::pause, Sim::resume),
+    ];
+    for (absence, go_away, come_back) in absences {
+        let mut mesh = Sim::new(1, &["ana", "bob", "zed"]);
+        mesh.run_for(secs(30));
+        go_away(&mut mesh, "bob");
+        mesh.run_for(secs(1));
+        let dead = mesh.id("zed").expect("it runs").clone();
+        mesh.crash("zed");
+        mesh.run_for(secs(160));
+
+        // Otherwise the answer of ana would tell bob the current round.
+        mesh.cut_one_way("ana", "bob");
+        mesh.cut_one_way("bob", "ana");
+        come_back(&mut mesh, "bob");
+        // A node notices a suspension when its next round is due.
+        mesh.run_for(secs(2));
+        mesh.start("new", &["bob"]);
+        let lists_it = |mesh: &Sim| mesh.belief_in("new", &dead).is_some();
+        assert_eq!(mesh.run_until(secs(60), lists_it), None, "{absence}");
+        assert_eq!(mesh.belief("new", "bob"), Some(Status::Alive), "{absence}");
+    }
+}
+
+/// A clock that is set looks like a suspension.
+#[test]
+fn a_clock_that_is_set_forward_by_years_keeps_no_new_node_from_its_members() {
+    let mut mesh = Sim::new(1, &["ana", "bob", "cid"]);
+    mesh.run_for(secs(30));
+    mesh.set_wall_off("bob", 10 * 365 * 24 * 3_600 * 1_000);
+    mesh.run_for(secs(2));
+    mesh.start("new", &["bob"]);
+    assert!(mesh.run_until(secs(10), Sim::agrees_on_members).is_some());
+}
