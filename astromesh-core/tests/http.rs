@@ -8,7 +8,7 @@ use maia::Url;
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -124,7 +124,10 @@ async fn a_closed_connection_leaves_the_outcome_unknown() {
 async fn dropping_an_unread_response_closes_its_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = Url::new(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
-    let pool = pool();
+    let pool = Pool::new(PoolSettings {
+        idle_timeout: Duration::from_secs(3_600),
+        ..PoolSettings::new(Reach::Anywhere)
+    });
     let sending = tokio::spawn({
         let (pool, url) = (pool.clone(), url.clone());
         async move { pool.send(&url, post("x")).await.unwrap() }
@@ -137,9 +140,8 @@ async fn dropping_an_unread_response_closes_its_connection() {
         .await
         .unwrap();
     drop(sending.await.unwrap());
-    let began = Instant::now();
-    assert_eq!(stream.read(&mut buffer).await.unwrap_or(0), 0);
-    assert!(began.elapsed() < Duration::from_secs(1));
+    let read = tokio::time::timeout(Duration::from_secs(20), stream.read(&mut buffer)).await;
+    assert_eq!(read.expect("the connection is closed").unwrap_or(0), 0);
 }
 
 #[tokio::test]

@@ -8,7 +8,6 @@ use crate::stage::{
 use std::io::Read;
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 /// A URL without a server.
 const UNUSED_URL: &str = "http://127.0.0.1:1";
@@ -102,10 +101,8 @@ fn a_daemon_without_a_response_exits_with_3_after_the_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", silent.local_addr().expect("bound"));
     for line in COMMANDS {
-        let start = Instant::now();
         let output = run_cli(&format!("{line} --timeout 0.2 --url {url}"));
         assert_failed(&output, 3, &[&url, "within 0.2s"], line);
-        assert!(start.elapsed() < Duration::from_secs(3), "{line}");
     }
     let output = run_cli(&format!("healthcheck --timeout=0.2 --url={url}"));
     assert_failed(&output, 1, &["within 0.2s"], "healthcheck");

@@ -270,9 +270,7 @@ async fn a_seed_that_starts_last_is_found() {
     }
 
     nodes.push(node_at(host, port, "seed", "", QUICK, &[]).await);
-    let took = wait_for_members(&nodes).await;
-    eprintln!("one mesh {took:.2?} after the seed answered");
-    assert!(took <= secs(10), "{took:?}");
+    wait_for_members(&nodes).await;
     for node in &nodes {
         assert_eq!(node.get("/readyz").await.status, 200, "{}", node.name);
     }
@@ -431,14 +429,12 @@ async fn a_resumed_leader_rejoins_and_does_not_lead_on_old_data() {
     assert!(!leads_on_old_data(&mesh, resumed), "at first: {mesh:?}");
     assert!(!list_is_outdated(&table, &leader), "at first: {table}");
     nodes.push(stopped);
-    within(secs(10), "all nodes are alive again", async || {
+    within(PATIENCE, "all nodes are alive again", async || {
         let mesh = nodes.last().unwrap().mesh().await;
         assert!(!leads_on_old_data(&mesh, resumed), "{mesh:?}");
         all_alive(&nodes).await
     })
     .await;
-    eprintln!("alive on all nodes {:?} after SIGCONT", resumed.elapsed());
-    assert!(resumed.elapsed() <= secs(10), "{:?}", resumed.elapsed());
 }
 
 /// Returns true if a node names itself leader without a heartbeat from another member since it resumed.

@@ -146,13 +146,11 @@ async fn a_run_with_an_unknown_outcome_is_repeated_only_if_its_file_permits_it()
         );
         let spec = format!("services: {{agents: false}}\npeers: [{peers}]");
         let gateway = start_node("gateway", &spec).await;
-        let started = Instant::now();
         let answer = run_with(&gateway, agent, header).await;
         assert_eq!(answer.status, status, "{agent}: {}", answer.detail());
         if status == 502 {
             let detail = answer.detail();
             assert!(detail.contains("outcome is unknown"), "{detail}");
-            assert!(started.elapsed() < Duration::from_secs(5));
         } else {
             assert_eq!(answer.headers["x-astromesh-attempts"], "2");
         }

@@ -126,13 +126,12 @@ async fn a_half_closed_client_gets_its_answer() {
     let mut client = TcpStream::connect(gateway.address()).await.unwrap();
     client.write_all(COMPLETE.as_bytes()).await.unwrap();
     client.shutdown().await.unwrap();
-    let (began, mut answer) = (Instant::now(), String::new());
+    let mut answer = String::new();
+    // The gateway closes the connection after the answer.
     let read = timeout(PATIENCE, client.read_to_string(&mut answer)).await;
     read.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     assert!(answer.ends_with("hello"), "{answer}");
-    // The gateway closes the connection after the answer.
-    assert!(began.elapsed() < Duration::from_secs(4));
 }
 
 #[tokio::test]

@@ -252,39 +252,36 @@ async fn lists_asked_for(nodes: &[Daemon]) -> [usize; 2] {
 }
 
 #[tokio::test]
-async fn nodes_that_start_together_pass_on_what_they_know_of_each_other() {
-    const PAIRS: usize = NODES * (NODES - 1);
-    let mut found = Vec::new();
-    // On a busy machine, a node that is slow to pass on a list is passed over, and its owner is asked.
-    for _ in 0..3 {
-        let [owners, anybody] = lists_asked_for_at_the_start().await;
-        if owners < PAIRS / 2 && anybody > 0 {
-            return;
-        }
-        found.push([owners, anybody]);
-    }
-    panic!("requests to owners, and to anybody: {found:?}");
-}
-
-/// How many nodes start together.
-const NODES: usize = 12;
-
-/// How many lists the nodes of a new mesh have asked for until they know all.
-async fn lists_asked_for_at_the_start() -> [usize; 2] {
+async fn a_new_node_gets_the_lists_of_many_members_from_a_few() {
+    const MEMBERS: usize = 12;
     let mut nodes = vec![member("node-0", &[], "").await];
-    for n in 1..NODES {
+    for n in 1..MEMBERS {
         nodes.push(member(&format!("node-{n}"), &[&nodes[0]], "").await);
     }
     wait_for_members(&nodes.iter().collect::<Vec<_>>()).await;
+    let before = lists_asked_for_until_all_are_known(&nodes, &nodes).await;
+
+    let new = [member("new", &[&nodes[0]], "").await];
+    let deadline = Instant::now() + PATIENCE;
+    while lists_asked_for(&nodes).await[1] == before[1] {
+        assert!(Instant::now() < deadline, "it asks nobody for all lists");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let after = lists_asked_for_until_all_are_known(&new, &nodes).await;
+    assert!(after[0] - before[0] < MEMBERS / 2, "{before:?} {after:?}");
+}
+
+/// How often the `asked` nodes have been asked for lists when the `asking` ones know all.
+async fn lists_asked_for_until_all_are_known(asking: &[Daemon], asked: &[Daemon]) -> [usize; 2] {
     let deadline = Instant::now() + PATIENCE;
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let before = lists_asked_for(&nodes).await;
+        let before = lists_asked_for(asked).await;
         // For this, a node asks for what it does not know.
-        for node in &nodes {
+        for node in asking {
             assert_eq!(get(node, "/v1/system/status").await.status, 200);
         }
-        if lists_asked_for(&nodes).await == before {
+        if lists_asked_for(asked).await == before {
             return before;
         }
         assert!(Instant::now() < deadline, "they ask for ever: {before:?}");
