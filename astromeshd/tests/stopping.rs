@@ -2,10 +2,12 @@
 
 use crate::support::backend::message;
 use crate::support::{
-    PATIENCE, client, eventually, folder_with_agent, get, run, settings_in, start_node,
+    PATIENCE, client, eventually, folder_with_agent, get, member, post, run, settings_in,
+    start_node, wait_for_members,
 };
 use astromeshd::Daemon;
 use hyper::Method;
+use maia::view::Status;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -56,6 +58,48 @@ async fn a_request_during_shutdown_is_answered_before_its_connection_closes() {
     }
     timeout(PATIENCE, stopping).await.unwrap().unwrap();
     assert!(TcpStream::connect(address).await.is_err());
+}
+
+/// Opens a connection and uses it once, as a client with a pool does.
+async fn idle_connection(daemon: &Daemon) -> TcpStream {
+    let mut idle = TcpStream::connect(daemon.address()).await.unwrap();
+    idle.write_all(RUN.as_bytes()).await.unwrap();
+    read_until(&mut idle, "\"node\"").await;
+    idle
+}
+
+/// Sends a request on a connection that must be closed by now, and so gets no response.
+async fn assert_closed(mut idle: TcpStream) {
+    drop(idle.write_all(RUN.as_bytes()).await);
+    let mut response = Vec::new();
+    let read = timeout(PATIENCE, idle.read_to_end(&mut response)).await;
+    let response = String::from_utf8_lossy(&response);
+    assert!(read.is_ok() && !response.contains("HTTP/1.1"), "{response}");
+}
+
+#[tokio::test]
+async fn a_stopping_member_closes_idle_connections_before_it_rejects_requests() {
+    let staying = member("staying", &[], "").await;
+    let stopping = member("stopping", &[&staying], "").await;
+    wait_for_members(&[&staying, &stopping]).await;
+    let (idle, id) = (idle_connection(&stopping).await, stopping.id().clone());
+    let stopped = tokio::spawn(stopping.stop());
+    eventually("the node has left", || {
+        let view = staying.view().unwrap();
+        view.member(&id).is_none_or(|it| it.status == Status::Left)
+    })
+    .await;
+    assert_closed(idle).await;
+    stopped.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_member_that_leaves_closes_idle_connections() {
+    let node = member("leaving", &[], "").await;
+    let idle = idle_connection(&node).await;
+    let left = post(&node, "/v1/mesh/leave", r#"{"node_id":"self"}"#).await;
+    assert_eq!(left.status, 200);
+    assert_closed(idle).await;
 }
 
 /// Answers health checks until a run request arrives, and returns the connection of that request.

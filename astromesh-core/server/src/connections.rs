@@ -5,8 +5,10 @@ use crate::https::ClientConnection;
 use astromesh_core::settings::HttpLimits;
 use maia::key::{ClientToken, KeyId};
 use parking_lot::{Mutex, MutexGuard};
+use socket2::SockRef;
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -184,6 +186,8 @@ struct ConnectionState {
     foreign_protocol: Option<&'static str>,
     /// Wakes the connection when the request ends, if its client has closed its sending side.
     half_closed: Option<Waker>,
+    /// Whether the connection ends as soon as it is idle and nothing has arrived.
+    ends_when_idle: bool,
 }
 
 impl Default for Activity {
@@ -197,6 +201,7 @@ impl Default for Activity {
             revoked_since: None,
             foreign_protocol: None,
             half_closed: None,
+            ends_when_idle: false,
         }))
     }
 }
@@ -225,6 +230,13 @@ impl Activity {
     /// Whether nothing has been received.
     pub(crate) fn is_new(&self) -> bool {
         self.state().phase == ConnectionPhase::New
+    }
+
+    /// If the connection is idle, makes its stream end, after a request that the system has already received. Returns whether it is.
+    pub(crate) fn end_if_idle(&self) -> bool {
+        let mut state = self.state();
+        state.ends_when_idle = state.phase == ConnectionPhase::Idle;
+        state.ends_when_idle
     }
 
     /// What the client does instead of speaking HTTP, if that is a usual mistake.
@@ -323,12 +335,25 @@ impl ClientStream {
         }
     }
 
+    /// Whether the server wants to close the connection, and loses no request by that.
+    fn may_end(&self) -> bool {
+        let state = self.activity.state();
+        let is_wanted = state.ends_when_idle && state.phase == ConnectionPhase::Idle;
+        drop(state);
+        // The runtime learns only between tasks what has arrived, which takes long if many connections close at once.
+        let socket = SockRef::from(self.stream.tcp());
+        is_wanted && !self.is_sending && socket.peek(&mut [MaybeUninit::uninit()]).is_err()
+    }
+
     fn record_sent(&mut self, context: &Context<'_>, sent: &Poll<io::Result<usize>>) {
         self.is_sending = sent.is_pending();
         if sent.is_ready() {
-            self.activity.state().since = Instant::now();
+            let mut state = self.activity.state();
+            state.since = Instant::now();
             if let Some(half_closed) = &mut self.half_closed {
                 half_closed.has_sent = true;
+            }
+            if self.half_closed.is_some() || state.ends_when_idle {
                 // This may have been the last part.
                 context.waker().wake_by_ref();
             }
@@ -349,7 +374,11 @@ impl AsyncRead for ClientStream {
                 return Poll::Pending;
             }
             let before = buffer.filled().len();
-            ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+            let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+            if read.is_pending() && self.may_end() {
+                return Poll::Ready(Ok(()));
+            }
+            ready!(read)?;
             if buffer.filled().len() > before {
                 self.received += buffer.filled().len() - before;
                 let phase = self.activity.state().phase;

@@ -46,7 +46,9 @@ async fn drain_and_leave(app: &App, limit: Duration) -> Option<()> {
         mesh.node.tell(Command::Drain);
         let is_alone = mesh.view().members.len() < 2;
         let quiet = if is_alone { Duration::ZERO } else { QUIET };
+        let start = Instant::now();
         finish_requests(app, quiet, limit).await;
+        close_connections(app, limit.saturating_sub(start.elapsed())).await;
         app.agents.hand_over_sessions().await;
     }
     mesh.node.leave().await;
@@ -55,6 +57,17 @@ async fn drain_and_leave(app: &App, limit: Duration) -> Option<()> {
     }
     lifecycle.enter(Phase::Left);
     Some(())
+}
+
+/// Closes the connections that clients keep in their pools, while this node can still answer a request that is on its way. After it has left,
+/// it would reject their next requests; a new connection leads them to another node.
+async fn close_connections(app: &App, limit: Duration) {
+    if app.server.connections() == 0 || limit.is_zero() {
+        return;
+    }
+    app.server.close_open_connections().await;
+    let limit = limit.max(2 * QUIET);
+    app.router.wait_until_idle(QUIET, limit, || true).await;
 }
 
 /// Stops accepting requests for this reason, or accepts them again if there is none. The node stays a member.
