@@ -340,7 +340,8 @@ fn describe(kind: &Kind, is_secret: bool) -> String {
             let expected = match expected.as_str() {
                 "a nonzero u16" => "a port from 1 to 65535",
                 "a boolean" => "true or false",
-                "u16" | "u32" | "usize" => "a whole number in range",
+                "f32" | "f64" => "a number",
+                "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number in range",
                 name if name.starts_with("struct ") => "a map",
                 "a sequence" => "a list, as in [a, b]",
                 other => other,
@@ -421,13 +422,16 @@ pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Dur
     let seconds = value
         .as_f64()
         .or_else(|| parse_seconds(value.as_str()?.trim()));
-    seconds
-        .filter(|seconds| *seconds <= YEAR)
-        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
-        .filter(|time| !time.is_zero())
-        .ok_or_else(|| {
-            D::Error::custom(r#"expected a time up to a year, such as 2, 0.5 or "200ms""#)
-        })
+    let Some(seconds) = seconds.filter(|seconds| *seconds <= YEAR) else {
+        let reason = r#"expected a time up to a year, such as 2, 0.5 or "200ms""#;
+        return Err(D::Error::custom(reason));
+    };
+    let time = Duration::try_from_secs_f64(seconds).ok();
+    time.filter(|time| !time.is_zero()).ok_or_else(|| {
+        D::Error::custom(format!(
+            r#"expected a time above 0, such as 2, 0.5 or "200ms", found {seconds}; without this key, the default applies"#
+        ))
+    })
 }
 
 /// As [`duration`], for a setting that may be absent.

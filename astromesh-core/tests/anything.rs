@@ -174,7 +174,7 @@ proptest! {
                 environment = environment.with(name, value);
             }
         }
-        let flags = Flags { config: None, host, port, log_level };
+        let flags = Flags { host, port, log_level, ..Flags::default() };
         match Settings::load(&flags, &environment) {
             Ok(settings) => prop_assert!(settings.api.port > 0),
             Err(error) => prop_assert!(error.to_string().lines().count() <= 4, "{}", error),

@@ -127,6 +127,14 @@ fn an_error_in_the_file_has_its_line_and_key() {
             r#"6: spec.mesh.gossip_interval: expected a time up to a year, such as 2, 0.5 or "200ms""#,
         ),
         (
+            mesh("    gossip_interval: 0\n"),
+            r#"6: spec.mesh.gossip_interval: expected a time above 0, such as 2, 0.5 or "200ms", found 0;"#,
+        ),
+        (
+            file("  limits:\n    batch_disk_bytes: lots\n"),
+            r#"5: spec.limits.batch_disk_bytes: expected a whole number in range, found "lots""#,
+        ),
+        (
             mesh("    failure_timeout: 15\n    dead_timeout: 15\n"),
             "7: spec.mesh.dead_timeout: expected more than failure_timeout (15s), found 15s",
         ),

@@ -57,6 +57,46 @@ fn seeds(settings: &Settings) -> Vec<String> {
 }
 
 #[test]
+fn a_seed_on_the_command_line_turns_the_mesh_on() {
+    let flags = Flags {
+        seeds: vec!["10.0.0.1:8000".into(), "a:1,b:2".into()],
+        ..Flags::default()
+    };
+    let worker = Environment::empty().with("ASTROMESH_ROLE", "worker");
+    let overridden = Environment::empty()
+        .with("ASTROMESH_MESH_ENABLED", "false")
+        .with("ASTROMESH_SEEDS", "c:3");
+    for (environment, profile) in [
+        (Environment::empty(), "full"),
+        (worker, "mesh-worker"),
+        (overridden, "full"),
+    ] {
+        let settings = load(&flags, &environment);
+        let expected = ["http://10.0.0.1:8000", "http://a:1", "http://b:2"];
+        assert_eq!(seeds(&settings), expected);
+        assert_eq!(settings.origin, Origin::BuiltIn(profile.into()));
+        assert_eq!(settings.warnings, [""; 0]);
+    }
+}
+
+#[test]
+fn the_seeds_have_the_variable_of_release_0_40_too() {
+    let on = ("ASTROMESH_MESH_ENABLED", "true");
+    let old = ("ASTROMESH_MESH_SEEDS", "gateway:8000");
+    let settings = from_variables(&[on, old]);
+    assert_eq!(seeds(&settings), ["http://gateway:8000"]);
+    assert_eq!(settings.warnings, [""; 0]);
+
+    let settings = from_variables(&[on, old, ("ASTROMESH_SEEDS", "new:8000")]);
+    assert_eq!(seeds(&settings), ["http://new:8000"]);
+    let warning = "ASTROMESH_MESH_SEEDS is ignored, because ASTROMESH_SEEDS is set too";
+    assert_eq!(settings.warnings, [warning]);
+
+    let warning = "ASTROMESH_MESH_SEEDS is ignored, because the mesh is off; ASTROMESH_MESH_ENABLED=true turns it on";
+    assert_eq!(from_variables(&[old]).warnings, [warning]);
+}
+
+#[test]
 fn quoted_numbers_and_answers_are_read() {
     let settings =
         from_spec("  api: {port: '8001'}\n  mesh: {enabled: 'yes'}\n  limits: {headers: \"7\"}\n");
@@ -413,6 +453,7 @@ fn flags_set_host_and_log_too() {
     let flags = Flags {
         host: Some("127.0.0.1".into()),
         log_level: Some("warn,router=trace".into()),
+        seeds: Vec::new(),
         ..Flags::default()
     };
     let settings = load(&flags, &Environment::empty().with("ASTROMESH_LOG", "debug"));

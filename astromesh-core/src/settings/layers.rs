@@ -26,6 +26,8 @@ pub struct Flags {
     pub port: Option<String>,
     /// `--log-level`: a level, `target=level`, or several of them with commas between.
     pub log_level: Option<String>,
+    /// `--seed`: the seeds, one or several with commas between in each item. With any, the mesh is on.
+    pub seeds: Vec<String>,
 }
 
 /// The environment of a process: variables, host name, and where to look for a file. Tests construct their own.
@@ -161,6 +163,14 @@ impl Environment {
         value.map_err(|error| ConfigError::new(name, error.reason()))
     }
 
+    /// Whether the variables for the role, the mesh, the name, the seeds and the port apply: `ASTROMESH_AUTO_CONFIG` is not off.
+    ///
+    /// # Errors
+    /// If that variable is neither on nor off.
+    pub fn is_automatic(&self) -> Result<bool, ConfigError> {
+        self.is_on(AUTO_CONFIG, true)
+    }
+
     fn is_on(&self, name: &str, default: bool) -> Result<bool, ConfigError> {
         let value = self.parse(name, |text| {
             let value = Value::from(text).to_bool_lossy();
@@ -228,12 +238,21 @@ pub(super) const MESH_ENABLED: &str = "ASTROMESH_MESH_ENABLED";
 /// Names the file with the key of the mesh.
 pub(super) const KEY_FILE: &str = "ASTROMESH_KEY_FILE";
 
-/// Variables with the keys that they set. `ASTROMESH_AUTO_CONFIG=false` turns the first five off.
-const VARIABLES: [(&str, &str); 21] = [
+const SEEDS: &str = "ASTROMESH_SEEDS";
+
+/// The name of [`SEEDS`] in the documents of release 0.40.
+const MESH_SEEDS: &str = "ASTROMESH_MESH_SEEDS";
+
+/// How many of the first [`VARIABLES`] `ASTROMESH_AUTO_CONFIG=false` turns off.
+const AUTOMATIC: usize = 6;
+
+/// Variables with the keys that they set. Of two for one key, the later one wins.
+const VARIABLES: [(&str, &str); 22] = [
     (ROLE, "metadata.name"),
     (MESH_ENABLED, "spec.mesh.enabled"),
     ("ASTROMESH_NODE_NAME", "spec.mesh.node_name"),
-    ("ASTROMESH_SEEDS", "spec.mesh.seeds"),
+    (MESH_SEEDS, "spec.mesh.seeds"),
+    (SEEDS, "spec.mesh.seeds"),
     ("ASTROMESH_PORT", "spec.api.port"),
     ("ASTROMESH_MESH_NAME", "spec.mesh.name"),
     ("ASTROMESH_ADVERTISE", "spec.mesh.advertise"),
@@ -323,7 +342,7 @@ pub(super) fn read(
     }
     let (text, origin) = match source {
         Some(source) => source,
-        None => built_in(environment)?,
+        None => built_in(flags, environment)?,
     };
     let mut file = ConfigFile::new(&origin.to_string(), &text, "RuntimeConfig")?;
     let file_role = file
@@ -337,15 +356,22 @@ pub(super) fn read(
         hostname,
     );
 
-    let first = if environment.is_on(AUTO_CONFIG, true)? {
+    let first = if environment.is_automatic()? {
         0
     } else {
-        5
+        AUTOMATIC
     };
     let variables = VARIABLES[first..]
         .iter()
         .map(|(name, key)| (*name, *key, environment.get(name)));
+    let seeds = (!flags.seeds.is_empty()).then(|| flags.seeds.join(","));
     let flags = [
+        (
+            "--seed",
+            "spec.mesh.enabled",
+            seeds.as_ref().map(|_| "true"),
+        ),
+        ("--seed", "spec.mesh.seeds", seeds.as_deref()),
         ("--host", "spec.api.host", flags.host.as_deref()),
         ("--port", "spec.api.port", flags.port.as_deref()),
         ("--log-level", "spec.log.level", flags.log_level.as_deref()),
@@ -379,9 +405,9 @@ fn value(key: &str, text: &str) -> Value {
     }
 }
 
-/// The profile that the variables name.
-fn built_in(environment: &Environment) -> Result<(String, Origin), ConfigError> {
-    if !environment.is_on(AUTO_CONFIG, true)? {
+/// The profile that the variables and `--seed` select.
+fn built_in(flags: &Flags, environment: &Environment) -> Result<(String, Origin), ConfigError> {
+    if !environment.is_automatic()? {
         let files = &environment.search;
         let reason = format!(
             "it is false, and there is no file: name one with --config, or create one of {files:?}"
@@ -389,7 +415,7 @@ fn built_in(environment: &Environment) -> Result<(String, Origin), ConfigError> 
         return Err(ConfigError::new(AUTO_CONFIG, reason));
     }
     let role = environment.get(ROLE).unwrap_or("full");
-    let name = match environment.is_on(MESH_ENABLED, false)? {
+    let name = match environment.is_on(MESH_ENABLED, false)? || !flags.seeds.is_empty() {
         // A full node needs no profile of its own: the variable also sets `spec.mesh.enabled`.
         true if role != "full" && !role.starts_with("mesh-") => format!("mesh-{role}"),
         _ => role.to_owned(),
@@ -414,7 +440,7 @@ pub(super) fn warnings(
     environment: &Environment,
     has_mesh: bool,
 ) -> Result<Vec<String>, ConfigError> {
-    let is_automatic = environment.is_on(AUTO_CONFIG, true)?;
+    let is_automatic = environment.is_automatic()?;
     let mut warnings = Vec::new();
     for (index, (name, key)) in VARIABLES.iter().enumerate() {
         let of_mesh = [
@@ -427,9 +453,12 @@ pub(super) fn warnings(
         ];
         let needs_mesh = of_mesh.iter().any(|it| *key == format!("spec.mesh.{it}"));
         let reason = match environment.get(name) {
-            Some(_) if index < 5 && !is_automatic => format!("{AUTO_CONFIG} is false"),
+            Some(_) if index < AUTOMATIC && !is_automatic => format!("{AUTO_CONFIG} is false"),
             Some(_) if needs_mesh && !has_mesh => {
                 format!("the mesh is off; {MESH_ENABLED}=true turns it on")
+            }
+            Some(_) if *name == MESH_SEEDS && environment.get(SEEDS).is_some() => {
+                format!("{SEEDS} is set too")
             }
             _ => continue,
         };
