@@ -27,6 +27,7 @@ mod profile;
 mod providers;
 pub(crate) mod secrets;
 mod source_files;
+mod storage;
 mod traces;
 
 pub use crate::config_file::parse_seconds;
@@ -618,10 +619,11 @@ impl Settings {
     }
 }
 
-/// Whether there is no file, no address to listen on, and no variable of ours or of a model provider.
+/// Whether there is no file, no address to listen on, no seed, and no variable of ours or of a model provider.
 fn is_unconfigured(origin: &Origin, flags: &Flags, environment: &Environment) -> bool {
     let is_setting = |name: &str| name.starts_with("ASTROMESH_") || ProviderKind::reads(name);
-    matches!(origin, Origin::BuiltIn(_)) && flags.host.is_none() && !environment.has_any(is_setting)
+    let has_flag = flags.host.is_some() || !flags.seeds.is_empty();
+    matches!(origin, Origin::BuiltIn(_)) && !has_flag && !environment.has_any(is_setting)
 }
 
 fn api(mut api: Api, file: &ConfigFile) -> Result<Api, ConfigError> {

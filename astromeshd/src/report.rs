@@ -41,7 +41,7 @@ pub(crate) fn print_check(settings: &Settings) -> Result<(), ExitError> {
     ))
 }
 
-/// Logs where the node listens, and who can use it.
+/// Logs where the node listens, whether it can store data, and who can use it.
 pub(crate) fn log_start(daemon: &Daemon, settings: &Settings) {
     let rejects_public_clients = settings.rejects_public_clients();
     let shares_ollama = rejects_public_clients
@@ -60,6 +60,9 @@ pub(crate) fn log_start(daemon: &Daemon, settings: &Settings) {
             ""
         }
     );
+    if let Some(problem) = settings.folder_problem() {
+        log::warn!(target: LOG, "{problem}");
+    }
     if shares_ollama {
         log::warn!(
             target: LOG,

@@ -413,13 +413,9 @@ fn released_log_filters_select_the_same_lines() {
 
 #[test]
 fn changes_of_the_file_that_need_a_restart_are_logged_once() {
-    let (_folder, path) = config(VALID);
-    let (mut child, mut lines) = log_of(&mut astromeshd(&[
-        "--config",
-        &path,
-        "--port",
-        &free_port(),
-    ]));
+    let (folder, path) = config(VALID);
+    let mut command = astromeshd(&["--config", &path, "--port", &free_port()]);
+    let (mut child, mut lines) = log_of(command.env("HOME", folder.path()));
     assert!(lines.any(|line| line.contains(" listens on ")));
     let mut next = |api: &str| {
         let text = VALID.replace("host: 127.0.0.1", api);

@@ -1,4 +1,5 @@
-//! The limit on the disk space of batches, their files and background requests: `spec.limits.batch_disk_bytes`.
+//! The limit on the disk space of batches, their files and background requests: `spec.limits.batch_disk_bytes`, or the size of
+//! the volume.
 
 use crate::head::{Kind, PublicId};
 use crate::rejection::{Rejection, reject};
@@ -8,6 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What the folder and the small files of a batch take.
 const FOLDER_BYTES: u64 = 16 * 1_024;
+
+/// What new files leave free on the volume, for results, sessions and the node's other files.
+const SPARE_BYTES: u64 = 16 * 1_024 * 1_024;
 
 /// Disk space for a file that is being written. It is released when this is dropped.
 #[derive(Debug)]
@@ -26,6 +30,7 @@ impl Batches {
     /// Reserves disk space for a new file with this length.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<Reservation<'_>, Rejection> {
         let bytes = bytes + FOLDER_BYTES;
+        self.check_volume(bytes)?;
         let all = &self.reserved_bytes;
         let others = all.fetch_add(bytes, Ordering::Relaxed);
         let reservation = Reservation { all, bytes };
@@ -37,6 +42,19 @@ impl Batches {
             "the batches and files on this node take {used} of {limit} bytes, which leaves no room for {bytes} more: delete some, or raise spec.limits.batch_disk_bytes"
         );
         Err(reject(StatusCode::INSUFFICIENT_STORAGE, reason))
+    }
+
+    /// Rejects a file for which the file system has no room. A container's volume may be much smaller than the limit.
+    fn check_volume(&self, bytes: u64) -> Result<(), Rejection> {
+        match self.nodes.router.settings.free_disk_bytes() {
+            Some(free) if free < bytes.saturating_add(SPARE_BYTES) => {
+                let reason = format!(
+                    "the volume with the folder of this node is full: {free} bytes are free, the request needs {bytes}, and {SPARE_BYTES} stay free for results and sessions; delete batches and files, or give the node a larger volume"
+                );
+                Err(reject(StatusCode::INSUFFICIENT_STORAGE, reason))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether results and replicas of other nodes have filled the space. Logs when that begins.

@@ -23,7 +23,12 @@ use tokio::task::spawn_blocking;
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::batches";
 
-const NO_FOLDER: &str = "this node has no folder in which it could keep batches: set HOME or STATE_DIRECTORY, and see its log";
+/// Says why this node has no batches.
+fn no_folder(app: &App) -> String {
+    const OTHER_CAUSE: &str = "this node has no folder in which it could keep batches: see its log, and give each node of a machine its own name and a home folder";
+    let problem = app.settings.folder_problem();
+    problem.unwrap_or_else(|| OTHER_CAUSE.to_owned())
+}
 
 /// Opens the lists of this machine. `None` if it has no folder for them.
 pub(crate) async fn open(models: &Arc<Models>) -> Option<Arc<Batches>> {
@@ -91,13 +96,13 @@ pub(crate) async fn begin_run(app: &Arc<App>, agent: &Label, request: Request<By
             let (head, body) = request.into_parts();
             batches.begin_run(agent, &head.headers, &body).await
         }
-        None => error_response(StatusCode::SERVICE_UNAVAILABLE, NO_FOLDER),
+        None => error_response(StatusCode::SERVICE_UNAVAILABLE, no_folder(app)),
     }
 }
 
 /// Answers `/v1/files` and `/v1/batches`, and what is below.
 pub(crate) async fn files_and_batches(call: Call<'_>) -> HandlerResult {
-    let missing = || common_error(StatusCode::SERVICE_UNAVAILABLE, NO_FOLDER);
+    let missing = || common_error(StatusCode::SERVICE_UNAVAILABLE, &no_folder(call.app));
     let batches = call.app.batches.as_ref().ok_or_else(missing)?;
     let is_node = call.app.router.origin(call.headers()).is_node();
     let is_local = !is_node && call.client.is_local(call.headers());

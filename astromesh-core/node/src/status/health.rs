@@ -216,6 +216,10 @@ pub(crate) fn outcomes(app: &App) -> BTreeMap<String, u64> {
 fn node(app: &App) -> NodeStatus {
     let services = app.settings.services.iter();
     let agents = app.agents.hosted.registry();
+    let mut warnings = app.warnings.load().to_vec();
+    if app.batches.is_none() {
+        warnings.extend(app.settings.folder_problem());
+    }
     NodeStatus {
         name: app.name().to_owned(),
         role: app.settings.role.to_string(),
@@ -229,7 +233,7 @@ fn node(app: &App) -> NodeStatus {
         agents_dir: (app.settings.agents_dir.as_ref()).map(|dir| dir.display().to_string()),
         sessions: app.agents.hosted.session_status(),
         time: Some(unix_seconds()),
-        warnings: app.warnings.load().to_vec(),
+        warnings,
         needs_restart: app.needs_restart.load().to_vec(),
         certificate_ends: app.server.certificate_ends(),
         outdated_tokens: app.access.outdated_tokens(),
