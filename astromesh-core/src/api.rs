@@ -337,6 +337,9 @@ pub struct MeshStatus {
     /// port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unreached: bool,
+    /// Whether the responding node has its seeds and its key from an operator's configuration, and not from a join code.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub configured: bool,
     /// Why the answering node sees no other one, if their addresses are the cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,

@@ -16,6 +16,8 @@ mod batches;
 mod bounds;
 mod canary;
 mod channels;
+#[cfg(unix)]
+mod containers;
 mod continuity;
 mod conversations;
 mod copies;

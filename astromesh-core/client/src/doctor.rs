@@ -185,7 +185,7 @@ fn address(seen: &StatusResponse, mesh: &MeshStatus, views: &[MemberView]) -> Ch
     }
     Check {
         name: "address",
-        result: format!("{url} leads to this node"),
+        result: format!("{url} leads to this node from here"),
         problems,
     }
 }

@@ -49,6 +49,7 @@ impl Membership {
             counters: counters(&view.counters),
             unreachable: self.unreachable_nodes(),
             unreached: view.joined && self.is_unreached(&view),
+            configured: self.is_configured,
             problem: self.address_problem(&view),
             clashes: self.clashes(&view),
             departed,

@@ -311,6 +311,7 @@ pub fn seen_by_gateway(members: Vec<MemberStatus>) -> SystemStatus {
             counters: BTreeMap::new(),
             unreachable: Vec::new(),
             unreached: false,
+            configured: false,
             problem: None,
             departed: Vec::new(),
             times: None,

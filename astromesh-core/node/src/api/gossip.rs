@@ -109,6 +109,9 @@ async fn enabled(
         }
         _ => asked.await.map(written),
     };
+    if answer.as_ref().is_some_and(|it| it.status().is_success()) {
+        mesh.check_caller_address(client.ip(), &head.headers, &body);
+    }
     answer.ok_or_else(|| unavailable("this node is stopping", Duration::from_secs(1)))
 }
 
