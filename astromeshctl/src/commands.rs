@@ -5,7 +5,7 @@
 //! `mesh watch`, `pull`, and `run` on a terminal, print while they run.
 //!
 //! # JSON
-//! `--json` prints the body of the daemon's response: `GET /v1/system/status` for `mesh status` and `mesh nodes`,
+//! `--json` prints the body of the daemon's response: `GET /v1/system/status` for `status`, `mesh status` and `mesh nodes`,
 //! `GET /v1/agents` for `agents list`, `GET /v1/mesh/servers` for `models`, `GET /v1/mesh/usage` for `usage`, `POST /v1/mesh/deletion` for
 //! `forget`, `GET /v1/batches` for `batch`, and the response of the agent for `run`. `mesh watch` prints one event of `GET /v1/mesh/events` a line, and `pull` the lines of `POST /api/pull`. Other commands print an object of their own:
 //! * `mesh leave`: `{"left":true,"url":"http://…"}`
@@ -13,6 +13,10 @@
 //! * `mesh drain`, `mesh undrain`: `{"name":"…","drain":true,"active_requests":0}`
 //! * `mesh forget`: `{"forgotten":true,"name":"…","node_id":"…","url":"http://…"}`
 //! * `doctor`: `[{"name":"ready","result":"…","problems":[]},…]`
+//! * `peers list`: `{"peers":[{"name":"…","status":"alive","url":"http://…","services":["api"]},…]}`
+//! * `services`: `{"services":{"agents":true,…}}`
+//! * `providers list`: `{"providers":[…]}`, as in `GET /v1/system/status`
+//! * `metrics`: `{"metrics":{"astromesh_ready":1.0,…}}`
 //! * `log-level`: `{"level":"debug","previous":"info"}`
 //! * `mesh invite`: `{"ASTROMESH_KEY":"…",…}`, the variables for another node
 //! * `key new`: `{"id":"…","key":"amk1-…"}`
@@ -28,10 +32,15 @@ mod healthcheck;
 mod key;
 mod log_level;
 pub(crate) mod mesh;
+mod metrics;
 mod models;
+mod peers;
+mod providers;
 mod pull;
 mod run;
 mod service;
+mod services;
+mod status;
 mod usage;
 mod yield_machine;
 
@@ -87,6 +96,11 @@ pub(crate) enum Command {
     Healthcheck(healthcheck::Options),
     Service(service::Options),
     Completion(completion::Options),
+    Status(status::Options),
+    Peers(peers::Options),
+    Services(services::Options),
+    Providers(providers::Options),
+    Metrics(metrics::Options),
 }
 
 /// Runs a command.
@@ -107,6 +121,11 @@ pub(crate) async fn run(command: &Command, context: &Context) -> CommandResult {
         Command::Healthcheck(options) => healthcheck::run(options, context).await,
         Command::Service(options) => service::run(options, context),
         Command::Completion(options) => completion::run(options, &CommandLine::get_args_info()),
+        Command::Status(options) => status::run(options, context).await,
+        Command::Peers(options) => peers::run(options, context).await,
+        Command::Services(options) => services::run(options, context).await,
+        Command::Providers(options) => providers::run(options, context).await,
+        Command::Metrics(options) => metrics::run(options, context).await,
     }
 }
 

@@ -96,8 +96,7 @@ impl Environment {
     pub(crate) fn of_process() -> Self {
         let daemons = astromesh_core::settings::Environment::of_process("localhost");
         let read = |name| daemons.get(name).map(str::to_owned);
-        let is_automatic =
-            read("ASTROMESH_AUTO_CONFIG").is_none_or(|value| !value.eq_ignore_ascii_case("false"));
+        let is_automatic = daemons.is_automatic().unwrap_or(true);
         Self {
             url: read("ASTROMESH_URL"),
             port: read("ASTROMESH_PORT").filter(|_| is_automatic),

@@ -41,7 +41,7 @@ const COMMANDS: [(&str, &str); 35] = [
     ("ip", "mesh nodes"),
     ("server", "mesh nodes"),
     ("servers", "mesh nodes"),
-    ("peers", "mesh nodes"),
+    ("peer", "peers list"),
     ("monitor", "mesh watch"),
     ("token", "key client"),
     ("tokens", "key client"),

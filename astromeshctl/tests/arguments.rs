@@ -24,7 +24,7 @@ fn a_wrong_command_line_exits_with_2_and_names_the_mistake() {
     for (line, words) in [
         (
             "",
-            "must be present: mesh agents models pull usage forget run batch yield key doctor log-level healthcheck service completion;",
+            "must be present: mesh agents models pull usage forget run batch yield key doctor log-level healthcheck service completion status peers services providers metrics;",
         ),
         ("mesh", "status"),
         ("agents", "list"),

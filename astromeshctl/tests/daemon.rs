@@ -500,3 +500,101 @@ async fn a_client_without_the_key_can_use_a_token() {
     let leave = run_cli("ASTROMESH_KEY", &key.expose(), "mesh leave").await;
     assert_eq!((leave.code, leave.stderr.as_str()), (0, ""), "{leave:?}");
 }
+
+/// Runs a command with `--json`, and parses its output.
+async fn json_of(daemon: &Daemon, line: &str) -> serde_json::Value {
+    let output = run_cli(daemon, &format!("{line} --json")).await;
+    assert_eq!(output.code, 0, "{output:?}");
+    serde_json::from_str(&output.stdout).expect("JSON")
+}
+
+#[tokio::test]
+async fn the_commands_of_release_0_40_show_a_mesh() {
+    let gateway = member("gateway", "gateway", &[]).await;
+    let worker = member("worker", "worker", &[&gateway]).await;
+    let status = run_cli(&gateway, "status --wait 2").await;
+    assert!(status.stdout.contains("2 nodes: 2 alive"), "{status:?}");
+
+    let peers = run_cli(&gateway, "peers list").await.stdout;
+    let rows: Vec<Vec<&str>> = peers
+        .lines()
+        .map(|row| row.split_whitespace().collect())
+        .collect();
+    let (url, services) = (url(&worker), "api,agents,memory,tools,rag,observability");
+    assert_eq!(rows[1..], [["worker", "alive", url.as_str(), services]]);
+
+    let services = json_of(&gateway, "services").await;
+    assert_eq!(services["services"]["api"], true);
+    assert_eq!(services["services"]["agents"], false);
+
+    let metrics = run_cli(&gateway, "metrics").await.stdout;
+    assert!(
+        metrics.contains("\nastromesh_members{status=\"alive\"} 2.0\n"),
+        "{metrics}"
+    );
+    let metrics = json_of(&gateway, "metrics").await;
+    assert_eq!(
+        metrics["metrics"]["astromesh_members{status=\"alive\"}"],
+        2.0
+    );
+}
+
+#[tokio::test]
+async fn the_commands_of_release_0_40_show_a_node_without_a_mesh() {
+    let mut settings = settings("desk", "gateway", false);
+    settings.peers[0].url = Url::new("http://127.0.0.1:1").expect("a URL");
+    let node = Daemon::start(settings).await.expect("starts");
+    let status = run_cli(&node, "status").await;
+    let expected = "Mesh      off; 1 static peer\nHere      desk (role gateway, ";
+    assert!(
+        status.code == 0 && status.stdout.starts_with(expected),
+        "{status:?}"
+    );
+    assert_eq!(run_cli(&node, "status --check").await.code, 5);
+    let peer = &json_of(&node, "peers").await["peers"][0];
+    assert_eq!([&peer["name"], &peer["status"]], ["worker", "static"]);
+    let providers = run_cli(&node, "providers").await;
+    assert!(
+        providers.stdout.starts_with("No model servers"),
+        "{providers:?}"
+    );
+}
+
+#[tokio::test]
+async fn providers_shows_the_model_servers_with_their_errors() {
+    let environment = Environment::empty().with("OLLAMA_HOST", "http://127.0.0.1:1");
+    let mut settings = Settings::load(&Flags::default(), &environment).expect("a profile");
+    (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
+    let node = Daemon::start(settings).await.expect("starts");
+    let is_failing = |output: &CliOutput| output.stdout.contains("failing: ");
+    let output = run_cli_until(&node, "providers list", is_failing).await;
+    let row = output.stdout.lines().find(|row| row.starts_with("ollama"));
+    let cells: Vec<&str> = row.expect("a row").split_whitespace().take(4).collect();
+    assert_eq!(cells, ["ollama", "ollama", "http://127.0.0.1:1", "0"]);
+}
+
+/// Two containers that are the first ones on their hosts have the same address.
+#[tokio::test]
+async fn doctor_says_what_to_advertise_if_two_nodes_have_the_same_address() {
+    let start = async |name: &str, seeds: Vec<Seed>| {
+        let mut settings = settings(name, name, true);
+        let mesh = settings.mesh.as_mut().expect("a mesh");
+        mesh.advertise = Some(Url::new("http://127.0.0.17:1").expect("a URL"));
+        (mesh.seeds, mesh.config.gossip_interval) = (seeds, Duration::from_millis(100));
+        Daemon::start(settings).await.expect("starts")
+    };
+    let gateway = start("gateway", Vec::new()).await;
+    let seed = url(&gateway);
+    let worker = start("worker", vec![Seed::Place(seed.clone())]).await;
+    for (node, advice) in [
+        (&worker, format!("set ASTROMESH_ADVERTISE to {seed} there")),
+        (
+            &gateway,
+            format!("it should advertise http://127.0.0.1:1, and this node {seed}"),
+        ),
+    ] {
+        let output = run_cli_until(node, "doctor", |output| output.stdout.contains(&advice)).await;
+        assert_eq!(output.code, 4);
+        assert_eq!(run_cli(node, "mesh status --check").await.code, 4);
+    }
+}

@@ -64,6 +64,11 @@ impl DaemonClient {
         self.get_json("/v1/system/status?recent").await
     }
 
+    /// Requests the metrics, in the text format of Prometheus.
+    pub async fn metrics(&self) -> Result<String, ClientError> {
+        self.text(&self.success(self.get("/metrics").await?)?)
+    }
+
     /// Sets the log levels, in the format of `astromeshd --log-level`, until the daemon restarts.
     pub async fn set_log_level(&self, levels: &str) -> Result<LogLevel, ClientError> {
         let request = LogLevel {

@@ -9,7 +9,7 @@ mod leave;
 mod nodes;
 mod remove;
 mod sleep;
-mod status;
+pub(super) mod status;
 mod top;
 mod undrain;
 mod wake;

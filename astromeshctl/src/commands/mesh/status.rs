@@ -21,20 +21,20 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Options {
     /// exit with 4 unless this node has joined and all members are alive
     #[argh(switch)]
-    check: bool,
+    pub(crate) check: bool,
     /// wait until this number of nodes is alive (with --check also until there are no problems); exit with 4 after --timeout
     #[argh(option, arg_name = "nodes", from_str_fn(node_count))]
-    wait: Option<usize>,
+    pub(crate) wait: Option<usize>,
     /// exit with 4 unless exactly this number of nodes is alive
     #[argh(option, arg_name = "nodes", from_str_fn(node_count))]
-    expect: Option<usize>,
+    pub(crate) expect: Option<usize>,
     /// ask every member, and show those that see another mesh
     #[argh(switch)]
-    all: bool,
+    pub(crate) all: bool,
 }
 
 /// Shows the status. The exit code is 4 if a condition of the options is not met.
-pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+pub(crate) async fn run(options: &Options, context: &Context) -> CommandResult {
     let timeout = if options.wait.is_some() {
         WAIT_TIMEOUT
     } else {
@@ -86,7 +86,7 @@ fn too_few(mesh: &MeshStatus, nodes: usize, timeout: Duration) -> Option<String>
         .then(|| format!("{alive} of {nodes} nodes alive after {waited}s; --timeout waits longer"))
 }
 
-fn node_count(text: &str) -> Result<usize, String> {
+pub(crate) fn node_count(text: &str) -> Result<usize, String> {
     text.parse()
         .ok()
         .filter(|&nodes| nodes > 0)

@@ -1,0 +1,58 @@
+//! The command `providers list`: the model servers of the node.
+
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult};
+use crate::terminal::table::{self, Column, TableRow};
+use crate::terminal::text::style;
+use argh::{ArgsInfo, FromArgs};
+use astromesh_core::api::ProviderStatus;
+use astromesh_core::text::one_line;
+
+const COLUMNS: [Column; 5] = [
+    Column::left("NAME"),
+    Column::left("TYPE"),
+    Column::left("URL"),
+    Column::right("MODELS"),
+    Column::left("STATUS"),
+];
+
+/// Shows the model servers of the node. The command models shows those of all nodes.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "providers", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// the command
+    #[argh(subcommand)]
+    _command: Option<List>,
+}
+
+/// Shows the model servers of the node. This is the default.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "list", help_triggers("-h", "--help"))]
+struct List {}
+
+pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
+    let seen = context.client(DEFAULT_TIMEOUT)?.status().await?;
+    let providers = seen.status.providers;
+    Ok(CommandOutput::done(if context.json {
+        serde_json::json!({ "providers": providers }).to_string()
+    } else if providers.is_empty() {
+        "No model servers on this node; astromeshctl models shows those of all nodes".to_owned()
+    } else {
+        table::render(&COLUMNS, &providers.iter().map(row).collect::<Vec<_>>())
+    }))
+}
+
+fn row(provider: &ProviderStatus) -> TableRow {
+    let (status, style) = match &provider.trouble {
+        Some(trouble) => (format!("failing: {}", one_line(trouble)), style("dead")),
+        None => ("ok".to_owned(), style("alive")),
+    };
+    let cells = vec![
+        one_line(&provider.name),
+        one_line(&provider.kind),
+        one_line(&provider.url),
+        provider.models.to_string(),
+        status,
+    ];
+    TableRow { cells, style }
+}

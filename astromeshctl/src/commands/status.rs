@@ -1,0 +1,59 @@
+//! The command `status`: `mesh status`, which also works on a node without a mesh.
+
+use crate::commands::mesh::status::{self as mesh_status, node_count};
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandError, CommandOutput, CommandResult};
+use argh::{ArgsInfo, FromArgs};
+use astromesh_client::error::ClientError;
+use astromesh_core::api::SystemStatus;
+use astromesh_core::mesh_summary::{age, count};
+use astromesh_core::text::one_line;
+
+/// Shows the same as mesh status, or the state of a node that has no mesh.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "status", help_triggers("-h", "--help"))]
+pub(crate) struct Options {
+    /// exit with 4 unless this node has joined and all members are alive
+    #[argh(switch)]
+    check: bool,
+    /// wait until this number of nodes is alive; exit with 4 after --timeout
+    #[argh(option, arg_name = "nodes", from_str_fn(node_count))]
+    wait: Option<usize>,
+}
+
+/// Shows the status. A node without a mesh is an error only for `--check` and `--wait`, which are about the mesh.
+pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let of_mesh = mesh_status::Options {
+        check: options.check,
+        wait: options.wait,
+        expect: None,
+        all: false,
+    };
+    let needs_mesh = options.check || options.wait.is_some();
+    match mesh_status::run(&of_mesh, context).await {
+        Err(CommandError::Client(ClientError::MeshOff { .. })) if !needs_mesh => {
+            let seen = context.client(DEFAULT_TIMEOUT)?.status().await?;
+            Ok(CommandOutput::done(match context.json {
+                true => seen.json,
+                false => render_without_mesh(&seen.status),
+            }))
+        }
+        result => result,
+    }
+}
+
+fn render_without_mesh(status: &SystemStatus) -> String {
+    let node = &status.node;
+    let [name, role, url] = [&node.name, &node.role, &node.url].map(|text| one_line(text));
+    let peers = count(status.peers.len() as u64, "static peer");
+    let running = count(status.requests.active.into(), "request");
+    [
+        format!("Mesh      off; {peers}"),
+        format!(
+            "Here      {name} (role {role}, {url}, up {})",
+            age(node.uptime_seconds)
+        ),
+        format!("Load      {running} running"),
+    ]
+    .join("\n")
+}
