@@ -10,6 +10,8 @@
 #
 # Traces are sent to the collector below. Set OTEL_EXPORTER_OTLP_ENDPOINT for another collector, or to an empty value for none.
 #
+# If the mesh has a key (key.yml), set PROMETHEUS_TOKEN_FILE to a file with a token (astromeshctl key client prometheus --can read).
+#
 # The tests run a real Prometheus with every query of the dashboard, and send traces to a stand-in for the collector.
 # NOT TESTED: Grafana, Jaeger and the real collector.
 #
@@ -25,13 +27,11 @@ x-node: &node
   mem_limit: 1g
   pids_limit: 1024
   read_only: true
-  tmpfs: ["/run/astromesh:uid=65532,gid=65532"]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
 x-worker: &worker
   <<: *node
-  # volumes: ["./agents:/etc/astromesh/agents:ro"]
   environment: &worker-environment
     ASTROMESH_ROLE: worker
     ASTROMESH_LOG: info,astromeshd::mesh=debug
@@ -45,6 +45,7 @@ services:
   gateway:
     <<: *node
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-gateway
+    volumes: ["gateway:/run/astromesh"]
     environment:
       ASTROMESH_ROLE: gateway
       ASTROMESH_LOG: info,astromeshd::mesh=debug
@@ -60,6 +61,9 @@ services:
   worker-main:
     <<: *worker
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-worker
+    volumes:
+      - worker:/run/astromesh
+      # - ./agents:/etc/astromesh/agents:ro
     environment:
       <<: *worker-environment
       ASTROMESH_NODE_NAME: worker
@@ -67,10 +71,14 @@ services:
   worker:
     <<: *worker
     scale: 0
+    # These workers get new names with their containers, so a volume would only collect old files. A tmpfs counts in mem_limit.
+    tmpfs: ["/run/astromesh:uid=65532,gid=65532,size=512m"]
+    # volumes: ["./agents:/etc/astromesh/agents:ro"]
 
   inference:
     <<: *node
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-inference
+    volumes: ["inference:/run/astromesh"]
     environment:
       ASTROMESH_ROLE: inference
       ASTROMESH_LOG: info,astromeshd::mesh=debug
@@ -91,6 +99,8 @@ services:
     volumes:
       - ./monitoring/prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ./monitoring/alerts.yml:/etc/prometheus/alerts.yml:ro
+      # With a key for the mesh, Prometheus needs a token: see the first lines of this file.
+      - ${PROMETHEUS_TOKEN_FILE:-/dev/null}:/etc/prometheus/astromesh.token:ro
       - prometheus:/prometheus
 
   grafana:
@@ -123,5 +133,10 @@ services:
     ports: ["${JAEGER_PUBLISH:-127.0.0.1:16686}:16686"]
 
 volumes:
+  # The batches and sessions of each node.
+  gateway:
+  worker:
+  inference:
+  # The data of the monitoring.
   prometheus:
   grafana:

@@ -10,7 +10,8 @@
 # The first worker is the service worker-main, because Compose does not allow a container name (astromesh-worker) for a service
 # that is scaled. The service worker is for additional workers: --scale worker=3 gives four in total.
 #
-# The nodes can start in any order. Only the port of the gateway is published.
+# The nodes can start in any order. Only the port of the gateway is published. Their batches and sessions are in volumes: down keeps
+# them, and down --volumes deletes them.
 #
 # Compose builds the image astromesh:latest if it does not exist. Without access to a registry, build it first with
 # recipes/container/offline.sh. You can set these variables in the shell or in a file .env:
@@ -33,13 +34,11 @@ x-node: &node
   mem_limit: 1g
   pids_limit: 1024
   read_only: true
-  tmpfs: ["/run/astromesh:uid=65532,gid=65532"]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
 x-worker: &worker
   <<: *node
-  # volumes: ["./agents:/etc/astromesh/agents:ro"]
   environment: &worker-environment
     ASTROMESH_ROLE: worker
     ASTROMESH_MESH_ENABLED: "true"
@@ -50,6 +49,7 @@ services:
   gateway:
     <<: *node
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-gateway
+    volumes: ["gateway:/run/astromesh"]
     environment:
       ASTROMESH_ROLE: gateway
       ASTROMESH_MESH_ENABLED: "true"
@@ -62,6 +62,9 @@ services:
   worker-main:
     <<: *worker
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-worker
+    volumes:
+      - worker:/run/astromesh
+      # - ./agents:/etc/astromesh/agents:ro
     environment:
       <<: *worker-environment
       ASTROMESH_NODE_NAME: worker
@@ -69,10 +72,14 @@ services:
   worker:
     <<: *worker
     scale: 0
+    # These workers get new names with their containers, so a volume would only collect old files. A tmpfs counts in mem_limit.
+    tmpfs: ["/run/astromesh:uid=65532,gid=65532,size=512m"]
+    # volumes: ["./agents:/etc/astromesh/agents:ro"]
 
   inference:
     <<: *node
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-inference
+    volumes: ["inference:/run/astromesh"]
     environment:
       ASTROMESH_ROLE: inference
       ASTROMESH_MESH_ENABLED: "true"
@@ -80,3 +87,9 @@ services:
       ASTROMESH_SEEDS: http://gateway:8000
       OPENAI_API_KEY: ${OPENAI_API_KEY:-}
       ANTHROPIC_API_KEY: ${ANTHROPIC_API_KEY:-}
+
+volumes:
+  # The batches and sessions of each node.
+  gateway:
+  worker:
+  inference:

@@ -11,7 +11,7 @@
 # NOT TESTED: Ollama and the GPU. The tests only start the three nodes, and check that the recipe requests all NVIDIA GPUs.
 #
 # Names, ports, scaling and variables are the same as in mesh-3node.yml; OLLAMA_IMAGE selects another image of Ollama.
-# The models are in a volume: down keeps them, and down --volumes deletes them.
+# The models and the data of the nodes are in volumes: down keeps them, and down --volumes deletes them.
 
 x-node: &node
   image: ${ASTROMESH_IMAGE:-astromesh:latest}
@@ -23,13 +23,11 @@ x-node: &node
   mem_limit: 1g
   pids_limit: 1024
   read_only: true
-  tmpfs: ["/run/astromesh:uid=65532,gid=65532"]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
 x-worker: &worker
   <<: *node
-  # volumes: ["./agents:/etc/astromesh/agents:ro"]
   environment: &worker-environment
     ASTROMESH_ROLE: worker
     ASTROMESH_MESH_ENABLED: "true"
@@ -40,6 +38,7 @@ services:
   gateway:
     <<: *node
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-gateway
+    volumes: ["gateway:/run/astromesh"]
     environment:
       ASTROMESH_ROLE: gateway
       ASTROMESH_MESH_ENABLED: "true"
@@ -52,6 +51,9 @@ services:
   worker-main:
     <<: *worker
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-worker
+    volumes:
+      - worker:/run/astromesh
+      # - ./agents:/etc/astromesh/agents:ro
     environment:
       <<: *worker-environment
       ASTROMESH_NODE_NAME: worker
@@ -59,10 +61,14 @@ services:
   worker:
     <<: *worker
     scale: 0
+    # These workers get new names with their containers, so a volume would only collect old files. A tmpfs counts in mem_limit.
+    tmpfs: ["/run/astromesh:uid=65532,gid=65532,size=512m"]
+    # volumes: ["./agents:/etc/astromesh/agents:ro"]
 
   inference:
     <<: *node
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-inference
+    volumes: ["inference:/run/astromesh"]
     environment:
       ASTROMESH_ROLE: inference
       ASTROMESH_MESH_ENABLED: "true"
@@ -86,4 +92,9 @@ services:
               capabilities: [gpu]
 
 volumes:
+  # The batches and sessions of each node.
+  gateway:
+  worker:
+  inference:
+  # The models of Ollama.
   models:

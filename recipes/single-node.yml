@@ -30,7 +30,9 @@ services:
     # them can then read prompts, answer as a model, and call the tools of your agents. A firewall such as ufw does not stop
     # them, because Docker adds its own rules.
     ports: ["${ASTROMESH_PUBLISH:-127.0.0.1:8000}:8000"]
-    # volumes: ["./agents:/etc/astromesh/agents:ro"]
+    volumes:
+      - astromesh:/run/astromesh
+      # - ./agents:/etc/astromesh/agents:ro
     restart: unless-stopped
     # A node takes up to ASTROMESH_STOP_TIMEOUT (60 s) to finish its requests. The default of Docker is 10 s.
     stop_grace_period: 70s
@@ -38,6 +40,9 @@ services:
     mem_limit: 1g
     pids_limit: 1024
     read_only: true
-    tmpfs: ["/run/astromesh:uid=65532,gid=65532"]
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
+
+volumes:
+  # The batches and sessions of the node: down keeps them, and down --volumes deletes them.
+  astromesh:

@@ -41,9 +41,20 @@ enter() {
 }
 
 without_auto_config_a_missing_file_is_an_error() {
-    enter ASTROMESH_AUTO_CONFIG=false
-    expect_exit "$misconfigured"
-    expect_output "[entrypoint] ERROR: No config at $scratch/etc/runtime.yaml"
+    local off
+    for off in false 0 no Off; do
+        enter ASTROMESH_AUTO_CONFIG="$off"
+        expect_exit "$misconfigured"
+        expect_output "[entrypoint] ERROR: No config at $scratch/etc/runtime.yaml"
+    done
+}
+
+a_seed_as_a_flag_selects_the_profile_for_a_mesh() {
+    enter ASTROMESH_ROLE=worker -- --seed 10.0.0.1:8000 --seed 10.0.0.2:8000 --check
+    expect_output '/profiles/mesh-worker.yaml'
+    expect_output 'the mesh is on, with 2 seed(s)'
+    enter -- --seed=10.0.0.1:8000 --check
+    expect_output 'role full, on 0.0.0.0:8000; the mesh is on, with 1 seed(s)'
 }
 
 mine='apiVersion: astromesh/v1
@@ -100,7 +111,7 @@ a_location_that_is_not_writable_is_only_needed_for_a_custom_profile() {
     enter_again ASTROMESH_ROLE=worker
     expect_exit "$misconfigured"
     expect_output "[entrypoint] ERROR: Cannot write $scratch/etc/runtime.yaml"
-    expect_output 'mount a tmpfs at /run/astromesh'
+    expect_output 'mount a volume or a tmpfs at /run/astromesh'
 }
 
 a_custom_profile_can_be_selected() {
@@ -143,6 +154,7 @@ for each in "${entry_tests[@]}" \
     a_folder_instead_of_the_file_is_reported \
     a_location_that_is_not_writable_is_only_needed_for_a_custom_profile \
     a_custom_profile_can_be_selected \
+    a_seed_as_a_flag_selects_the_profile_for_a_mesh \
     a_command_runs_instead_of_the_daemon \
     the_daemon_replaces_the_script_and_receives_the_keys; do
     run_test "entrypoint $each" "$each"

@@ -45,6 +45,9 @@ for name, service in recipe["services"].items():
 for url in [collector["exporters"]["otlphttp"]["endpoint"], *(source["url"] for source in sources)]:
     if place(url)[0] not in recipe["services"]:
         wrong.append(f"dev-full.yml: no service for {url}")
+token = read("prometheus.yml")["scrape_configs"][0].get("authorization", {}).get("credentials_file")
+if not any(f":/etc/prometheus/{token}:" in volume for volume in recipe["services"]["prometheus"]["volumes"]):
+    wrong.append("dev-full.yml: Prometheus has no file with a token, which it needs if the mesh has a key")
 if wrong:
     sys.exit("\n".join(wrong))
 print("otel-collector.yml: the pipelines are valid, and dev-full.yml has all services that they need")
@@ -57,7 +60,12 @@ if ! command -v promtool >/dev/null; then
     not_run 'alerts and configuration of Prometheus, because promtool is not installed (apt-get install prometheus)'
     exit 0
 fi
-promtool check config prometheus.yml
+# As dev-full.yml mounts the files.
+mounted=$(mktemp -d)
+trap 'rm -r "$mounted"' EXIT
+cp prometheus.yml alerts.yml "$mounted"
+touch "$mounted/astromesh.token"
+promtool check config "$mounted/prometheus.yml"
 promtool test rules alerts.test.yml
 alerts=$(grep -c -- '- alert:' alerts.yml)
 tested=$(grep -c 'alertname=.*eval\|expr: ALERTS{alertname=' alerts.test.yml)

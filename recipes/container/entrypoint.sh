@@ -25,9 +25,12 @@ word() {
     printf '%s' "$1" | tr -d "[:space:]\"'"
 }
 
-# The daemon accepts true and false in capitals too.
-lower() {
-    word "$1" | tr '[:upper:]' '[:lower:]'
+# Prints `on` or `off` for each word that the daemon accepts for a switch, and nothing for others: the daemon rejects those.
+switch() {
+    case $(word "$1" | tr '[:upper:]' '[:lower:]') in
+        true | yes | on | 1) echo on ;;
+        false | no | off | 0) echo off ;;
+    esac
 }
 
 # If a file to be mounted does not exist, Docker creates a folder.
@@ -50,8 +53,13 @@ case ${1:-} in
     *) exec "$@" ;;
 esac
 
+# A user that the image does not know gets the home folder /, where it cannot write.
+if [ "${HOME:-}" = / ] && [ ! -w / ] && [ ! -e /.astromesh ]; then
+    export HOME=/run/astromesh
+fi
+
 # 1. Use the mounted configuration.
-if [ "$(lower "${ASTROMESH_AUTO_CONFIG:-}")" = false ]; then
+if [ "$(switch "${ASTROMESH_AUTO_CONFIG:-}")" = off ]; then
     [ -e "$config" ] || fail "No config at $config: ASTROMESH_AUTO_CONFIG=false needs one to be mounted there"
     refuse_folder
     say "ASTROMESH_AUTO_CONFIG=false: using $config as it is"
@@ -66,10 +74,11 @@ fi
 # 2. Select the profile.
 role=$(word "${ASTROMESH_ROLE:-}")
 role=${role:-full}
-case $(lower "${ASTROMESH_MESH_ENABLED:-}") in
-    true) profile=$etc/profiles/mesh-$role.yaml ;;
-    *) profile=$etc/profiles/$role.yaml ;;
-esac
+profile=$etc/profiles/$role.yaml
+mesh_profile=$etc/profiles/mesh-$role.yaml
+[ "$(switch "${ASTROMESH_MESH_ENABLED:-}")" != on ] || profile=$mesh_profile
+# The flag turns the mesh on, also for a role that has no profile for a mesh.
+case " $* " in *' --seed'[\ =]*) [ ! -f "$mesh_profile" ] || profile=$mesh_profile ;; esac
 
 if [ ! -f "$profile" ]; then
     say "ERROR: Profile not found: $profile"
@@ -98,7 +107,7 @@ if ! { printf '%s from %s at each start\n%s\n' "$mark" "$profile" "$made" >"$con
     # The daemon has the profiles of the image too. It looks for agents in the working folder.
     cd "$etc"
     if [ "$(astromeshd --print 2>/dev/null)" != "$made" ]; then
-        fail "Cannot write $config: with a profile of your own, mount a tmpfs at /run/astromesh"
+        fail "Cannot write $config: with a profile of your own, mount a volume or a tmpfs at /run/astromesh"
     fi
     say "Cannot write $config: the daemon uses its built-in profile, which is the same"
     exec astromeshd "$@"

@@ -5,7 +5,8 @@
 #
 #   --base busybox     the base is Debian's busybox-static, 2 MB, as astromesh-base:busybox (the default)
 #   --base debian      the base is debian:12.12-slim; if this image does not exist, mmdebstrap makes it
-#   --binaries FOLDER  the folder with static astromeshd and astromeshctl; by default they are compiled
+#   --binaries FOLDER  the folder with astromeshd and astromeshctl; by default they are compiled. If they are not static, the base
+#                      busybox gets their shared libraries
 #   --tag NAME         the name of the image (astromesh:latest)
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -50,6 +51,14 @@ make_busybox() {
     echo 'root:x:0:' >"$scratch/rootfs/etc/group"
     echo 'hosts: files dns' >"$scratch/rootfs/etc/nsswitch.conf"
     runtime=astromesh-base:busybox
+    local libraries
+    libraries=$(ldd "$binaries/astromeshd" "$binaries/astromeshctl" 2>/dev/null | grep -oP '\s\K/\S+(?= \()' | sort -u) || true
+    if [ -n "$libraries" ]; then
+        xargs cp --parents --dereference --target-directory "$scratch/rootfs" <<<"$libraries"
+        # Such a base is only for this image, so it loses its name at the end.
+        runtime=astromesh-base:libraries-$$
+        trap 'rm -rf "$scratch"; docker rmi "$runtime" >/dev/null' EXIT
+    fi
     tar -C "$scratch/rootfs" --owner 0 --group 0 -c . | docker import - "$runtime" >/dev/null
 }
 

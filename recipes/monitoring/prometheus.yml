@@ -7,8 +7,8 @@ rule_files: [alerts.yml]
 
 scrape_configs:
   - job_name: astromesh
-    # If the mesh has a key: a file with a token (astromeshctl key client prometheus --can read).
-    # authorization: {credentials_file: /etc/prometheus/astromesh.token}
+    # A file beside this one, with a token (astromeshctl key client prometheus --can read). It is empty if the mesh has no key.
+    authorization: {credentials_file: astromesh.token}
     dns_sd_configs:
       # The name of a service resolves to all its containers, including those that --scale adds.
       - names: [gateway, worker-main, worker, inference]

@@ -3,7 +3,8 @@
 compose_part() {
     local each
     configs=$(mktemp -d)
-    for each in compose_accepts_every_recipe a_mesh_can_have_a_key names_and_ports_match_the_guide every_node_has_a_grace_period; do
+    for each in compose_accepts_every_recipe a_mesh_can_have_a_key names_and_ports_match_the_guide every_node_has_a_grace_period \
+        every_node_has_a_volume_or_a_size; do
         run_test "compose $each" "$each"
     done
     rm -r "$configs"
@@ -71,5 +72,14 @@ every_node_has_a_grace_period() {
         nodes=$(configured "$each" | grep -c 'image: astromesh:latest')
         grace_periods=$(configured "$each" | grep -cE 'stop_grace_period: (70s|1m10s)$' || true)
         ((nodes > 0 && grace_periods >= nodes)) || fail "$each.yml: only $grace_periods of $nodes nodes have a grace period of 70 s"
+    done
+}
+
+# Files in a tmpfs count as memory, so a node without either would be killed by its batches.
+every_node_has_a_volume_or_a_size() {
+    local each folders
+    for each in single-node mesh-3node mesh-gpu dev-full; do
+        folders=$(configured "$each" | grep -cE 'target: /run/astromesh$|:/run/astromesh:rw$|/run/astromesh:.*size=512m')
+        equal "$folders" "$(configured "$each" | grep -c 'image: astromesh:latest')" "$each.yml: nodes with a volume or a size"
     done
 }

@@ -17,6 +17,7 @@ entry_tests=(
     an_invalid_seed_is_an_error_that_names_the_variable
     a_missing_profile_is_an_error_that_lists_all_profiles
     a_switch_must_be_true_or_false
+    a_switch_has_the_same_words_as_for_the_daemon
     empty_variables_are_ignored
     quotes_around_values_are_ignored
     special_characters_in_the_node_name_are_quoted
@@ -139,6 +140,18 @@ a_switch_must_be_true_or_false() {
     enter ASTROMESH_ROLE=gateway ASTROMESH_MESH_ENABLED=TRUE
     expect_exit 0
     expect_output '/profiles/mesh-gateway.yaml'
+}
+
+a_switch_has_the_same_words_as_for_the_daemon() {
+    local word
+    for word in 1 yes On; do
+        enter ASTROMESH_ROLE=worker ASTROMESH_MESH_ENABLED="$word"
+        expect_output 'the mesh is on, with 1 seed(s)'
+    done
+    for word in 0 no OFF; do
+        enter ASTROMESH_ROLE=worker ASTROMESH_MESH_ENABLED="$word"
+        expect_output 'the mesh is off, with 1 peer(s)'
+    done
 }
 
 empty_variables_are_ignored() {

@@ -78,6 +78,11 @@ any_user_can_run_the_image() {
         start --user 1000660000:0 $options --env ASTROMESH_ROLE=worker "$image"
         within 10 ctl "$id" healthcheck
         expect "$(docker logs "$id" 2>&1)" 'worker'
+        if [[ $options == --read-only ]]; then
+            expect "$(docker logs "$id" 2>&1)" 'Mount a volume at /run/astromesh '
+        else
+            docker exec "$id" test -d /run/astromesh/.astromesh
+        fi
         discard "$id"
     done
 }

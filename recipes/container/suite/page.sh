@@ -18,13 +18,14 @@ page_part() {
     page_network=$mark-page
     docker network create --label "test=$mark" "$page_network" >/dev/null
     local each
-    for each in the_quick_start_works the_generated_file_is_shown the_commands_work scaling_gives_four_workers \
-        down_removes_the_mesh a_client_needs_a_token_with_a_key a_custom_configuration_starts_a_full_node \
+    for each in the_quick_start_works the_generated_file_is_shown the_commands_work an_update_fails_no_request \
+        scaling_gives_four_workers down_removes_the_mesh a_client_needs_a_token_with_a_key prometheus_gets_a_token \
+        a_custom_configuration_starts_a_full_node \
         nodes_join_through_published_ports static_peers_share_requests a_lonely_node_shows_the_listed_symptoms \
         every_command_block_is_tested; do
         run_test "page $each" "$each"
     done
-    close
+    close --volumes
     rm -rf "$page_folder"
 }
 
@@ -61,8 +62,30 @@ the_commands_work() {
     expect_of_block 'docker logs' '[entrypoint] Made' 'Here      worker'
 }
 
+# Sends requests to the gateway while the file exists, and prints the status of each.
+send_requests_while() {
+    while [ -e "$1" ]; do
+        curl -s -o /dev/null -w '%{http_code}\n' "http://$published/v1/agents/echo/run" -d '{"query":"hello"}' || true
+        sleep 0.05
+    done
+}
+
+an_update_fails_no_request() {
+    local load
+    touch "$page_folder/updating"
+    send_requests_while "$page_folder/updating" >"$page_folder/statuses" &
+    load=$!
+    trap 'rm -f "$page_folder/updating"' EXIT
+    docker exec "$project-worker" touch /run/astromesh/kept
+    expect_of_block --force-recreate '4 nodes: 4 alive'
+    rm "$page_folder/updating"
+    wait "$load"
+    equal "$(sort -u "$page_folder/statuses")" 200 'statuses during the update'
+    docker exec "$project-worker" test -e /run/astromesh/kept
+}
+
 scaling_gives_four_workers() {
-    expect_of_block --scale '6 nodes: 6 alive'
+    expect_of_block 'worker=3' '6 nodes: 6 alive'
     equal "$(ctl "$gateway" mesh nodes | grep -c 'api,agents,')" 4 'number of workers'
 }
 
@@ -76,6 +99,22 @@ a_client_needs_a_token_with_a_key() {
     equal "$(curl -s -o /dev/null -w '%{http_code}' "http://$published/v1/agents/echo/run" -d '{"query":"hello"}')" 401 \
         'status without a token'
     expect_of_block 'yml down'
+}
+
+prometheus_gets_a_token() {
+    if ! command -v prometheus >/dev/null; then
+        block sh PROMETHEUS_TOKEN_FILE >/dev/null
+        not_run 'Prometheus with a token, because it is not installed (apt-get install --no-install-recommends prometheus)'
+        return
+    fi
+    local files=(-p "$project" -f "$page_folder/recipes/dev-full.yml" -f "$page_folder/recipes/key.yml")
+    export PROMETHEUS_IMAGE=$mark-prometheus PROMETHEUS_PUBLISH=127.0.0.1: OTEL_EXPORTER_OTLP_ENDPOINT=''
+    # shellcheck disable=SC2064 # `files` is gone when the test ends
+    trap "${compose_program[*]} ${files[*]} down --volumes; docker rmi $PROMETHEUS_IMAGE" EXIT
+    make_prometheus_image
+    "${compose_program[@]}" "${files[@]}" up -d gateway worker-main inference
+    expect_of_block PROMETHEUS_TOKEN_FILE
+    within 120 has_series 'up{job="astromesh"} == 1' 3
 }
 
 a_custom_configuration_starts_a_full_node() {
@@ -130,6 +169,8 @@ a_lonely_node_shows_the_listed_symptoms() {
     start_in_mesh other-name --env ASTROMESH_MESH_NAME=other
     start_in_mesh with-key --env "ASTROMESH_KEY=$key"
     start_in_mesh without-key --env ASTROMESH_SEEDS=http://with-key:8000
+    start_in_mesh twin-seed --env ASTROMESH_ROLE=gateway --env ASTROMESH_SEEDS= --env ASTROMESH_ADVERTISE=http://twin-seed:8001
+    start_in_mesh twin --env ASTROMESH_SEEDS=http://twin-seed:8000 --env ASTROMESH_ADVERTISE=http://twin-seed:8001
     start_in_mesh wrong-port --env ASTROMESH_ADVERTISE=http://wrong-port:8001
     while read -r name symptom; do
         grep -qF "\`$symptom\`" "$page" || fail "the page does not list: $symptom"
@@ -140,6 +181,7 @@ seed-is-off Mesh not enabled on this node
 other-name it belongs to the mesh default, and this node to
 with-key it has no key, and this node has
 without-key this mesh has a key
+twin as this node does, which happens to containers on different hosts
 wrong-port ! no other node reaches this one
 seed joined, but this node cannot reach it
 END
