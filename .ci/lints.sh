@@ -9,6 +9,7 @@ part_scripts() {
     step 'shell scripts' lint_shell
     step 'Python' lint_python
     step 'workflow' lint_workflow
+    step 'maia.yaml is rendered from the chart' rendered_manifest
 }
 
 part_lints() {
@@ -90,6 +91,14 @@ lint_workflow() {
         actionlint .github/workflows/*.yml
     else
         not_run 'actionlint: it cannot be installed from conda-forge'
+    fi
+}
+
+rendered_manifest() {
+    if helm_tool; then
+        recipes/kubernetes/render.sh --check
+    else
+        not_run 'the comparison of maia.yaml with the chart: helm cannot be installed from conda-forge'
     fi
 }
 

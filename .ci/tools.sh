@@ -55,6 +55,10 @@ rust_toolchain() {
     fi
 }
 
+helm_tool() {
+    conda_tool kubernetes-helm=4.2.0
+}
+
 # With llvm-profdata, recipes/build.sh optimizes the programs with a profile.
 llvm_profdata() {
     rustup component add llvm-tools 2>/dev/null || conda_tool "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: //p')"

@@ -2,13 +2,17 @@
 #
 #   astromeshctl key new >recipes/kubernetes/mesh.key
 #   kubectl --namespace maia apply -k recipes/kubernetes
-#   kubectl --namespace maia exec maia-0 -- astromeshctl key client my-app --can run,models
+#   kubectl --namespace maia exec statefulset/maia -- astromeshctl key client my-app --can run,models
 #
 # The last command prints a token for a client. If the mesh already runs without a key, add the variable ASTROMESH_PLAIN with
-# the value "accepted" below, apply, and remove it when all pods have restarted. A changed key restarts them one at a time.
+# the value "accepted" below, apply, and remove it when all pods have restarted. To rotate the key, append the new one to mesh.key,
+# apply, and remove the old one later. Pods that have only a new key cannot join the running ones.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [maia.yaml]
+# Name your registry here, and a new tag for each build.
+images:
+  - {name: astromesh, newName: astromesh, newTag: latest}
 secretGenerator:
   - name: maia-key
     files: [mesh.key]

@@ -1,15 +1,62 @@
 # A mesh of three nodes with all services on Kubernetes. The nodes find each other through DNS.
 #
 #   kubectl create namespace maia && kubectl --namespace maia apply -f recipes/kubernetes/maia.yaml
-#   kubectl --namespace maia exec maia-0 -- astromeshctl mesh status
+#   kubectl --namespace maia exec statefulset/maia -- astromeshctl mesh status
 #
-# NOT TESTED ON A CLUSTER. The tests check this file against the schema of Kubernetes (tests/kubernetes.sh), and joining through
-# SRV records with a DNS server of their own (astromeshd/tests/seeds.rs). The cluster must be able to pull the image.
+# The cluster must be able to pull the image. The mesh is named after its namespace: before you apply this file over a mesh with the name
+# "default", read "Upgrade a mesh that has no name" in docs/KUBERNETES.md.
+#
+# recipes/kubernetes/render.sh makes this file from the Helm chart. Change the chart, or your own copy of this file.
+---
+# Without a key, every program that can reach the port can join the mesh. So only the nodes, and pods with the label astromesh.io/client
+# in any namespace, can connect. Add this label to your monitoring. Probes of the kubelet are always allowed.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: maia
+  labels:
+    app.kubernetes.io/name: astromesh
+    app.kubernetes.io/instance: "maia"
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: astromesh
+      app.kubernetes.io/instance: "maia"
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - {protocol: TCP, port: maia}
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: astromesh
+              app.kubernetes.io/instance: "maia"
+        - namespaceSelector: {}
+          podSelector:
+            matchLabels: {astromesh.io/client: "true"}
+---
+# Kubernetes may stop one pod at a time for maintenance.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: maia
+  labels:
+    app.kubernetes.io/instance: maia
+    app.kubernetes.io/name: astromesh
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/instance: maia
+      app.kubernetes.io/name: astromesh
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: maia
-  labels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+  labels:
+    app.kubernetes.io/name: astromesh
+    app.kubernetes.io/instance: "maia"
 data:
   runtime.yaml: |
     apiVersion: astromesh/v1
@@ -17,75 +64,91 @@ data:
     metadata:
       name: full
     spec:
+      limits:
+        batch_disk_bytes: 8053063680
       mesh:
         enabled: true
-        # The headless service below has an SRV record for each pod. The search domains of the pod complete the name.
-        seeds: ["srv://_maia._tcp.maia-nodes"]
+        # The headless service has an SRV record for each pod. DNS servers may cache these records for half a minute, so a new pod also
+        # asks the service for clients, whose address never changes.
+        seeds: ["srv://_maia._tcp.maia-nodes","http://maia:8000"]
 ---
 # The DNS records through which nodes join. They include pods that are not ready, because a node is ready only after it joined.
 apiVersion: v1
 kind: Service
 metadata:
   name: maia-nodes
-  labels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+  labels:
+    app.kubernetes.io/name: astromesh
+    app.kubernetes.io/instance: "maia"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+  selector:
+    app.kubernetes.io/name: astromesh
+    app.kubernetes.io/instance: "maia"
   ports:
-    - name: maia
-      port: 8000
-      targetPort: maia
+    - {name: maia, port: 8000, targetPort: maia}
 ---
-# The service for clients. It leads to all ready pods, and each forwards requests to the least busy one.
+# The service for clients. It leads to ready pods, and each forwards requests to the least busy node.
 apiVersion: v1
 kind: Service
 metadata:
   name: maia
-  labels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+  labels:
+    app.kubernetes.io/name: astromesh
+    app.kubernetes.io/instance: "maia"
 spec:
-  selector: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+  type: ClusterIP
+  selector:
+    app.kubernetes.io/name: astromesh
+    app.kubernetes.io/instance: "maia"
   ports:
-    - name: http
-      port: 8000
-      targetPort: maia
+    - {name: http, port: 8000, targetPort: maia}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: maia
-  labels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+  labels:
+    app.kubernetes.io/instance: maia
+    app.kubernetes.io/name: astromesh
 spec:
-  serviceName: maia-nodes
   replicas: 3
+  serviceName: maia-nodes
   # The nodes can start in any order.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+    matchLabels:
+      app.kubernetes.io/instance: maia
+      app.kubernetes.io/name: astromesh
   template:
     metadata:
-      labels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+      labels:
+        app.kubernetes.io/component: full
+        app.kubernetes.io/instance: maia
+        app.kubernetes.io/name: astromesh
       annotations:
-        prometheus.io/scrape: "true"
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: data
         prometheus.io/port: "8000"
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # More than spec.limits.stop_timeout, in which the requests in flight finish. For the first 5 s (stop_delay) the pod still
-      # accepts new ones: the service for clients learns only then that it stops.
-      terminationGracePeriodSeconds: 70
+      # More than ASTROMESH_STOP_TIMEOUT, in which the requests in flight finish. A pod without any stops after 5 s (stop_delay): until
+      # then it accepts new ones, because the service for clients learns only then that it stops.
+      terminationGracePeriodSeconds: 610
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
+            matchLabels:
+              app.kubernetes.io/instance: maia
+              app.kubernetes.io/name: astromesh
       containers:
         - name: astromesh
           image: astromesh:latest
@@ -93,15 +156,22 @@ spec:
           # Without the entrypoint of the image, which would select a profile.
           command: ["astromeshd", "--config", "/etc/astromesh/runtime.yaml"]
           env:
-            - name: ASTROMESH_NODE_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # Clients in other namespaces call the service by this name. Add the host name of an ingress, after a comma.
             - name: ASTROMESH_HOSTS
-              value: maia.$(NAMESPACE)
+              value: "maia.$(NAMESPACE)"
             - name: ASTROMESH_LOG_FORMAT
-              value: json
+              value: "json"
+            - name: ASTROMESH_MESH_NAME
+              value: "$(NAMESPACE)"
+            - name: ASTROMESH_NODE_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: ASTROMESH_STOP_TIMEOUT
+              value: "600s"
+            - name: HOME
+              value: "/run/astromesh"
           ports:
             - name: maia
               containerPort: 8000
@@ -109,7 +179,7 @@ spec:
           startupProbe:
             httpGet: {path: /healthz, port: maia}
             periodSeconds: 1
-            failureThreshold: 30
+            failureThreshold: 120
           livenessProbe:
             httpGet: {path: /healthz, port: maia}
             periodSeconds: 10
@@ -121,49 +191,24 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 2
           resources:
-            requests: {cpu: 100m, memory: 64Mi}
-            limits: {memory: 512Mi}
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 100m
+              memory: 64Mi
           securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
-            - name: configuration
-              mountPath: /etc/astromesh
-              readOnly: true
+            - {name: configuration, mountPath: /etc/astromesh, readOnly: true}
+            # The home folder of the node, for batches, background requests and sessions.
+            - {name: data, mountPath: /run/astromesh}
       volumes:
         - name: configuration
           configMap: {name: maia}
----
-# Kubernetes may stop one pod at a time for maintenance.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: maia
-  labels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
----
-# Every program that can reach the port can join the mesh. So only the nodes, and pods with the label astromesh.io/client in any
-# namespace, can connect. Add this label to your monitoring. Probes of the kubelet are always allowed.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: maia
-  labels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
-spec:
-  podSelector:
-    matchLabels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
-  policyTypes: [Ingress]
-  ingress:
-    - from:
-        - podSelector:
-            matchLabels: {app.kubernetes.io/name: astromesh, app.kubernetes.io/instance: maia}
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels: {astromesh.io/client: "true"}
-      ports:
-        - protocol: TCP
-          port: maia
+        - name: data
+          emptyDir: {sizeLimit: 10Gi}

@@ -1,0 +1,43 @@
+{{/* The runtime.yaml of a role. Takes a map with the `node`, an item of astromesh.roles, and the `release`. */}}
+{{- define "astromesh.runtime" -}}
+{{- $node := .node }}
+{{- $spec := dict "limits" (dict "batch_disk_bytes" (include "astromesh.batchBytes" $node.storage.size | int64)) }}
+
+{{- /* The services that are off, as in the folder profiles. */}}
+{{- $off := dict
+  "gateway" (list "agents" "inference" "memory" "tools" "rag")
+  "worker" (list "inference" "channels")
+  "inference" (list "agents" "memory" "tools" "channels" "rag")
+}}
+{{- range index $off $node.role }}
+{{- $spec = mergeOverwrite $spec (dict "services" (dict . false)) }}
+{{- end }}
+{{- $spec = mergeOverwrite $spec (deepCopy $node.config) }}
+
+{{- with $node.modelServer }}
+{{- if .image }}
+{{- $url := printf "http://127.0.0.1:%d%s" (int .port) (eq .type "openai" | ternary "/v1" "") }}
+{{- $_ := set $spec "providers" (prepend ($spec.providers | default list) (dict "name" "local" "type" .type "base_url" $url)) }}
+{{- end }}
+{{- end }}
+
+{{- $mesh := $spec.mesh | default dict }}
+{{- $seeds := list (printf "srv://_maia._tcp.%s-nodes" .release) (printf "http://%s:%d" .release (int $node.service.port)) -}}
+apiVersion: astromesh/v1
+kind: RuntimeConfig
+metadata:
+  name: {{ $node.role }}
+spec:
+  {{- omit $spec "mesh" | toYaml | nindent 2 }}
+  mesh:
+    {{- mergeOverwrite (omit $mesh "seeds") (dict "enabled" true) | toYaml | nindent 4 }}
+    # The headless service has an SRV record for each pod. DNS servers may cache these records for half a minute, so a new pod also
+    # asks the service for clients, whose address never changes.
+    seeds: {{ concat $seeds ($mesh.seeds | default list) | toJson }}
+{{- end }}
+
+{{/* Three quarters of a size such as 10Gi, in bytes. Kubernetes evicts a pod whose emptyDir exceeds its size, so the node must stop before. */}}
+{{- define "astromesh.batchBytes" -}}
+{{- $unit := get (dict "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776) (regexFind "[MGT]i" .) }}
+{{- div (mul (regexFind "[0-9]+" . | int64) $unit 3) 4 }}
+{{- end }}

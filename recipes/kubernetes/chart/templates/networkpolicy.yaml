@@ -1,0 +1,32 @@
+{{- if .Values.networkPolicy.enabled }}
+# Without a key, every program that can reach the port can join the mesh. So only the nodes, and pods with the label astromesh.io/client
+# in any namespace, can connect. Add this label to your monitoring. Probes of the kubelet are always allowed.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ .Release.Name }}
+  labels:
+    {{- include "astromesh.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "astromesh.labels" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - {protocol: TCP, port: maia}
+      {{- /* Clients of the other types come from outside the cluster, and have no labels. */}}
+      {{- if eq .Values.service.type "ClusterIP" }}
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "astromesh.labels" . | nindent 14 }}
+        - namespaceSelector: {}
+          podSelector:
+            matchLabels: {astromesh.io/client: "true"}
+        {{- range .Values.networkPolicy.namespaces }}
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ quote . }}}
+        {{- end }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,162 @@
+#!/usr/bin/env python3
+"""Tests the Helm chart without a cluster: what it renders for different values, and which values it rejects.
+
+    chart.py FOLDER_WITH_ASTROMESHD
+
+Needs helm, and kubernetes-validate with its PyYAML. tests/kubernetes.sh calls it.
+"""
+
+import json
+import pathlib
+import re
+import subprocess
+import sys
+import tempfile
+import unittest
+
+import yaml
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+CHART = ROOT / "recipes/kubernetes/chart"
+DAEMON = pathlib.Path(sys.argv.pop(1)) / "astromeshd"
+VALIDATE = pathlib.Path(sys.executable).with_name("kubernetes-validate")
+KEY = {"key": {"secretName": "maia-key"}}
+ALL_ROLES = {"roles": {role: {"replicas": 1} for role in ["full", "gateway", "worker", "inference"]}}
+
+
+def helm(*values, release="maia"):
+    with tempfile.TemporaryDirectory() as folder:
+        command = ["helm", "template", release, CHART, "--namespace", "prod", "--kube-version", "1.34.0"]
+        for number, each in enumerate(values):
+            file = pathlib.Path(folder, f"{number}.json")
+            file.write_text(json.dumps(each))
+            command += ["--values", file]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def render(*values, release="maia"):
+    """The objects by their kinds and names, such as Service/maia."""
+    result = helm(*values, release=release)
+    assert result.returncode == 0, result.stderr
+    return {f"{each['kind']}/{each['metadata']['name']}": each for each in yaml.safe_load_all(result.stdout) if each}
+
+
+def values_of_manual():
+    blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/KUBERNETES.md").read_text(), re.DOTALL)
+    return [values for values in map(yaml.safe_load, blocks) if "kind" not in values]
+
+
+def pod(workload):
+    return workload["spec"]["template"]["spec"]
+
+
+def variables(workload):
+    return {each["name"]: each.get("value", each.get("valueFrom")) for each in pod(workload)["containers"][0]["env"]}
+
+
+def runtime(objects, name):
+    return yaml.safe_load(objects[f"ConfigMap/{name}"]["data"]["runtime.yaml"])["spec"]
+
+
+class Chart(unittest.TestCase):
+    def test_the_values_in_the_manual_match_the_schema_of_kubernetes(self):
+        objects = render(KEY, *values_of_manual(), {"roles": {"worker": {"replicas": 1, "storage": {"persistent": False}}}})
+        self.assertLessEqual({"Ingress/maia", "PodMonitor/maia", "StatefulSet/maia-inference", "Deployment/maia-worker"}, set(objects))
+        del objects["PodMonitor/maia"]
+        with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
+            yaml.safe_dump_all(objects.values(), file)
+            file.flush()
+            subprocess.run([VALIDATE, "--strict", "--quiet", file.name], check=True)
+
+    def test_the_daemon_accepts_the_configuration_of_each_role(self):
+        objects = render(KEY, *values_of_manual(), ALL_ROLES, {"config": {"mesh": {"preset": "quick", "seeds": ["10.0.0.1:8000"]}}})
+        for name, agents in [("maia", "helper"), ("maia-gateway", "none"), ("maia-worker", "helper"), ("maia-inference", "none")]:
+            with self.subTest(name), tempfile.TemporaryDirectory() as folder:
+                pathlib.Path(folder, "runtime.yaml").write_text(objects[f"ConfigMap/{name}"]["data"]["runtime.yaml"])
+                pathlib.Path(folder, "agents").mkdir()
+                for file, text in objects["ConfigMap/maia-agents"]["data"].items():
+                    pathlib.Path(folder, "agents", file).write_text(text)
+                result = subprocess.run([DAEMON, "--config", folder, "--check"], env={}, capture_output=True, text=True, check=False)
+                self.assertEqual((result.returncode, result.stderr), (0, ""))
+                self.assertRegex(result.stdout, rf"with 3 seed\(s\); agents: [^;]*{agents}")
+
+    def test_each_role_has_the_services_of_its_profile(self):
+        objects = render(ALL_ROLES)
+        for role in ["gateway", "worker", "inference"]:
+            services = yaml.safe_load((ROOT / f"profiles/mesh-{role}.yaml").read_text())["spec"]["services"]
+            self.assertEqual(runtime(objects, f"maia-{role}")["services"], {name: False for name, is_on in services.items() if not is_on})
+
+    def test_only_volumes_make_a_stateful_set(self):
+        self.assertIn("Deployment/maia", render())
+        claims = render({"storage": {"persistent": True, "className": "fast"}})["StatefulSet/maia"]["spec"]["volumeClaimTemplates"]
+        self.assertEqual(claims[0]["spec"]["storageClassName"], "fast")
+
+    def test_batches_stay_below_the_size_of_the_volume(self):
+        objects = render({"storage": {"size": "400Mi"}})
+        self.assertIn({"name": "data", "emptyDir": {"sizeLimit": "400Mi"}}, pod(objects["Deployment/maia"])["volumes"])
+        self.assertEqual(runtime(objects, "maia")["limits"]["batch_disk_bytes"], 300 << 20)
+
+    def test_two_releases_in_one_namespace_are_different_meshes(self):
+        self.assertEqual(variables(render()["Deployment/maia"])["ASTROMESH_MESH_NAME"], "$(NAMESPACE)")
+        objects = render(release="other")
+        self.assertEqual(variables(objects["Deployment/other"])["ASTROMESH_MESH_NAME"], "$(NAMESPACE).other")
+        self.assertEqual(runtime(objects, "other")["mesh"]["seeds"], ["srv://_maia._tcp.other-nodes", "http://other:8000"])
+
+    def test_a_role_overrides_the_common_values(self):
+        own = {"env": {"ASTROMESH_LOG_FORMAT": "text", "LIMIT": 10_000_000}, "secrets": ["openai"], "stopTimeoutSeconds": 1800}
+        objects = render(ALL_ROLES, {"env": {"COMMON": "yes"}, "roles": {"inference": own}})
+        inference, gateway = objects["Deployment/maia-inference"], objects["Deployment/maia-gateway"]
+        expected = {"ASTROMESH_LOG_FORMAT": "text", "LIMIT": "10000000", "COMMON": "yes", "ASTROMESH_STOP_TIMEOUT": "1800s"}
+        self.assertLessEqual(expected.items(), variables(inference).items())
+        self.assertEqual(pod(inference)["terminationGracePeriodSeconds"], 1810)
+        self.assertEqual(pod(inference)["containers"][0]["envFrom"], [{"secretRef": {"name": "openai"}}])
+        self.assertEqual(variables(gateway)["ASTROMESH_LOG_FORMAT"], "json")
+        self.assertNotIn("envFrom", pod(gateway)["containers"][0])
+
+    def test_a_changed_configuration_restarts_the_pods(self):
+        before, after = (render(values)["Deployment/maia"]["spec"]["template"] for values in [{}, {"config": {"api": {"threads": 2}}}])
+        self.assertNotEqual(before, after)
+
+    def test_the_pod_monitor_has_the_token(self):
+        monitor = render(KEY, {"podMonitor": {"enabled": True, "tokenSecretName": "token"}})["PodMonitor/maia"]
+        endpoint = monitor["spec"]["podMetricsEndpoints"][0]
+        self.assertEqual(endpoint["authorization"], {"type": "Bearer", "credentials": {"name": "token", "key": "token"}})
+
+    def test_the_ingress_leads_to_each_route_for_clients(self):
+        rule = render(KEY, {"ingress": {"enabled": True, "host": "maia.example.com"}})["Ingress/maia"]["spec"]["rules"][0]
+        prefixes = tuple(each["path"] + "/" for each in rule["http"]["paths"])
+        table = (ROOT / "astromesh-core/node/src/api/routes.rs").read_text()
+        routes = re.findall(r'\b(?:agents|model|manage|batches)\(\s*"(/[^"]*)"', table)
+        self.assertGreater(len(routes), 30)
+        self.assertEqual([route for route in routes if not f"{route}/".startswith(prefixes)], [])
+        self.assertFalse("/v1/mesh/join".startswith(prefixes))
+
+    def test_wrong_values_are_rejected_with_the_reason(self):
+        for values, reason in [
+            ({"replicas": 5}, "replicas"),
+            ({"roles": {"gatway": {"replicas": 1}}}, "gatway"),
+            ({"roles": {"full": {"replicas": -1}}}, "replicas"),
+            ({"roles": {"worker": {"storage": {"size": "10GB"}}}}, "size"),
+            ({"meshName": "two words"}, "meshName"),
+            ({"roles": {"full": {"replicas": 0}}}, "no role has replicas"),
+            ({"plainManifest": True, **ALL_ROLES}, "only the role full"),
+            ({"agents": {"a": {}}, "agentsConfigMap": "mine"}, "use one of them"),
+            ({"ingress": {"enabled": True, "host": "a.example"}}, "set key.secretName"),
+            ({"service": {"type": "LoadBalancer"}}, "set key.secretName"),
+            ({"ingress": {"enabled": True}, **KEY}, "set ingress.host"),
+            ({"podMonitor": {"enabled": True}, **KEY}, "set podMonitor.tokenSecretName"),
+            ({"modelServer": {"image": "vllm", "port": 8000}}, "set modelServer.port"),
+            ({"config": {"mesh": {"name": "mine"}}}, "use the value meshName"),
+        ]:
+            with self.subTest(reason):
+                result = helm(values)
+                self.assertNotEqual(result.returncode, 0)
+                self.assertIn(reason, result.stderr)
+
+    def test_the_chart_has_the_version_of_the_programs(self):
+        version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
+        chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+        self.assertEqual([chart["version"], chart["appVersion"]], [version, version])
+
+
+unittest.main()
