@@ -12,9 +12,20 @@ part_windows() {
 
 part_kubernetes() {
     # The test reports what is missing.
-    apt_tools ip:iproute2 || true
+    helm_tool || true
     command -v kubectl >/dev/null || conda_tool kubernetes-client=1.34.3 || true
-    step 'Kubernetes manifests' tests/kubernetes.sh
+    step 'Kubernetes manifests and chart' tests/kubernetes.sh
+}
+
+# Kubernetes 1.35 does not start with cgroup v1.
+part_cluster() {
+    # The test reports what is missing.
+    apt_tools busybox:busybox-static ip:iproute2 iptables openssl strip:binutils /usr/bin/python3:python3 || true
+    helm_tool || true
+    conda_tool kubernetes-server=1.34.3 kubernetes-node=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16 coredns=1.8.4 \
+        cni-plugins=1.3.0 jq || true
+    step 'compilation of the programs' cargo test --locked --workspace --no-run
+    step 'a real Kubernetes' optional 'a real Kubernetes: it needs root, Docker, cgroup v1 and conda-forge' tests/kubernetes/run
 }
 
 part_debian() {
