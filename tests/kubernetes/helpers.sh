@@ -138,7 +138,13 @@ start_neighbours() {
 }
 
 remove_namespaces() {
-    kubectl delete namespace --ignore-not-found --timeout="${TIMEOUT}s" "$@"
+    local namespace
+    for namespace; do
+        # If a namespace still has pods, Kubernetes looks at it again only after half of their grace period.
+        k delete deployments,statefulsets --all
+        eventually prints 'No resources found' k get pods
+        kubectl delete namespace "$namespace" --ignore-not-found --timeout="${TIMEOUT}s"
+    done
 }
 
 # Prints what helps to understand a failure.
