@@ -83,7 +83,7 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
     let own = unreached.into_iter().chain(problem).chain(unreachable);
     // Codes are for meshes with a key.
     let has_key = mesh.members.iter().any(|member| !member.keys.is_empty());
-    let moved = (has_key && is_alone(mesh)).then(|| {
+    let moved = (has_key && !mesh.configured && is_alone(mesh)).then(|| {
         warning("if the other machines have new addresses and are not found within two minutes, end this node, and type a new code here: astromeshd --join CODE; astromeshctl mesh invite shows one there".to_owned())
     });
     let others = seeds.map(seed_problem).chain(moved).chain(members);

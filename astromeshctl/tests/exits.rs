@@ -64,8 +64,10 @@ fn the_port_is_read_from_the_configuration_file() {
         &["http://127.0.0.1:2"],
         "the variable",
     );
-    let ignored = [other, ("ASTROMESH_AUTO_CONFIG", "false")];
-    assert_failed(&run_cli(&ignored), 3, &[UNUSED_URL], "the file is ignored");
+    for off in ["false", "0", "No"] {
+        let ignored = [other, ("ASTROMESH_AUTO_CONFIG", off)];
+        assert_failed(&run_cli(&ignored), 3, &[UNUSED_URL], "the file is ignored");
+    }
 }
 
 #[test]
