@@ -145,10 +145,11 @@ async fn each_job_is_done_although_members_die() {
     for (number, id) in &ids {
         assert_eq!(eve.result(id).await, format!("{number} done"));
     }
-    let begun = log.lock().expect("no panic").len();
+    let [at_ana, at_bob, at_eve] = begun();
     assert!(
-        (31..=45).contains(&begun),
-        "only lost jobs begin again: {begun}"
+        at_eve <= 30 && at_ana + at_bob + at_eve > 30,
+        "only lost jobs begin again: {:?}",
+        begun()
     );
 
     // One that was away has the results, too.
@@ -189,6 +190,48 @@ async fn another_member_goes_on_at_once_if_one_leaves() {
     timeout(quickly, begun(3)).await.expect("bob has both");
     let last = log.lock().expect("no panic")[2].0.clone();
     assert_eq!(last, "bob");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jobs_and_results_survive_the_replacement_of_all_members() {
+    let (folders, log) = (Folders::new("replaced"), Log::default());
+    let ana = Member::start("ana", &folders, None, &log).await;
+    let bob = Member::start("bob", &folders, Some(ana.mesh.me().url()), &log).await;
+    all_know_each_other(&[&ana, &bob]).await;
+    let done = ana.jobs.add("1 0").await.expect("it is stored");
+    assert_eq!(ana.result(&done).await, "1 done");
+    let open = ana.jobs.add("2 2000").await.expect("it is stored");
+
+    let mut members = vec![ana, bob];
+    for name in ["cem", "dia", "eve"] {
+        let seed = members[1].mesh.me().url().clone();
+        members.push(Member::start(name, &folders, Some(&seed), &log).await);
+        all_know_each_other(&members.iter().collect::<Vec<_>>()).await;
+        let old = members.remove(0);
+        old.mesh.leave().await;
+        old.kill().await;
+    }
+    assert_eq!(members[1].result(&done).await, "1 done");
+    assert_eq!(members[1].result(&open).await, "2 done");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_a_copied_folder_is_a_replica_of_its_own() {
+    let (folders, log) = (Folders::new("copied"), Log::default());
+    let ana = Member::start("ana", &folders, None, &log).await;
+    let file = |name: &str, file: &str| folders.0.join(name).join(file);
+    std::fs::create_dir(folders.0.join("bob")).expect("a folder");
+    std::fs::copy(file("ana", "member.json"), file("bob", "member.json")).expect("a file");
+    let bob = Member::start("bob", &folders, Some(ana.mesh.me().url()), &log).await;
+    let id = ana.jobs.add("1 0").await.expect("it is stored");
+    let copied = async {
+        while !file("bob", &format!("{id}.result")).exists() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, copied).await.expect("bob has a replica");
+    ana.kill().await;
+    assert_eq!(bob.result(&id).await, "1 done");
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! A job that ends its process fails after the third crash. The members are processes, which the test starts again.
+//! `jobs/crashes.rs` simulates meshes with such jobs.
 
-use maia::jobs::{Crash, Input, Jobs as Lists, KeeperId, ListId, Output, RunId, Terms};
+use maia::Config;
 use maia::tokio::{Mesh, identity};
-use maia::{Config, Instant, UnixTime};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -82,58 +82,4 @@ fn a_job_that_ends_its_process_fails_after_three_crashes_and_no_other_does() {
         results.expect("a file"),
         failure.to_owned() + &"done\n".repeat(8)
     );
-}
-
-const LIST: ListId = ListId(1);
-const WALL: UnixTime = UnixTime::from_unix_millis(0);
-
-/// A machine with one list of `lines` lines, which the machines 1 and 2 keep.
-fn machine(me: u64, lines: u32) -> Lists {
-    let mut lists = Lists::new(KeeperId(me), RunId(me), Instant::START, WALL);
-    let terms = Terms {
-        lines,
-        ends: UnixTime::from_unix_millis(1_000_000),
-        keepers: vec![KeeperId(1), KeeperId(2)],
-    };
-    assert_eq!(lists.handle(Instant::START, Input::List(LIST, terms)), []);
-    lists
-}
-
-fn add_crashes(lists: &mut Lists, lines: &[u32], runs: std::ops::Range<u64>) {
-    for run in runs {
-        let begun: Vec<_> = lines.iter().map(|line| (LIST, *line)).collect();
-        let blamed = lists.blame(RunId(run), &begun).into_iter();
-        let crashes: Vec<Crash> = blamed.map(|(_, crash)| crash).collect();
-        assert_eq!(
-            lists.handle(Instant::START, Input::Crashes(LIST, crashes)),
-            []
-        );
-    }
-}
-
-#[test]
-fn lines_that_crashed_together_run_alone_and_have_not_failed() {
-    let mut lists = machine(1, 3);
-    add_crashes(&mut lists, &[1, 2], 10..15);
-    assert!(!lists.is_poison(LIST, 1) && !lists.is_poison(LIST, 2));
-    let later = Instant::after_start(Duration::from_secs(10));
-    assert_eq!(
-        lists.handle(later, Input::Places(16)),
-        [Output::Run(LIST, 1)]
-    );
-}
-
-#[test]
-fn the_next_machine_goes_on_counting_the_crashes() {
-    let (mut first, mut second) = (machine(1, 1), machine(2, 1));
-    add_crashes(&mut first, &[0], 10..12);
-    for output in first.handle(Instant::START, Input::Tick { wall: WALL }) {
-        if let Output::Send(_, message) = output {
-            let from = KeeperId(1);
-            drop(second.handle(Instant::START, Input::Receive { from, message }));
-        }
-    }
-    assert!(!second.is_poison(LIST, 0));
-    add_crashes(&mut second, &[0], 12..13);
-    assert!(second.is_poison(LIST, 0));
 }

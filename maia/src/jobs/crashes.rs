@@ -1,95 +1,313 @@
-//! Poison jobs: lines that end the process which runs them.
+//! Poison jobs: requests that crash the process which runs them.
 //!
-//! Many lines run at once, and mostly only one of them is at fault, or none: the power was cut. So a crash does not count
-//! against all of them in the same way:
+//! Many requests run at once, and mostly only one of them is at fault, or none: the power was cut. So a crash makes them suspects:
 //!
-//! 1. After one crash, the lines that were running start again, a few at a time.
-//! 2. A line that was running at two crashes runs alone on its machine.
-//! 3. A line that was running at three crashes, and alone at one of them, has failed.
+//! 1. After one crash, the requests that were running start again, one after the other or in small groups.
+//! 2. A request that was running at two crashes runs alone on its machine.
+//! 3. A request that was running at three crashes, and alone at one of them, has failed.
 //!
-//! Keepers tell each other the crashes, so the count does not begin again on the next machine.
+//! The last machine of a mesh does not run a request that was running at the crashes of two others, because nothing may restart it. The
+//! request fails if it crashed alone, and otherwise waits for a second machine.
+//!
+//! A crash is identified by its process, so it counts once, however many machines notice it. The next process on the machine finds the
+//! [`Attempts`] on its disk. The other replicas count a process that falls silent or is replaced while it has claims, and take that back if
+//! it answers again.
 
-use super::io::{Crash, ListId, ListState};
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use super::Jobs;
+use super::io::{Attempts, Crash, KeeperId, ListId, Output};
+use super::list::List;
+use super::results::RunId;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// After so many crashes, a line runs alone.
 const ALONE_AFTER: usize = 2;
 
 /// After so many crashes, a line has failed.
-pub(crate) const MAX_CRASHES: usize = 3;
+const MAX_CRASHES: usize = 3;
 
 /// How many crashes are kept for one list. Another machine may report any number.
-const MAX_KEPT: usize = 1_024;
+const MAX_KEPT: usize = 4_096;
 
-/// What the crashes say about one line. The line with the most crashes is the greatest.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// Of so many suspects, one starts at a time. Few of them then have to run alone after the next crash.
+const SUSPECTS_PER_START: usize = 16;
+
+/// After this time, the next suspects start although the last ones still run. Jobs may take hours.
+const START_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the crashes say about one request.
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Suspicion {
-    pub(super) crashes: usize,
+    crashes: usize,
+    /// The crashes of other machines than this one.
+    crashes_elsewhere: usize,
     was_alone: bool,
 }
 
-/// A line that was running at a crash.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Suspect {
-    pub(super) list: ListId,
-    pub(super) line: u32,
-    pub(super) suspicion: Suspicion,
-    pub(super) is_running: bool,
+/// What this machine does with a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Run,
+    /// It runs while no other request does.
+    Isolate,
+    /// It waits until another machine has a replica.
+    Hold,
+    Fail,
 }
 
 impl Suspicion {
-    pub(super) fn is_poison(self) -> bool {
+    fn is_poison(self) -> bool {
         self.crashes >= MAX_CRASHES && self.was_alone
     }
 
     fn must_run_alone(self) -> bool {
-        self.crashes >= ALONE_AFTER && !self.is_poison()
+        self.crashes >= ALONE_AFTER
+    }
+
+    fn endangers_last_machine(self) -> bool {
+        self.crashes_elsewhere >= ALONE_AFTER
     }
 }
 
-impl ListState {
-    /// Adds the crashes of lines that have no result.
-    pub(super) fn add_crashes(&mut self, crashes: impl IntoIterator<Item = Crash>) {
-        for crash in crashes {
-            let is_open = crash.line < self.terms.lines && self.results.get(crash.line).is_none();
-            if is_open && self.end.is_none() && self.crashes.len() < MAX_KEPT {
-                self.crashes.insert(crash);
+impl List {
+    pub(super) fn suspicion(&self, line: u32, me: KeeperId) -> Suspicion {
+        let first = Crash {
+            line,
+            run: RunId(0),
+            machine: KeeperId(0),
+            was_alone: false,
+        };
+        let (mut suspicion, mut last_run) = (Suspicion::default(), None);
+        for crash in self.crashes.range(first..).take_while(|it| it.line == line) {
+            suspicion.was_alone |= crash.was_alone;
+            if last_run.replace(crash.run) != Some(crash.run) {
+                suspicion.crashes += 1;
+                suspicion.crashes_elsewhere += usize::from(crash.machine != me);
             }
         }
+        suspicion
     }
 
-    /// The lines that were running at a crash.
-    pub(super) fn suspicions(&self) -> BTreeMap<u32, Suspicion> {
-        let mut lines = BTreeMap::<u32, Suspicion>::new();
-        for crash in &self.crashes {
-            let suspicion = lines.entry(crash.line).or_default();
-            suspicion.crashes += 1;
-            suspicion.was_alone |= crash.was_alone;
-        }
-        lines
+    /// The requests that were running at a crash.
+    fn suspects(&self) -> BTreeSet<u32> {
+        self.crashes.iter().map(|crash| crash.line).collect()
     }
 }
 
-/// Chooses the suspects that start now, on a machine that has `places` and runs `running` lines. Also returns whether other
-/// lines may start.
-pub(super) fn schedule(
-    mut suspects: Vec<Suspect>,
-    running: usize,
-    places: usize,
-) -> (Vec<Suspect>, bool) {
-    suspects.sort_by_key(|suspect| (Reverse(suspect.is_running), Reverse(suspect.suspicion)));
-    // Such a line only gets its failure.
-    let is_poison = |suspect: &&Suspect| suspect.suspicion.is_poison() && !suspect.is_running;
-    let mut starting: Vec<Suspect> = suspects.iter().filter(is_poison).copied().collect();
-    if let Some(alone) = suspects.iter().find(|it| it.suspicion.must_run_alone()) {
-        starting.extend((running == 0).then_some(*alone));
-        return (starting, false);
+impl Jobs {
+    /// Counts the crashes that earlier processes have stored on this machine. The requests that they still ran are another crash.
+    pub fn recover(&mut self, stored: Vec<(ListId, Attempts)>) {
+        let needs_result = |id: &ListId, line: u32| {
+            let list = self.lists.get(id);
+            list.is_some_and(|list| list.needs_result(line))
+        };
+        let running = stored.iter().flat_map(|(id, attempts)| {
+            let lines = attempts.running.iter();
+            let lines = lines.filter(move |line| needs_result(id, **line));
+            lines.map(move |line| (attempts.run, *id, *line))
+        });
+        let running: Vec<_> = running.collect();
+        for (run, id, line) in running.iter().copied() {
+            let crash = Crash {
+                line,
+                run,
+                machine: self.me,
+                was_alone: running.len() == 1,
+            };
+            self.add_crashes(id, [crash]);
+        }
+        for (id, attempts) in stored {
+            self.add_crashes(id, attempts.crashes);
+            self.unstored.insert(id);
+        }
     }
-    suspects.retain(|suspect| !suspect.suspicion.is_poison());
-    // The square root keeps both numbers small: of these groups, and of the lines that run alone after the next crash.
-    let group = suspects.iter().take(suspects.len().isqrt());
-    let waiting = group.filter(|suspect| !suspect.is_running);
-    starting.extend(waiting.take(places.saturating_sub(running)));
-    (starting, true)
+
+    /// How many requests wait for a second machine, because they were running at two crashes.
+    pub fn held_requests(&self) -> usize {
+        let held = |(id, list): (&ListId, &List)| {
+            let suspects = list.suspects().into_iter();
+            let verdicts = suspects.map(|it| self.verdict(*id, list, list.suspicion(it, self.me)));
+            verdicts.filter(|it| *it == Verdict::Hold).count()
+        };
+        self.lists.iter().map(held).sum()
+    }
+
+    pub(super) fn store_attempts(&mut self) -> Vec<Output> {
+        let ids = std::mem::take(&mut self.unstored).into_iter();
+        let outputs = ids.filter_map(|id| {
+            let list = self.lists.get(&id)?;
+            let attempts = Attempts {
+                run: self.run,
+                running: list.running().collect(),
+                crashes: list.crashes.clone(),
+            };
+            Some(Output::Attempts(id, attempts))
+        });
+        outputs.collect()
+    }
+
+    /// Counts a crash for each process that has fallen silent while it ran requests.
+    pub(super) fn count_silent_processes(&mut self) {
+        let silent = self.peers.0.iter().filter(|(_, peer)| {
+            let status = peer.status.as_ref();
+            status.is_some_and(|status| status.claims > 0 && !status.is_alive(self.now))
+        });
+        for machine in silent.map(|(machine, _)| *machine).collect::<Vec<_>>() {
+            self.count_crash(machine);
+        }
+    }
+
+    /// Counts a crash for the requests that the last process of another machine had claimed.
+    pub(super) fn count_crash(&mut self, machine: KeeperId) {
+        let peer = self.peers.0.get_mut(&machine);
+        let Some(status) = peer.and_then(|peer| peer.status.as_mut()) else {
+            return;
+        };
+        let (run, claims) = (status.run, std::mem::take(&mut status.claims));
+        let alone = status.isolated.filter(|_| claims == 1);
+        let known = self.remotes.iter().flat_map(|(id, remotes)| {
+            let claims = remotes.get(&machine).into_iter().flat_map(|it| &it.claims);
+            claims.map(|line| (*id, *line))
+        });
+        let known: Vec<_> = known
+            .filter(|it| claims > 0 && alone.is_none_or(|alone| alone == *it))
+            .collect();
+        let was_alone = claims == 1 && known.len() == 1;
+        for (id, line) in known {
+            let crash = Crash {
+                line,
+                run,
+                machine,
+                was_alone,
+            };
+            self.add_crashes(id, [crash]);
+        }
+    }
+
+    pub(super) fn merge_all_crashes(&mut self) {
+        let open = self.lists.iter().filter(|(_, list)| list.is_open());
+        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.merge_crashes(id);
+        }
+    }
+
+    /// Adds the crashes that other machines have counted, and takes back those of processes that answer.
+    pub(super) fn merge_crashes(&mut self, id: ListId) {
+        let Some(list) = self.lists.get(&id) else {
+            return;
+        };
+        let theirs = self.remotes_of(id).flat_map(|(_, remote)| &remote.crashes);
+        let theirs = theirs.filter(|crash| !self.is_running(crash.run));
+        let theirs: Vec<Crash> = theirs.copied().collect();
+        let wrong = list.crashes.iter().filter(|it| self.is_running(it.run));
+        let wrong: BTreeSet<RunId> = wrong.map(|crash| crash.run).collect();
+        if let Some(list) = self.lists.get_mut(&id).filter(|_| !wrong.is_empty()) {
+            list.crashes.retain(|crash| !wrong.contains(&crash.run));
+            self.mark_crashes_changed(id);
+        }
+        self.add_crashes(id, theirs);
+    }
+
+    fn is_running(&self, run: RunId) -> bool {
+        run == self.run || self.peers.alive(self.now).any(|status| status.run == run)
+    }
+
+    fn add_crashes(&mut self, id: ListId, crashes: impl IntoIterator<Item = Crash>) {
+        let Some(list) = self.lists.get_mut(&id) else {
+            return;
+        };
+        let before = list.crashes.len();
+        for crash in crashes {
+            if list.needs_result(crash.line) && list.crashes.len() < MAX_KEPT {
+                list.crashes.insert(crash);
+            }
+        }
+        if list.crashes.len() > before {
+            self.mark_crashes_changed(id);
+        }
+    }
+
+    fn mark_crashes_changed(&mut self, id: ListId) {
+        if let Some(list) = self.lists.get_mut(&id) {
+            list.forget_changes(self.sequence);
+        }
+        self.unstored.insert(id);
+        self.mark_changed(id);
+    }
+
+    pub(super) fn verdict(&self, id: ListId, list: &List, suspicion: Suspicion) -> Verdict {
+        if suspicion.is_poison() {
+            return Verdict::Fail;
+        }
+        if suspicion.endangers_last_machine() {
+            if self.machines.is_last(self.me) && suspicion.was_alone {
+                return Verdict::Fail;
+            }
+            let has_batch = |it| self.remote(id, it).is_some_and(|it| it.state.is_some());
+            if !self.other_replicas(list).any(has_batch) {
+                return Verdict::Hold;
+            }
+        }
+        if suspicion.must_run_alone() {
+            Verdict::Isolate
+        } else {
+            Verdict::Run
+        }
+    }
+
+    /// Claims the suspects of the batches `own` that are due, and fails those that are poison. Returns the batches with new claims.
+    pub(super) fn claim_suspects(&mut self, own: &[ListId]) -> BTreeSet<ListId> {
+        let (mut waiting, mut recent) = (Vec::new(), 0);
+        for (id, list) in own.iter().filter_map(|id| Some((*id, self.lists.get(id)?))) {
+            for line in list.suspects() {
+                if let Some(claim) = list.claims.get(&line) {
+                    recent += usize::from(self.now.since(claim.since) < START_INTERVAL);
+                } else if !self.is_done_elsewhere(id, line) && self.claimants(id, line).count() == 0
+                {
+                    let suspicion = list.suspicion(line, self.me);
+                    waiting.push((self.verdict(id, list, suspicion), id, line, suspicion));
+                }
+            }
+        }
+        let with = |wanted: Verdict| waiting.iter().filter(move |(it, ..)| *it == wanted);
+        let mut claimed = BTreeSet::new();
+        for &(_, id, line, suspicion) in with(Verdict::Fail) {
+            self.claim(id, line);
+            self.start(id, line, Output::Fail(id, line, suspicion.crashes));
+            claimed.insert(id);
+        }
+        let next = with(Verdict::Isolate).map(|&(_, id, line, _)| (id, line));
+        claimed.extend(self.update_isolation(next.min()));
+        let suspects = with(Verdict::Run).count();
+        if self.isolated.is_none() && suspects > 0 {
+            let group = (suspects + recent).div_ceil(SUSPECTS_PER_START);
+            let free = self.places.saturating_sub(self.count_claims());
+            for &(_, id, line, _) in with(Verdict::Run).take(group.saturating_sub(recent).min(free))
+            {
+                self.claim(id, line);
+                claimed.insert(id);
+            }
+        }
+        claimed
+    }
+
+    /// Ends the isolation of a request that is over, and begins that of `next`. Returns its batch if it is claimed now.
+    ///
+    /// One machine does this at a time, so that the others go on with all other requests.
+    fn update_isolation(&mut self, next: Option<(ListId, u32)>) -> Option<ListId> {
+        let is_claimed = |(id, line): (ListId, u32)| {
+            let list = self.lists.get(&id);
+            list.is_some_and(|list| list.claims.contains_key(&line))
+        };
+        if self.isolated.is_some_and(is_claimed) {
+            return None;
+        }
+        let next = next.filter(|_| !self.peers.alive(self.now).any(|it| it.isolated.is_some()));
+        if std::mem::replace(&mut self.isolated, next).is_some() != next.is_some() {
+            self.send_heartbeat_soon();
+        }
+        let (id, line) = next?;
+        self.claim(id, line);
+        Some(id)
+    }
 }

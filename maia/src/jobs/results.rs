@@ -20,7 +20,7 @@ pub struct ResultId {
 
 /// The results of a list, without their texts.
 ///
-/// Keepers tell each other all of it, again and again. It is short, because neighbouring lines mostly have a result of the same process, or
+/// Keepers tell each other all of it when they meet. It is short, because neighbouring lines mostly have a result of the same process, or
 /// none. So it has only the first line of each range with the same entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "wire", derive(serde::Deserialize, serde::Serialize))]
@@ -81,15 +81,24 @@ impl Results {
 
     /// The first `most` of the lines below `end` whose result in `other` is missing here, or better than here.
     pub(super) fn lacking(&self, other: &Self, end: u32, most: usize) -> Vec<u32> {
-        let starts: BTreeSet<u32> = self.0.keys().chain(other.0.keys()).copied().collect();
-        let ends = starts.iter().skip(1).copied().chain([end]);
-        let ranges = starts.iter().zip(ends);
-        let lacking = ranges.filter(|(start, _)| match (self.get(**start), other.get(**start)) {
-            (Some(own), Some(other)) => other < own,
-            (own, other) => own.is_none() && other.is_some(),
-        });
-        let lines = lacking.flat_map(|(start, next)| *start..next.min(end));
-        lines.take(most).collect()
+        let (mut own, mut theirs) = (self.0.iter().peekable(), other.0.iter().peekable());
+        let (mut start, mut own_result, mut their_result) = (0, None, None);
+        let mut lines = Vec::new();
+        while start < end && lines.len() < most {
+            if let Some((_, result)) = own.next_if(|(line, _)| **line == start) {
+                own_result = *result;
+            }
+            if let Some((_, result)) = theirs.next_if(|(line, _)| **line == start) {
+                their_result = *result;
+            }
+            let next = [own.peek(), theirs.peek()].into_iter().flatten();
+            let next = next.fold(end, |next, (line, _)| next.min(**line));
+            if their_result.is_some_and(|theirs| own_result.is_none_or(|own| theirs < own)) {
+                lines.extend((start..next).take(most - lines.len()));
+            }
+            start = next;
+        }
+        lines
     }
 }
 

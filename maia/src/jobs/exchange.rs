@@ -1,0 +1,293 @@
+//! Delta replication of the state of batches: which results and claims each machine has, without the texts.
+//!
+//! Each update acknowledges the last one that its sender has received for that batch, and has only the changes since the last one that
+//! its receiver has acknowledged. So a lost message needs no special case: the next update includes it.
+
+use super::io::{KeeperId, ListId, ListState, Output, Storage};
+use super::list::List;
+use super::message::{Message, Replica, Sync, Update};
+use super::peer::{PeerStatus, Remote, SILENCE};
+use super::placement::ABSENCE_TIMEOUT;
+use super::{Jobs, MAX_LISTS};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How often keepers talk if nothing is left to do: one of them may have lost its disk.
+const REMINDER: Duration = Duration::from_secs(60);
+
+/// How often they compare a batch that has not changed: one of them may have removed its replica.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
+
+/// How many updates a message has. The next heartbeat has further ones.
+const MAX_UPDATES: usize = 2_000;
+
+/// How many keepers a list may have.
+const MAX_KEEPERS: usize = 8;
+
+/// The most machines outside the member list whose messages this one accepts.
+const MAX_STRANGERS: usize = 1_000;
+
+impl Jobs {
+    /// Sends the changes of these batches.
+    pub(super) fn send_changes(&mut self, ids: BTreeSet<ListId>) {
+        let mut due = BTreeMap::<KeeperId, Vec<ListId>>::new();
+        for id in ids {
+            self.unsent.remove(&id);
+            let Some(list) = self.lists.get(&id) else {
+                continue;
+            };
+            for machine in self.recipients(id, list) {
+                if self.needs_update(machine, id, list) {
+                    due.entry(machine).or_default().push(id);
+                }
+            }
+        }
+        for (machine, ids) in due {
+            if !self.peers.is_unresponsive(machine, self.now) {
+                self.send(machine, &ids, true);
+            }
+        }
+    }
+
+    /// Sends each machine what it has not acknowledged, or an empty message if this machine must know whether it is alive.
+    pub(super) fn send_heartbeats(&mut self) {
+        self.unsent.clear();
+        let mut due = BTreeMap::<KeeperId, Vec<ListId>>::new();
+        for (id, list) in &self.lists {
+            for machine in self.recipients(*id, list) {
+                if self.needs_update(machine, *id, list) {
+                    due.entry(machine).or_default().push(*id);
+                } else if self.needs_heartbeat(machine, *id, list) {
+                    due.entry(machine).or_default();
+                }
+            }
+        }
+        // Machines that could not store a replica may be able to do so again.
+        for (machine, peer) in self.peers.0.iter().filter(|_| !self.lists.is_empty()) {
+            let is_forgotten = |status: PeerStatus| self.now.since(status.heard) > REMINDER;
+            let is_due = !self.machines.is_present(*machine)
+                || self.peers.is_first_release(*machine) && peer.status.is_some_and(is_forgotten);
+            if is_due && self.machines.members.contains(machine) {
+                due.entry(*machine).or_default();
+            }
+        }
+        for (machine, ids) in due {
+            self.send(machine, &ids, true);
+        }
+    }
+
+    /// The members that have a batch, should have it, or were chosen for it at first.
+    pub(super) fn recipients(&self, id: ListId, list: &List) -> BTreeSet<KeeperId> {
+        let holders = self.remotes_of(id).filter(|(_, it)| it.state.is_some());
+        let wanted = list.replicas.iter().chain(&list.state.terms.keepers);
+        let all = wanted.copied().chain(holders.map(|(machine, _)| machine));
+        all.filter(|machine| self.machines.members.contains(machine))
+            .collect()
+    }
+
+    fn needs_update(&self, machine: KeeperId, id: ListId, list: &List) -> bool {
+        self.remote(id, machine).is_none_or(|remote| {
+            if self.peers.is_first_release(machine) {
+                return remote.state.as_ref() != Some(&list.state);
+            }
+            remote.acknowledged < list.changed
+                || !remote.is_known()
+                || self.now.since(remote.updated) > REFRESH_INTERVAL
+        })
+    }
+
+    fn needs_heartbeat(&self, machine: KeeperId, id: ListId, list: &List) -> bool {
+        let theirs = self.remote(id, machine).and_then(|it| it.state.as_ref());
+        let heard = self.peers.status(machine).map(|status| status.heard);
+        list.is_open()
+            || list.state.terms.ends <= self.wall
+            || self.storage == Storage::Leaving
+            || self.is_spare(list)
+            || list.replicas.contains(&machine) && theirs != Some(&list.state)
+            || heard.is_none_or(|heard| self.now.since(heard) > REMINDER)
+    }
+
+    pub(super) fn send(&mut self, to: KeeperId, ids: &[ListId], wants_answer: bool) {
+        let run = self.peers.status(to).map(|status| status.run);
+        let (mut lists, mut updates) = (Vec::new(), Vec::new());
+        if run.is_none() || self.peers.is_unresponsive(to, self.now) {
+            // Its answer says which release it runs, and that it is worth the bytes.
+        } else if self.peers.is_first_release(to) {
+            lists.extend(
+                ids.iter()
+                    .filter_map(|id| Some((*id, self.get(*id)?.clone()))),
+            );
+        } else {
+            updates.extend(ids.iter().take(MAX_UPDATES).map(|id| self.update(to, *id)));
+        }
+        let sync = Sync {
+            sequence: self.sequence,
+            to: run,
+            storage: self.own_storage(),
+            claims: self.count_claims(),
+            isolated: self.isolated,
+            updates,
+        };
+        let message = Message {
+            run: self.run,
+            wall: self.wall,
+            has_room: self.has_room(),
+            wants_answer,
+            lists,
+            sync: Some(sync),
+        };
+        self.sequence += 1;
+        self.outputs.push(Output::Send(to, message));
+        if wants_answer {
+            for id in ids {
+                if let Some(list) = self.lists.get_mut(id) {
+                    list.unsent_claims = 0;
+                }
+            }
+            let peer = self.peers.0.entry(to).or_default();
+            peer.unanswered_since.get_or_insert(self.now);
+        }
+    }
+
+    fn update(&self, to: KeeperId, id: ListId) -> Update {
+        let (list, remote) = (self.lists.get(&id), self.remote(id, to));
+        let acknowledged = remote.map_or(0, |remote| remote.acknowledged);
+        let others = self
+            .living_replicas(id)
+            .filter(|(machine, _)| *machine != to);
+        let contested = others
+            .flat_map(|(_, other)| &other.claims)
+            .filter(|line| remote.is_some_and(|remote| remote.claims.contains(line)));
+        Update {
+            contested: contested.copied().collect(),
+            batch: id,
+            ack: remote.map_or(0, |remote| remote.received),
+            is_offer: list.is_some_and(|list| list.replicas.contains(&to)),
+            replica: list.map_or(Replica::Missing, |list| list.describe(acknowledged)),
+        }
+    }
+
+    pub(super) fn receive(&mut self, from: KeeperId, message: Message) {
+        // The disk of this machine may have been copied.
+        if from == self.me || !self.update_peer(from, &message) {
+            return;
+        }
+        let mut ids = Vec::new();
+        for (id, state) in message.lists {
+            if self.accepts_state(id, &state) {
+                self.remote_mut(id, from).state = Some(state);
+                ids.push(id);
+            }
+        }
+        if let Some(sync) = message.sync {
+            let is_for_this_process = sync.to == Some(self.run);
+            for mut update in sync.updates {
+                if !is_for_this_process || update.ack >= self.sequence {
+                    update.ack = 0;
+                }
+                ids.push(update.batch);
+                self.apply_update(from, update, sync.sequence);
+            }
+        }
+        for id in &ids {
+            self.merge_crashes(*id);
+            self.copy(*id);
+        }
+        if message.wants_answer {
+            self.send(from, &ids, false);
+        }
+    }
+
+    /// Notes what a message says about its sender. Returns false if the message is to be ignored.
+    fn update_peer(&mut self, from: KeeperId, message: &Message) -> bool {
+        let (now, mut new) = (self.now, PeerStatus::of(message, self.now));
+        let limit = self.machines.members.len() + MAX_STRANGERS;
+        let is_known = self.peers.0.contains_key(&from) || self.machines.members.contains(&from);
+        if !is_known && self.peers.0.len() >= limit {
+            return false;
+        }
+        let was_unresponsive = self.peers.is_unresponsive(from, now);
+        let peer = self.peers.0.entry(from).or_default();
+        if (peer.previous).is_some_and(|(run, until)| run == new.run && now.since(until) < SILENCE)
+        {
+            return false;
+        }
+        let old = peer.status;
+        match old {
+            Some(old) if old.run != new.run => {
+                peer.previous = Some((old.run, now));
+                self.count_crash(from);
+                // Its disk may be older than what it had told.
+                for remotes in self.remotes.values_mut() {
+                    remotes.remove(&from);
+                }
+            }
+            // Messages overtake each other.
+            Some(old) if old.sequence > new.sequence => new = PeerStatus { heard: now, ..old },
+            _ => {}
+        }
+        let peer = self.peers.0.entry(from).or_default();
+        (peer.status, peer.unanswered_since) = (Some(new), None);
+        let is_new = was_unresponsive || old.is_none_or(|old| old.run != new.run);
+        if is_new {
+            self.send_heartbeat_soon();
+        }
+        if is_new || old.is_some_and(|it| (it.storage, it.has_room) != (new.storage, new.has_room))
+        {
+            self.update_machines();
+        }
+        true
+    }
+
+    fn apply_update(&mut self, from: KeeperId, update: Update, sequence: u64) {
+        let (id, now) = (update.batch, self.now);
+        let is_accepted = match &update.replica {
+            Replica::Whole { state, .. } => self.accepts_state(id, state),
+            _ => self.lists.contains_key(&id) || self.remotes.contains_key(&id),
+        };
+        if !is_accepted {
+            return;
+        }
+        let remote = self.remote_mut(id, from);
+        if sequence > remote.received {
+            (remote.acknowledged, remote.is_offer) = (update.ack, update.is_offer);
+            (remote.updated, remote.contested) = (now, update.contested);
+            remote.apply(update.replica, sequence);
+        }
+    }
+
+    fn accepts_state(&self, id: ListId, theirs: &ListState) -> bool {
+        match self.get(id) {
+            Some(own) => own.terms == theirs.terms,
+            None => {
+                let has_room = self.remotes.len() < 2 * MAX_LISTS || self.remotes.contains_key(&id);
+                has_room && theirs.terms.keepers.len() <= MAX_KEEPERS
+            }
+        }
+    }
+
+    fn remote_mut(&mut self, id: ListId, machine: KeeperId) -> &mut Remote {
+        let remotes = self.remotes.entry(id).or_default();
+        remotes.entry(machine).or_insert_with(|| Remote {
+            updated: self.now,
+            ..Remote::default()
+        })
+    }
+
+    /// Forgets machines that are gone, and offers that nobody repeats.
+    pub(super) fn forget_old_remotes(&mut self) {
+        let (now, members) = (self.now, &self.machines.members);
+        self.peers.0.retain(|machine, peer| {
+            let is_recent = |status: PeerStatus| now.since(status.heard) < 2 * ABSENCE_TIMEOUT;
+            members.contains(machine) || peer.status.is_some_and(is_recent)
+        });
+        self.remotes.retain(|id, remotes| {
+            let has_batch = self.lists.contains_key(id);
+            remotes.retain(|machine, remote| {
+                let is_recent = now.since(remote.updated) < 2 * REFRESH_INTERVAL;
+                self.peers.0.contains_key(machine) && (has_batch || is_recent)
+            });
+            !remotes.is_empty()
+        });
+    }
+}

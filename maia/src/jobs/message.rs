@@ -1,0 +1,80 @@
+//! The messages between machines that store batches.
+//!
+//! The first release sends whole states in [`Message::lists`], and ignores [`Message::sync`]. Later releases use only `sync` with each other.
+
+use super::io::{Crash, ListId, ListState, Storage};
+use super::results::{ResultId, RunId};
+use crate::time::UnixTime;
+use std::collections::BTreeSet;
+
+/// What one machine tells another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Deserialize, serde::Serialize))]
+pub struct Message {
+    /// The process that tells it.
+    pub(super) run: RunId,
+    /// Its time of day.
+    pub(super) wall: UnixTime,
+    /// Whether it may start requests.
+    pub(super) has_room: bool,
+    /// Whether it wants to know what the other one has.
+    pub(super) wants_answer: bool,
+    /// The lists of which the other one does not have the same, as far as this machine knows.
+    pub(super) lists: Vec<(ListId, ListState)>,
+    /// `None` from a machine of the first release.
+    #[cfg_attr(feature = "wire", serde(default))]
+    pub(super) sync: Option<Sync>,
+}
+
+/// The part of a message that the first release does not have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Deserialize, serde::Serialize))]
+pub(super) struct Sync {
+    /// Counts the messages of the sender's process, from 1.
+    pub(super) sequence: u64,
+    /// The process whose messages the updates acknowledge.
+    pub(super) to: Option<RunId>,
+    pub(super) storage: Storage,
+    /// How many requests of all batches the sender has claimed.
+    pub(super) claims: usize,
+    /// The request that the sender runs alone, or will when the others have ended.
+    pub(super) isolated: Option<(ListId, u32)>,
+    pub(super) updates: Vec<Update>,
+}
+
+/// What the sender has of one batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Deserialize, serde::Serialize))]
+pub(super) struct Update {
+    pub(super) batch: ListId,
+    /// The sender knows the receiver's replica as of this message of the receiver. 0 if it does not know it.
+    pub(super) ack: u64,
+    /// Whether the receiver should have a replica, in the view of the sender.
+    pub(super) is_offer: bool,
+    /// The receiver's claims that a third machine has too. The receiver may not know that machine, which may have just crashed.
+    #[cfg_attr(
+        feature = "wire",
+        serde(default, skip_serializing_if = "Vec::is_empty")
+    )]
+    pub(super) contested: Vec<u32>,
+    pub(super) replica: Replica,
+}
+
+/// The sender's replica of a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Deserialize, serde::Serialize))]
+pub(super) enum Replica {
+    /// It has none.
+    Missing,
+    Whole {
+        state: ListState,
+        claims: BTreeSet<u32>,
+        crashes: BTreeSet<Crash>,
+    },
+    /// The new results and claims since the sender's message `since`. A result ends the claim of its request.
+    Changes {
+        since: u64,
+        results: Vec<(ResultId, Vec<u32>)>,
+        claims: Vec<u32>,
+    },
+}

@@ -1,0 +1,257 @@
+//! Which machine runs which request.
+//!
+//! The first replica that answers runs a batch. The machine that was chosen first runs it from the beginning, and all others from the end, so
+//! that the two sides of a partition run few requests twice.
+//!
+//! A machine *claims* a request, and starts it when the other replicas have acknowledged the claim. So they do not run it as well when the
+//! runner changes, and they know which requests were running if the process crashes, however soon that happens.
+
+use super::Jobs;
+use super::crashes::Verdict;
+use super::io::{KeeperId, ListId, Output};
+use super::list::{Claim, List};
+use super::peer::SILENCE;
+use super::results::next_line;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// After this time, one acknowledgement of a claim is enough. The other replica may have failed.
+const CLAIM_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The greatest number that fits into the id of a result: 194 days.
+const MAX_SECONDS_LEFT: u64 = (1 << 24) - 1;
+
+impl Jobs {
+    /// Whether this machine runs no request.
+    pub fn is_idle(&self) -> bool {
+        self.lists.values().all(|list| list.claims.is_empty())
+    }
+
+    /// Whether this machine may start requests. While it runs one alone, the other replicas run its batches.
+    pub(super) fn has_room(&self) -> bool {
+        self.places > 0 && self.isolated.is_none()
+    }
+
+    pub(super) fn count_claims(&self) -> usize {
+        self.lists.values().map(|list| list.claims.len()).sum()
+    }
+
+    pub(super) fn abandon(&mut self) {
+        self.set_places(0);
+        self.abandoned += 1;
+        for id in self.lists.keys().copied().collect::<Vec<_>>() {
+            self.stop(id);
+        }
+    }
+
+    /// Stops the requests of a batch, and leaves them to other machines.
+    pub(super) fn stop(&mut self, id: ListId) {
+        let Some(list) = self.lists.get_mut(&id) else {
+            return;
+        };
+        if !std::mem::take(&mut list.claims).is_empty() {
+            list.forget_changes(self.sequence);
+            self.outputs.push(Output::Stop(id));
+            self.unstored.insert(id);
+            self.mark_changed(id);
+        }
+    }
+
+    /// Claims requests for the free places, and starts those whose claims are acknowledged.
+    pub(super) fn schedule(&mut self) {
+        let open = self.lists.iter().filter(|(_, list)| list.is_open());
+        let open: Vec<_> = open.map(|(id, _)| *id).collect();
+        let own: Vec<_> = (open.iter().copied())
+            .filter(|id| self.update_runner(*id))
+            .collect();
+        for id in &open {
+            self.withdraw_claims(*id);
+        }
+        let mut claimed = self.claim_suspects(&own);
+        if self.isolated.is_none() {
+            // Each list has at least one place.
+            let places = (self.places / own.len().max(1)).max(1);
+            claimed.extend(own.iter().filter(|id| self.claim_requests(**id, places)));
+        }
+        for id in &claimed {
+            self.mark_changed(*id);
+        }
+        claimed.retain(|id| self.lists.get(id).is_some_and(List::has_urgent_claims));
+        self.send_changes(claimed);
+        match self.isolated {
+            // It starts only when the other replicas know that all other requests have ended.
+            Some((id, line)) if self.count_claims() > 1 => self.renew_claim(id, line),
+            _ => own.into_iter().for_each(|id| self.start_requests(id)),
+        }
+    }
+
+    /// Has a claim acknowledged anew, with the next heartbeat at the latest.
+    fn renew_claim(&mut self, id: ListId, line: u32) {
+        if let Some(list) = self.lists.get_mut(&id) {
+            list.changed = self.sequence;
+            if let Some(claim) = list.claims.get_mut(&line) {
+                (claim.since, claim.sequence) = (self.now, self.sequence);
+            }
+        }
+    }
+
+    /// Finds out whether this machine runs a batch.
+    fn update_runner(&mut self, id: ListId) -> bool {
+        let list = self.lists.get(&id);
+        let is_runner = self.places > 0 && list.is_some_and(|list| self.is_runner(id, list));
+        if let Some(list) = self.lists.get_mut(&id) {
+            if is_runner && !list.is_runner {
+                let ends = list.state.terms.ends.unix_millis();
+                let seconds = ends.saturating_sub(self.wall.unix_millis()) / 1_000;
+                list.seconds_left = seconds.min(MAX_SECONDS_LEFT) as u32;
+            }
+            list.is_runner = is_runner;
+        }
+        is_runner
+    }
+
+    /// Whether no earlier keeper can run a list.
+    fn is_runner(&self, id: ListId, list: &List) -> bool {
+        // An earlier keeper has some seconds to copy a new list.
+        let is_new = self.now < list.since + SILENCE;
+        let awaited = list.replicas.iter().copied().filter(|_| is_new);
+        let holders = self.living_replicas(id).map(|(machine, _)| machine);
+        let can_run = |machine: KeeperId| match self.peers.status(machine) {
+            Some(status) => status.has_room && status.is_alive(self.now),
+            None => true,
+        };
+        let mut others = awaited.chain(holders);
+        !others.any(|machine| self.is_earlier(machine, list) && can_run(machine))
+            && self.knows_results(id, list)
+            && !self.may_be_over(&list.state.terms)
+    }
+
+    fn is_earlier(&self, machine: KeeperId, list: &List) -> bool {
+        let terms = &list.state.terms;
+        terms.position(machine) < terms.position(self.me)
+    }
+
+    /// Whether another machine that answers has the result of a request.
+    pub(super) fn is_done_elsewhere(&self, id: ListId, line: u32) -> bool {
+        let mut states = self.living_replicas(id).flat_map(|(_, it)| &it.state);
+        states.any(|state| state.results.get(line).is_some())
+    }
+
+    /// The other machines that answer and have claimed a request.
+    pub(super) fn claimants(&self, id: ListId, line: u32) -> impl Iterator<Item = KeeperId> {
+        let living = self.living_replicas(id);
+        let claiming = living.filter(move |(_, remote)| remote.claims.contains(&line));
+        claiming.map(|(machine, _)| machine)
+    }
+
+    /// Gives up the claims that have not started, if their reason is gone. Of two machines with the same claim, the later one does so.
+    fn withdraw_claims(&mut self, id: ListId) {
+        let Some(list) = self.lists.get(&id) else {
+            return;
+        };
+        let is_valid = |line: u32| {
+            let may_run = match self.verdict(id, list, list.suspicion(line, self.me)) {
+                Verdict::Run => self.isolated.is_none(),
+                Verdict::Isolate => self.isolated == Some((id, line)),
+                Verdict::Hold | Verdict::Fail => false,
+            };
+            may_run
+                && list.is_runner
+                && !self.is_done_elsewhere(id, line)
+                && !self.claimants(id, line).any(|it| self.is_earlier(it, list))
+        };
+        let claims = list.claims.iter();
+        let invalid = claims.filter(|(line, claim)| !claim.is_started && !is_valid(**line));
+        let invalid: Vec<u32> = invalid.map(|(line, _)| *line).collect();
+        if let Some(list) = self.lists.get_mut(&id).filter(|_| !invalid.is_empty()) {
+            list.claims.retain(|line, _| !invalid.contains(line));
+            list.forget_changes(self.sequence);
+            self.mark_changed(id);
+        }
+    }
+
+    /// Claims requests that were never running at a crash, until the batch has so many claims. Returns whether there are new ones.
+    fn claim_requests(&mut self, id: ListId, places: usize) -> bool {
+        let Some(list) = self.lists.get(&id) else {
+            return false;
+        };
+        let state = &list.state;
+        let free = places.min(list.open as usize);
+        let free = free.saturating_sub(list.claims.len());
+        if free == 0 {
+            return false;
+        }
+        let others = self.living_replicas(id).map(|(_, remote)| remote);
+        let known = others.clone().flat_map(|it| &it.state).chain([state]);
+        let known: Vec<_> = known.map(|state| &state.results).collect();
+        let mut skipped: BTreeSet<u32> = list.claims.keys().copied().collect();
+        skipped.extend(others.flat_map(|remote| &remote.claims));
+        skipped.extend(list.crashes.iter().map(|crash| crash.line));
+        let from_end = state.terms.keepers.first() != Some(&self.me);
+        let next = |_| {
+            let line = next_line(&known, &[&skipped], state.terms.lines, from_end)?;
+            skipped.insert(line);
+            Some(line)
+        };
+        let lines: Vec<u32> = (0..free).map_while(next).collect();
+        for line in &lines {
+            self.claim(id, *line);
+        }
+        !lines.is_empty()
+    }
+
+    pub(super) fn claim(&mut self, id: ListId, line: u32) {
+        if let Some(list) = self.lists.get_mut(&id) {
+            list.claim(line, self.now, self.sequence);
+        }
+    }
+
+    fn start_requests(&mut self, id: ListId) {
+        let Some(list) = self.lists.get(&id) else {
+            return;
+        };
+        let (mut ready, mut contested, mut is_waiting) = (Vec::new(), Vec::new(), false);
+        for (&line, claim) in list.claims.iter().filter(|(_, claim)| !claim.is_started) {
+            let mut others = self.living_replicas(id);
+            if others.any(|(_, it)| it.claims.contains(&line) || it.contested.contains(&line)) {
+                contested.push(line);
+            } else if self.is_acknowledged(id, list, claim) {
+                ready.push(line);
+            } else {
+                is_waiting = true;
+            }
+        }
+        if is_waiting {
+            self.unsent.insert(id);
+            self.tell_soon();
+        }
+        for line in contested {
+            self.renew_claim(id, line);
+        }
+        for line in ready {
+            self.start(id, line, Output::Run(id, line));
+        }
+    }
+
+    pub(super) fn start(&mut self, id: ListId, line: u32, output: Output) {
+        let list = self.lists.get_mut(&id);
+        if let Some(claim) = list.and_then(|list| list.claims.get_mut(&line)) {
+            claim.is_started = true;
+            self.unstored.insert(id);
+            self.outputs.push(output);
+        }
+    }
+
+    fn is_acknowledged(&self, id: ListId, list: &List, claim: &Claim) -> bool {
+        let witnesses = self.other_replicas(list);
+        let witnesses = witnesses.filter(|machine| !self.peers.is_first_release(*machine));
+        let (mut have, mut missing) = (0, 0);
+        for machine in witnesses {
+            match self.remote(id, machine) {
+                Some(remote) if remote.acknowledged >= claim.sequence => have += 1,
+                _ => missing += 1,
+            }
+        }
+        missing == 0 || have > 0 && self.now.since(claim.since) >= CLAIM_TIMEOUT
+    }
+}
