@@ -3,10 +3,14 @@
 //! The node that the client calls finds it out, and writes it into a header for the nodes that work for the request. It proves nothing,
 //! and permits nothing.
 
+mod machines;
+
+pub use machines::{MachineClient, MachineClients, MachineTag, NameClaim};
+
 use crate::http::response::header_text;
 use hyper::header::{HeaderMap, HeaderName};
 use maia::key::{ClientToken, Scope};
-use maia::{Host, Label, Name};
+use maia::{Label, Name};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -52,12 +56,20 @@ impl ClientName {
         Self(address.to_string().into())
     }
 
-    /// The programs on the machine of the node `name`. If several machines have this name, `address` tells them apart.
-    pub fn of_machine(name: &Name, address: Option<&Host>) -> Self {
-        match address {
-            Some(address) => Self(format!("{MACHINE}{name}@{address}").into()),
-            None => Self(format!("{MACHINE}{name}").into()),
-        }
+    /// The programs on the machine of the node `name`. If another machine had this name first, `tag` tells them apart.
+    pub fn of_machine(name: &Name, tag: Option<&MachineTag>) -> Self {
+        let plain = Self(format!("{MACHINE}{name}").into());
+        tag.map(|tag| plain.with_tag(tag)).unwrap_or(plain)
+    }
+
+    /// The name of a machine, followed by what tells it from others with that name.
+    pub fn with_tag(&self, tag: &impl fmt::Display) -> Self {
+        Self(format!("{self}@{tag}").into())
+    }
+
+    /// Whether this is the name of a machine, or of its batches.
+    pub fn is_machine(&self) -> bool {
+        self.0.starts_with(MACHINE)
     }
 
     /// A program that has the key of the mesh, on a machine without a node.
@@ -102,7 +114,7 @@ impl ClientName {
     /// The name for metrics, which others may read: without users, machines and addresses, which are persons.
     pub fn without_person(&self) -> &str {
         match self.0.split_once('/') {
-            _ if self.0.starts_with(MACHINE) => "(no token)",
+            _ if self.is_machine() => "(no token)",
             Some((token, _)) => token,
             None if self.0.parse::<IpAddr>().is_ok() => "(no token)",
             None => &self.0,
@@ -167,14 +179,15 @@ mod tests {
     #[test]
     fn a_machine_is_no_token_and_no_person() {
         let keys = Keys::from(Key::generate());
-        let host = Host::Ip([10, 0, 0, 7].into());
-        for (machine, address, name) in [
+        let tag = MachineTag::of(Key::generate().machine_id());
+        let tagged = format!("machine:pi@{tag}");
+        for (machine, tag, name) in [
             ("desk", None, "machine:desk"),
             ("Ana/Büro", None, "machine:Ana/Büro"),
-            ("pi", Some(&host), "machine:pi@10.0.0.7"),
+            ("pi", Some(&tag), &*tagged),
         ] {
             let machine = machine.parse().expect("a valid name");
-            let client = ClientName::of_machine(&machine, address);
+            let client = ClientName::of_machine(&machine, tag);
             assert_eq!(client.as_str(), name);
             assert_eq!(client.without_person(), "(no token)");
             assert!(keys.sign_token(name, [Scope::Models]).is_err());

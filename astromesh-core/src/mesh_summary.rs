@@ -2,7 +2,7 @@
 //!
 //! The texts contain names and reasons from other nodes. The caller must escape them.
 
-use crate::api::{DepartedNode, MemberStatus, MeshStatus, SeedStatus, Withheld};
+use crate::api::{BatchReplicas, DepartedNode, MemberStatus, MeshStatus, SeedStatus, Withheld};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -109,7 +109,8 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
         .chain(clashes)
         .chain(departed)
         .chain(others_left)
-        .chain(single);
+        .chain(single)
+        .chain(batch_notes(mesh.batch_replicas));
     own.chain(others).collect()
 }
 
@@ -322,6 +323,31 @@ pub fn single_copies(machine: &str, models: &[String]) -> Problem {
     intended(format!(
         "only {machine} has {named}{further}; astromeshctl pull MODEL --copies 2 copies one"
     ))
+}
+
+/// Says which batches are gone if this machine is, and what waits for another machine.
+fn batch_notes(batches: BatchReplicas) -> impl Iterator<Item = Problem> {
+    let named = |number: u64| match number {
+        1 => "1 batch or file".to_owned(),
+        _ => format!("{number} batches and files"),
+    };
+    let held = (batches.held_requests > 0).then(|| {
+        let requests = count(batches.held_requests, "batch request");
+        warning(format!(
+            "two nodes crashed while they ran {requests}, which the last node does not run; start another node"
+        ))
+    });
+    let only_here = (batches.only_here > 0).then(|| {
+        let batches = named(batches.only_here);
+        intended(format!(
+            "only this machine has {batches}; keep its folder, or start another node, which copies them"
+        ))
+    });
+    let copying = (batches.copying > 0).then(|| {
+        let batches = named(batches.copying);
+        intended(format!("this machine is copying {batches} from others"))
+    });
+    held.into_iter().chain(only_here).chain(copying)
 }
 
 fn reason(reason: &str) -> String {

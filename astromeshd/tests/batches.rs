@@ -1,21 +1,26 @@
 //! Batches are finished whatever machine fails, and belong to their clients.
 
 mod files;
+mod machines;
 mod servers;
 
 use crate::support::mock_server::{MockServer, reply, reply_json, text_response};
 use crate::support::{
-    QUICK, client, folder_with_agent, kill_and_wait, post_with, settings_with, wait_for_members,
+    PATIENCE, QUICK, client, eventually, folder_with_agent, kill_and_wait, post_with,
+    settings_with, wait_for_members,
 };
 use astromesh_core::http::{Answer, empty, full};
+use astromesh_core::settings::Settings;
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request};
-use lab::{PATIENCE, within};
+use lab::within;
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 /// What all nodes have in common.
@@ -42,6 +47,12 @@ impl Mesh {
 
     /// Starts a node that keeps its lists in `home`.
     async fn start(&self, name: &str, home: &TempDir, seeds: &[&Daemon]) -> Daemon {
+        Daemon::start(self.settings(name, home, seeds))
+            .await
+            .unwrap()
+    }
+
+    fn settings(&self, name: &str, home: &TempDir, seeds: &[&Daemon]) -> Settings {
         let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
         let (provider, more, seeds) = (&self.provider, &self.spec, seeds.join(", "));
         let spec = format!(
@@ -51,7 +62,7 @@ impl Mesh {
         let mut settings = settings_with(&self.agents, name, &spec, &variables);
         let own_file = home.path().join("runtime.yaml");
         settings.environment = settings.environment.with_own_file(own_file);
-        Daemon::start(settings).await.unwrap()
+        settings
     }
 
     fn headers(&self, client: &str) -> HeaderMap {
@@ -174,13 +185,25 @@ fn results_file(home: &TempDir, name: &str, batch: &str) -> PathBuf {
 
 #[tokio::test]
 async fn a_batch_is_completed_although_its_node_is_killed() {
-    let mesh = Mesh::new(MockServer::new(|_, _| text_response("yes")).await);
+    // One request gets no answer before the kill, so the batch is not finished then, however fast the machine is.
+    let is_killed = Arc::new(AtomicBool::new(false));
+    let answers_all = Arc::clone(&is_killed);
+    let model = MockServer::new(move |request, _| {
+        let is_held = request.json()["messages"][0]["content"] == 10;
+        text_response("yes").filter(|_| !is_held || answers_all.load(Ordering::Relaxed))
+    });
+    let mesh = Mesh::new(model.await);
     let homes = [(); 3].map(|()| TempDir::new().unwrap());
     let desk = mesh.start("desk", &homes[0], &[]).await;
     let pi = mesh.start("pi", &homes[1], &[&desk]).await;
     let laptop = mesh.start("laptop", &homes[2], &[&desk]).await;
     wait_for_members(&[&desk, &pi, &laptop]).await;
-    let batch = mesh.hand_in("ana", &desk, 200).await;
+    let batch = mesh.hand_in("ana", &desk, 40).await;
+    eventually("half of the requests are sent", || {
+        mesh.model.requests().len() >= 20
+    })
+    .await;
+    is_killed.store(true, Ordering::Relaxed);
     kill_and_wait(desk).await;
 
     let state = mesh.wait_until_completed("ana", &pi, &batch).await;
@@ -189,7 +212,7 @@ async fn a_batch_is_completed_although_its_node_is_killed() {
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).unwrap()["custom_id"].to_string())
         .collect();
-    assert_eq!((output.lines().count(), ids.len()), (200, 200));
+    assert_eq!((output.lines().count(), ids.len()), (40, 40));
 
     // The machine comes back with its disk, and gets what it lacks.
     let desk = mesh.start("desk", &homes[0], &[&pi]).await;

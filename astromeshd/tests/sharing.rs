@@ -6,6 +6,7 @@ use crate::support::{
     QUICK, eventually, folder_with_agent, get, post, post_with, settings_with, wait_for_members,
 };
 use astromesh_core::api::{NodeUsage, UsageList, UsageRow};
+use astromesh_core::client_name::MachineClient;
 use astromesh_core::http::{Answer, Client};
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
@@ -213,16 +214,22 @@ async fn each_machine_is_a_client_also_if_two_have_one_name() {
     let two = member("pi", "127.0.0.3", &seed, "").await;
     let nodes = [&worker, &desk, &one, &two];
     wait_for_members(&nodes).await;
+    let mut tagged = String::new();
+    eventually("one of the two has its tag", || {
+        let name = |node: &Daemon| {
+            let view = node.view().unwrap();
+            let me = view.me().unwrap();
+            MachineClient::of_member(me).unwrap().name(me.name())
+        };
+        tagged = name(&one).max(name(&two)).to_string();
+        tagged.starts_with("machine:pi@")
+    })
+    .await;
     for node in nodes {
         assert_eq!(post(node, CHAT, &question("hi")).await.status, 200);
     }
     let list: UsageList = get(&desk, "/v1/mesh/usage").await.json().unwrap();
-    let expected = [
-        "machine:desk",
-        "machine:pi@127.0.0.2",
-        "machine:pi@127.0.0.3",
-        "machine:worker",
-    ];
+    let expected = ["machine:desk", "machine:pi", &tagged, "machine:worker"];
     let expected = expected.map(|name| (name.to_owned(), 1, 120));
     assert_eq!(tokens(&list), expected);
     for node in [worker, desk, one, two] {

@@ -111,6 +111,7 @@ impl Batches {
         written.map_err(of_disk)?;
         let head = Head {
             is_local,
+            machine: self.machine_of(&owner),
             ..Head::new(owner, 1, self.choose_keepers(&[]), None, kind)
         };
         let public_id = PublicId::parse(&head.public_id(id));

@@ -10,7 +10,8 @@ use astromesh_core::http::response::{Response, error_response, json};
 use astromesh_core::http::{Body, read_bounded};
 use http_body_util::BodyExt;
 use hyper::StatusCode;
-use hyper::body::Bytes;
+use hyper::body::{Body as _, Bytes};
+use hyper::header::CONTENT_LENGTH;
 use maia::jobs::{Input, KeeperId, ListId, Terms};
 use std::io;
 use std::path::Path;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The longest head of a list.
 const MAX_HEAD_BYTES: usize = 1_024 * 1_024;
@@ -29,6 +30,15 @@ const MAX_COPY_BYTES: usize = 32 * 1_024 * 1_024;
 
 /// How long a copy may pause.
 const PAUSE: Duration = Duration::from_secs(10);
+
+/// A copy that is ahead of the limit on the bandwidth by less than this goes on. Timers are not more exact.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a node accepts no replicas after one did not fit. The next machine in the order of that batch gets it.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(30);
+
+/// The most disk space that a replica which moves here must leave free for the results of running batches. Otherwise it is a tenth of the limit.
+const MAX_HEADROOM_BYTES: u64 = 32 * 1_024 * 1_024;
 
 impl Batches {
     /// Answers another node.
@@ -53,7 +63,13 @@ impl Batches {
                 let head = self.head(list).ok_or(io::ErrorKind::NotFound)?;
                 json(StatusCode::OK, &*head)
             }
-            NodeCall::Lines { list } => ok(body_of_file(self.store.open_lines(list)?)),
+            NodeCall::Lines { list } => {
+                let file = self.store.open_lines(list)?;
+                let bytes = file.metadata()?.len();
+                let mut response = ok(body_of_file(file));
+                response.headers_mut().insert(CONTENT_LENGTH, bytes.into());
+                response
+            }
             NodeCall::Results { list, lines } => {
                 let (places, mut file) = {
                     let lists = self.lists.lock();
@@ -89,7 +105,17 @@ impl Batches {
     pub(crate) async fn copy_list(self: Arc<Self>, list: ListId, terms: Terms, from: KeeperId) {
         let copied = self.try_to_copy(list, &terms, from).await;
         if let Err(error) = &copied {
-            log::debug!("cannot copy a batch from another machine: {error}");
+            use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+            if let QuotaExceeded | StorageFull | ReadOnlyFilesystem | PermissionDenied =
+                error.kind()
+            {
+                log::warn!("cannot store a replica of a batch: {error}");
+                *self.full_until.lock() = self.now() + FULL_DISK_PAUSE;
+            } else {
+                log::debug!("cannot copy a batch from another machine: {error}");
+            }
+            // It may not exist.
+            drop(tokio::fs::remove_file(self.store.unfinished(list)).await);
         }
         let has_gained = copied.is_ok();
         self.tell(Input::Copied { list, has_gained });
@@ -116,10 +142,52 @@ impl Batches {
         if !self.has_same_lines(&head, &lines).await {
             let answer = self.nodes.call(from, &NodeCall::Lines { list: id }).await;
             let answer = answer.ok_or(io::ErrorKind::NotConnected)?;
-            download(answer.into_body(), &lines).await?;
+            let limit = self.nodes.router.settings.limits.batch_disk_bytes;
+            let is_moved = !terms.keepers.contains(&self.me());
+            let headroom = (limit / 10).min(MAX_HEADROOM_BYTES) * u64::from(is_moved);
+            let bytes = answer.body().size_hint().lower().min(limit) + headroom;
+            let no_room = |(_, reason)| io::Error::new(io::ErrorKind::QuotaExceeded, reason);
+            let _reservation = self.reserve(bytes).map_err(no_room)?;
+            self.download(id, answer.into_body(), &lines).await?;
             check_length(&head, &lines)?;
         }
         self.add_list(id, head, Some(lines)).await
+    }
+
+    /// Writes a body into a file.
+    async fn download(&self, id: ListId, mut body: Body, path: &Path) -> io::Result<()> {
+        let mut file = File::create(path).await?;
+        while let Some(data) = self.next_part(id, &mut body).await? {
+            file.write_all(&data).await?;
+        }
+        file.flush().await
+    }
+
+    /// Reads results until the body ends, breaks off or is long enough.
+    async fn read_results(&self, id: ListId, mut body: Body) -> Vec<StoredResult> {
+        let mut bytes = Vec::new();
+        while bytes.len() < MAX_COPY_BYTES
+            && let Ok(Some(data)) = self.next_part(id, &mut body).await
+        {
+            bytes.extend_from_slice(&data);
+        }
+        let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+        let results = lines.map_while(|line| serde_json::from_slice(line).ok());
+        results.collect()
+    }
+
+    /// Reads the next part of a copy, within the limit on the bandwidth. `None` at its end.
+    async fn next_part(&self, id: ListId, body: &mut Body) -> io::Result<Option<Bytes>> {
+        let Some(frame) = timeout(PAUSE, body.frame()).await? else {
+            return Ok(None);
+        };
+        let data = frame.map_err(io::Error::other)?.into_data();
+        let data = data.unwrap_or_default();
+        let pause = self.jobs.lock().pace(self.now(), id, data.len());
+        if pause > MIN_PAUSE {
+            sleep(pause).await;
+        }
+        Ok(Some(data))
     }
 
     /// Links the lines of a batch to those of its input file, if this machine has the file.
@@ -149,7 +217,7 @@ impl Batches {
             self.nodes.call(from, &call).await
         };
         let results = match answer {
-            Some(answer) => read_results(answer.into_body()).await,
+            Some(answer) => self.read_results(list, answer.into_body()).await,
             None => Vec::new(),
         };
         if results.is_empty() {
@@ -165,19 +233,6 @@ impl Batches {
     }
 }
 
-/// Reads results until the body ends, breaks off or is long enough.
-async fn read_results(mut body: Body) -> Vec<StoredResult> {
-    let mut bytes = Vec::new();
-    while bytes.len() < MAX_COPY_BYTES
-        && let Ok(Some(Ok(frame))) = timeout(PAUSE, body.frame()).await
-    {
-        bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-    }
-    let lines = bytes.split_inclusive(|byte| *byte == b'\n');
-    let results = lines.map_while(|line| serde_json::from_slice(line).ok());
-    results.collect()
-}
-
 /// Checks that a file is complete. The number of lines of a batch is checked when it is added.
 fn check_length(head: &Head, path: &Path) -> io::Result<()> {
     match head.kind {
@@ -186,15 +241,4 @@ fn check_length(head: &Head, path: &Path) -> io::Result<()> {
         }
         _ => Ok(()),
     }
-}
-
-/// Writes a body into a file.
-async fn download(mut body: Body, path: &Path) -> io::Result<()> {
-    let mut file = File::create(path).await?;
-    while let Some(frame) = timeout(PAUSE, body.frame()).await? {
-        if let Ok(data) = frame.map_err(io::Error::other)?.into_data() {
-            file.write_all(&data).await?;
-        }
-    }
-    file.flush().await
 }

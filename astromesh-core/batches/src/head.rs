@@ -1,7 +1,7 @@
 //! What never changes about a list: whose it is, when it ends, and what its client wants.
 
 use astromesh_core::batch_file::LineError;
-use astromesh_core::client_name::ClientName;
+use astromesh_core::client_name::{ClientName, MachineTag};
 use maia::UnixTime;
 use maia::jobs::{KeeperId, ListId, Terms};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,9 @@ pub(crate) struct Head {
     pub(crate) terms: Terms,
     /// Others do not see the list.
     pub(crate) owner: ClientName,
+    /// The key of the owner's machine, if the owner is a machine whose name another one may have too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) machine: Option<MachineTag>,
     /// In unix seconds.
     pub(crate) created: u64,
     pub(crate) kind: Kind,
@@ -87,6 +90,7 @@ impl Head {
                 keepers,
             },
             owner,
+            machine: None,
             created: now(),
             kind,
             is_local: false,
@@ -98,6 +102,7 @@ impl Head {
         Self {
             terms,
             owner: ClientName::default(),
+            machine: None,
             created: 0,
             is_local: false,
             kind: Kind::File {

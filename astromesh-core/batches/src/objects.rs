@@ -1,10 +1,10 @@
 //! Files and batches as OpenAI's clients know them.
 
+use crate::Batches;
 use crate::head::{Head, Kind, PublicId};
 use crate::nodes::{ListSummary, NodeCall};
 use crate::result_files::ResultFile;
-use crate::{Batches, KEEPERS};
-use astromesh_core::api::BatchStatus;
+use astromesh_core::api::{BatchReplicas, BatchStatus};
 use astromesh_core::batch_file::LineError;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{Response, json};
@@ -34,9 +34,12 @@ impl Batches {
 
     /// The lists of a client on this machine. Deleted lists are left out.
     pub(crate) fn summaries(&self, owner: &ClientName) -> Vec<ListSummary> {
+        let machines = self.machine_clients();
         let ids: Vec<ListId> = {
             let lists = self.lists.lock();
-            let own = lists.iter().filter(|(_, list)| list.head.owner == *owner);
+            let own = lists.iter().filter(|(_, list)| {
+                list.head.is_of_machine(owner) || list.head.owner_among(&machines) == *owner
+            });
             own.map(|(id, _)| *id).collect()
         };
         ids.into_iter().filter_map(|id| self.summary(id)).collect()
@@ -45,15 +48,21 @@ impl Batches {
     /// The batches that are not finished, on all nodes. Waits for other nodes, but at most for `limit`.
     pub async fn running(&self, limit: Duration) -> Vec<BatchStatus> {
         let mut running = BTreeMap::from_iter(self.running_here());
-        // In a small mesh, this node has all.
-        if self.nodes.keepers().len() >= KEEPERS {
-            let others = self
-                .nodes
-                .call_all::<Vec<(ListId, BatchStatus)>>(&NodeCall::Running);
-            let others = timeout(limit, others).await.unwrap_or_default();
-            running.extend(others.into_iter().flat_map(|(_, lists)| lists));
-        }
+        let call = NodeCall::Running;
+        let others = self.nodes.call_all::<Vec<(ListId, BatchStatus)>>(&call);
+        let others = timeout(limit, others).await.unwrap_or_default();
+        running.extend(others.into_iter().flat_map(|(_, lists)| lists));
         running.into_values().collect()
+    }
+
+    /// Says which batches of this node lack a replica or another machine.
+    pub fn replicas(&self) -> BatchReplicas {
+        let jobs = self.jobs.lock();
+        BatchReplicas {
+            only_here: jobs.unreplicated().count() as u64,
+            copying: jobs.incoming() as u64,
+            held_requests: jobs.held_requests() as u64,
+        }
     }
 
     pub(crate) fn running_here(&self) -> Vec<(ListId, BatchStatus)> {
@@ -66,7 +75,7 @@ impl Batches {
             let (completed, failed) = state.results.count(state.terms.lines);
             let is_running = state.end.is_none() && jobs.open_lines(*id) > 0;
             let status = BatchStatus {
-                client: list.head.owner.to_string(),
+                client: self.owner(&list.head).to_string(),
                 total: state.terms.lines,
                 completed,
                 failed,

@@ -28,7 +28,7 @@ pub(crate) struct NewResults {
 }
 
 impl Batches {
-    /// Writes what comes. A result that has no room stays in memory, so that its line is not run again, and no further line begins.
+    /// Writes what comes. A result that has no room stays in memory, and this machine leaves its requests to the others.
     pub(crate) async fn write_results(self: Arc<Self>, mut new: UnboundedReceiver<NewResults>) {
         let mut waiting = Vec::new();
         while new.recv_many(&mut waiting, MOST).await > 0 {
@@ -61,6 +61,7 @@ impl Batches {
                         );
                     }
                     self.is_full.store(true, Ordering::Relaxed);
+                    self.tell(Input::Abandon);
                     sleep(PAUSE).await;
                 }
                 _ => {

@@ -4,3 +4,4 @@ pub(crate) mod begin_mesh;
 pub(crate) mod invitation;
 pub(crate) mod leave_and_join;
 pub(crate) mod machine;
+pub(crate) mod machine_client;

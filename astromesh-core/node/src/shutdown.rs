@@ -1,5 +1,6 @@
-//! Graceful shutdown: the node drains its requests, leaves the mesh, closes its connections and saves its state.
+//! Graceful shutdown: the node drains its requests, hands its batches over, leaves the mesh, closes its connections and saves its state.
 
+use crate::api::batches;
 use crate::app::App;
 use crate::joining::{leave_and_join, machine};
 use crate::status::usage;
@@ -65,6 +66,8 @@ async fn drain(app: &Arc<App>, deadline: Instant) {
         if app.mesh.is_some() {
             leave_and_join::leave(app, limit).await;
         } else {
+            // No other machine takes them, but the next process must not count this stop as a crash.
+            let limit = batches::hand_over(app, limit).await;
             leave_and_join::finish_requests(app, Duration::ZERO, limit).await;
         }
     };

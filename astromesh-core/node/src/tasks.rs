@@ -17,6 +17,7 @@ pub(crate) fn start(app: &Arc<App>, agents_folder: Option<Folder>) -> JoinSet<()
     let mut tasks = JoinSet::new();
     tasks.spawn(reload::watch(Arc::clone(app), agents_folder));
     tasks.spawn(machine::watch(Arc::clone(app)));
+    tasks.spawn(machine::resolve_duplicates(Arc::clone(app)));
     tasks.spawn(sleep::watch(Arc::clone(app)));
     tasks.spawn(sleep_after::watch(Arc::clone(app)));
     tasks.spawn(key_change::watch(Arc::clone(app)));

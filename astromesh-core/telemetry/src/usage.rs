@@ -182,6 +182,13 @@ impl UsageTable {
         rows.days.delete(is_deleted) + rows.months.delete(is_deleted)
     }
 
+    /// Counts what the client `from` has used so far for the client `to`.
+    pub fn rename(&self, from: &ClientName, to: &ClientName) {
+        let mut rows = self.rows.lock();
+        rows.days.rename(from, to);
+        rows.months.rename(from, to);
+    }
+
     /// The clients whose rows were deleted.
     pub fn deleted(&self) -> Tombstones {
         self.rows.lock().deleted.clone()

@@ -8,10 +8,11 @@ use astromesh_agents::agent_name;
 use astromesh_core::api::{
     DataToDelete, DeletionReceipt, DeletionRequest, HOPS_HEADER, NodeDeletion,
 };
+use astromesh_core::client_name::MachineClients;
 use astromesh_core::http::response::{error_response, json};
 use astromesh_core::mesh_summary::{by_number, count};
 use astromesh_core::session_owner::SessionOwner;
-use astromesh_core::tombstones::Tombstones;
+use astromesh_core::tombstones::{DataId, Tombstones};
 use astromesh_mesh::Membership;
 use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
 use astromesh_telemetry::usage::MAX_DAYS;
@@ -77,7 +78,14 @@ pub(crate) async fn delete_session(call: Call<'_>) -> HandlerResult {
 }
 
 async fn delete_everywhere(app: &App, data: DataToDelete) -> DeletionReceipt {
-    let tombstones = app.agents.tombstones().next(data.id());
+    let known = app.agents.tombstones();
+    let mut tombstones = known.next(data.id());
+    if let (DataToDelete::Client(client), Some(view)) = (&data, app.view()) {
+        // The usage shows what was stored under these names as this client's.
+        for name in MachineClients::of(&view).earlier_names(client) {
+            tombstones.merge(known.next(DataId::of_client(name)));
+        }
+    }
     let wanted = DeletionRequest {
         data: Some(data),
         tombstones,

@@ -7,7 +7,6 @@ use astromesh_batches::{BackgroundRun, Batches, RunOptions, RunRequest};
 use astromesh_core::api::BatchStatus;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{Response, common_error, error_response};
-use astromesh_core::session_owner::hmac_digits;
 use astromesh_core::settings::node_folder;
 use astromesh_mesh::OwnFolder;
 use astromesh_models::{Models, Sender};
@@ -16,8 +15,9 @@ use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Request, StatusCode};
 use maia::Label;
+use maia::key::MachineId;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
@@ -26,17 +26,17 @@ const LOG: &str = "astromeshd::batches";
 const NO_FOLDER: &str = "this node has no folder in which it could keep batches: set HOME or STATE_DIRECTORY, and see its log";
 
 /// Opens the lists of this machine. `None` if it has no folder for them.
-pub(crate) async fn open(models: &Arc<Models>) -> Option<Arc<Batches>> {
+pub(crate) async fn open(models: &Arc<Models>, machine: MachineId) -> Option<Arc<Batches>> {
     let models = Arc::clone(models);
     let opened = spawn_blocking(move || {
         let settings = &models.router.settings;
         let folder = OwnFolder::of(&settings.environment)?;
         let folder = node_folder(folder.path(), &settings.node_name).ok()?;
-        let machine = OwnFolder::machine_key(settings).machine_id().to_string();
-        let digits = hmac_digits(machine.as_bytes(), b"keeper of lists");
-        let keeper = u64::from_str_radix(&digits[..16], 16).ok()?;
-        match Batches::open(&folder, keeper, Arc::clone(&models)) {
-            Ok(batches) => Some(Arc::new(batches)),
+        match Batches::open(&folder, machine, Arc::clone(&models)) {
+            Ok(batches) => {
+                batches.announce(machine);
+                Some(Arc::new(batches))
+            }
             Err(error) => {
                 log::warn!(target: LOG, "this node has no batches: {}: {error}", folder.display());
                 None
@@ -111,6 +111,15 @@ pub(crate) async fn running(app: &App) -> Vec<BatchStatus> {
         Some(batches) => batches.running(Duration::from_millis(500)).await,
         None => Vec::new(),
     }
+}
+
+/// Hands the batches of a node that is draining over to other machines, within `limit`. Returns what is left of that time.
+pub(crate) async fn hand_over(app: &App, limit: Duration) -> Duration {
+    let start = Instant::now();
+    if let Some(batches) = &app.batches {
+        batches.hand_over(limit).await;
+    }
+    limit.saturating_sub(start.elapsed())
 }
 
 /// Answers another node.

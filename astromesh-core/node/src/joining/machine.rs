@@ -1,11 +1,11 @@
 //! The lasting identity of this machine, and its memory.
 
 use crate::app::App;
-use astromesh_core::settings::Settings;
-use astromesh_mesh::known_machines::{is_alive, machine_of};
+use astromesh_batches::REPLICA_ID;
+use astromesh_core::client_name::MachineClient;
+use astromesh_mesh::known_machines::is_alive;
 use astromesh_mesh::{Membership, OwnFolder};
-use maia::tokio::Tls;
-use maia::view::View;
+use maia::view::{Member, View};
 use std::sync::Arc;
 use std::time::Duration;
 use sysinfo::System;
@@ -16,9 +16,6 @@ const LOG: &str = "astromeshd::machine";
 
 /// How often the node looks at the machines in the mesh.
 const INTERVAL: Duration = Duration::from_secs(5);
-
-/// How long another node may have the identity of this machine. After a restart, others still see the earlier process for a while.
-const COPY_AFTER: Duration = Duration::from_secs(60);
 
 /// The memory of this machine or its container in bytes. `None` if the system does not say it.
 pub(crate) fn memory_bytes() -> Option<u64> {
@@ -31,25 +28,15 @@ pub(crate) fn memory_bytes() -> Option<u64> {
     known.filter(|bytes| *bytes > 0).min()
 }
 
-/// Remembers the machines in the mesh. If the disk of this one was copied, it gets another identity. Runs until it is dropped.
+/// Remembers the machines in the mesh. Runs until it is dropped.
 pub(crate) async fn watch(app: Arc<App>) {
-    let (Some(mesh), Some(tls)) = (&app.mesh, &app.router.node.tls) else {
+    let (Some(mesh), Some(_)) = (&app.mesh, &app.router.node.tls) else {
         return;
     };
-    let mut copied_for = Duration::ZERO;
     loop {
         sleep(INTERVAL).await;
-        let view = mesh.view();
         mesh.announce_cards();
-        remember(&app, mesh, &view);
-        copied_for = match has_copy(&view) {
-            true => copied_for + INTERVAL,
-            false => Duration::ZERO,
-        };
-        if copied_for >= COPY_AFTER {
-            copied_for = Duration::ZERO;
-            replace_identity(&app.settings, mesh, tls);
-        }
+        remember(&app, mesh, &mesh.view());
     }
 }
 
@@ -59,17 +46,80 @@ pub(crate) fn remember(app: &App, mesh: &Membership, view: &View) {
     mesh.machines.meet(view, |id| lists.get(id).cloned());
 }
 
-/// Whether another node has the identity of this machine. Of two, the one with the higher id says so.
-fn has_copy(view: &View) -> bool {
-    let Some(own) = view.me().and_then(|own| Some((own.id(), machine_of(own)?))) else {
-        return false;
+/// Gives this machine another key if it has a copy of another one's disk, and another client name if it has another one's host name. Runs
+/// until it is dropped.
+pub(crate) async fn resolve_duplicates(app: Arc<App>) {
+    let Some(mesh) = &app.mesh else {
+        return;
     };
-    let mut others = view.members.iter().filter(|member| is_alive(member));
-    others.any(|other| machine_of(other) == Some(own.1) && other.id() < own.0)
+    let mut updates = mesh.updates();
+    loop {
+        let (view, own) = (mesh.view(), app.own_client.get());
+        if let Some(me) = view
+            .me()
+            .filter(|me| MachineClient::of_member(me).as_ref() == Some(&own))
+        {
+            if any_answers(mesh, &view, |other| keeps_key(other, me, &own)).await {
+                replace_key(&app, mesh);
+            } else if any_answers(mesh, &view, |other| keeps_name(other, me, &own)).await {
+                add_tag(&app);
+            }
+        }
+        if updates.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
-fn replace_identity(settings: &Settings, mesh: &Membership, tls: &Tls) {
+/// Whether one of the wanted members answers. The member list also has the node that this one replaces for a while.
+async fn any_answers(mesh: &Membership, view: &View, is_wanted: impl Fn(&Member) -> bool) -> bool {
+    for member in &view.members {
+        if is_alive(member) && is_wanted(member) && mesh.node.verify(member.id()).await {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether `other` has the key of this machine, and has started earlier. Only the node that has locked a folder has a replica id, so nodes
+/// that share a folder are no copies.
+fn keeps_key(other: &Member, me: &Member, own: &MachineClient) -> bool {
+    let id = me.metadata().get(REPLICA_ID);
+    let started = || MachineClient::of_member(other).map(|it| it.started);
+    id.is_some()
+        && other.metadata().get(REPLICA_ID) == id
+        && (started(), other.id()) < (Some(own.started), me.id())
+}
+
+/// Whether `other` has the host name of this machine, and the better claim to it.
+fn keeps_name(other: &Member, me: &Member, own: &MachineClient) -> bool {
+    other.name() == me.name()
+        && other.release().is_some()
+        && own.yields_to(MachineClient::of_member(other).as_ref())
+}
+
+fn replace_key(app: &App, mesh: &Membership) {
     log::info!(target: LOG, "another machine has a copy of this one's identity: this one gets another");
-    OwnFolder::remove_machine_key(settings);
-    mesh.announce_machine(OwnFolder::identify(settings, tls));
+    OwnFolder::remove_machine_key(&app.settings);
+    let key = OwnFolder::machine_key(&app.settings);
+    if let Some(tls) = &app.router.node.tls {
+        tls.set_machine_key(&key);
+        mesh.announce_machine(key.machine_id());
+    }
+    if let Some(batches) = &app.batches {
+        batches.announce(key.machine_id());
+    }
+    app.own_client.replace_key(key.machine_id());
+}
+
+fn add_tag(app: &App) {
+    let (name, earlier) = app.own_client.add_tag();
+    log::info!(target: LOG, "another machine has the name of this one: programs here are the client {name}");
+    // Until the two machines met, this node has counted only the programs here under that name.
+    if let Some(earlier) = earlier {
+        app.models.usage.rename(&earlier, &name);
+        app.models
+            .usage
+            .rename(&earlier.of_batches(), &name.of_batches());
+    }
 }

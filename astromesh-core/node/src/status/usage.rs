@@ -3,6 +3,7 @@
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::{HOPS_HEADER, NodeUsage, UsageList};
+use astromesh_core::client_name::MachineClients;
 use astromesh_core::http::response::{error_response, json};
 use astromesh_core::mesh_summary::by_number;
 use astromesh_core::settings::Service;
@@ -64,6 +65,13 @@ pub(crate) async fn all(app: &App, days: u32, limit: Duration) -> UsageList {
     });
     let own = app.has(Service::Inference).then(|| own(app, days));
     let mut nodes: Vec<_> = others.chain(own).collect();
+    let machines = app.view().map(|view| MachineClients::of(&view));
+    let machines = machines.unwrap_or_default();
+    for row in nodes.iter_mut().flat_map(|node| &mut node.rows) {
+        row.client = machines
+            .present_name(&row.client.as_str().into(), None)
+            .to_string();
+    }
     let absent = absent_nodes(app, days).into_iter();
     nodes.extend(absent.map(|node| NodeUsage {
         node,

@@ -79,6 +79,20 @@ impl Periods {
         deleted.map(|(_, row)| row.requests).sum()
     }
 
+    /// Adds the answered requests of one client to another one. The present requests end under the name with which they began.
+    pub(super) fn rename(&mut self, from: &ClientName, to: &ClientName) {
+        let rows = self.rows.extract_if(.., |(_, client, _), _| client == from);
+        for ((day, client, model), row) in rows.collect::<Vec<_>>() {
+            if row.requests > 0 {
+                self.row((day, to.clone(), Arc::clone(&model))).add(&row);
+            }
+            if row.running > 0 || row.queued > 0 {
+                let present = self.row((day, client, model));
+                (present.running, present.queued) = (row.running, row.queued);
+            }
+        }
+    }
+
     /// The rows of the periods that begin from the day `first` to the day `last`.
     pub(super) fn between(&self, first: Date, last: Date) -> impl Iterator<Item = (&Key, &Row)> {
         let rows = self.rows.range((first, ClientName::default(), "".into())..);

@@ -1,0 +1,44 @@
+//! Whose a batch is. The batch of a machine follows the machine's key, whatever the machine is called as a client later.
+
+use crate::Batches;
+use crate::head::Head;
+use astromesh_core::client_name::{ClientName, MachineClients, MachineTag};
+
+impl Batches {
+    /// The machines in the mesh, as clients.
+    pub(crate) fn machine_clients(&self) -> MachineClients {
+        let view = self.nodes.router.mesh.as_ref().map(|mesh| mesh.view());
+        view.map(|view| MachineClients::of(&view))
+            .unwrap_or_default()
+    }
+
+    /// The tag of this machine, if `client` is the name that machines with its host name have at first.
+    pub(crate) fn machine_of(&self, client: &ClientName) -> Option<MachineTag> {
+        let own = ClientName::of_machine(&self.nodes.router.node.name, None);
+        (*client == own).then(|| self.machine.lock().clone())
+    }
+
+    /// The present name of the client that has made a batch.
+    pub(crate) fn owner(&self, head: &Head) -> ClientName {
+        if head.owner.is_machine() {
+            head.owner_among(&self.machine_clients())
+        } else {
+            head.owner.clone()
+        }
+    }
+
+    pub(crate) fn is_owner(&self, client: &ClientName, head: &Head) -> bool {
+        head.is_of_machine(client) || self.owner(head) == *client
+    }
+}
+
+impl Head {
+    pub(crate) fn owner_among(&self, machines: &MachineClients) -> ClientName {
+        machines.present_name(&self.owner, self.machine.as_ref())
+    }
+
+    /// Whether the name of `client` has the tag of the machine that has made the batch. Gossip may not have brought that name yet.
+    pub(crate) fn is_of_machine(&self, client: &ClientName) -> bool {
+        (self.machine.iter()).any(|tag| self.owner.with_tag(tag) == *client)
+    }
+}

@@ -1,0 +1,114 @@
+//! The client name of the programs on this machine. It is stored beside the machine's key, and follows the rules in
+//! [`astromesh_core::client_name`].
+
+use astromesh_core::client_name::{ClientName, MachineClient, MachineTag, NameClaim};
+use astromesh_core::settings::{Settings, node_folder};
+use astromesh_core::text_file;
+use astromesh_mesh::{Membership, OwnFolder};
+use maia::key::MachineId;
+use maia::{Command, Metadata, Name};
+use parking_lot::Mutex;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The log target. Operators' filters name it, so it does not follow the module path.
+const LOG: &str = "astromeshd::machine";
+
+/// The file with the [`NameClaim`], in the folder of the node.
+const FILE: &str = "client.json";
+
+/// This machine as a client.
+#[derive(Debug)]
+pub(crate) struct OwnClient {
+    node: Name,
+    client: Mutex<MachineClient>,
+    file: Option<PathBuf>,
+    mesh: Option<Arc<Membership>>,
+}
+
+impl OwnClient {
+    /// Reads the claim of this machine, and publishes it. Call this before the batches are opened.
+    pub(crate) fn open(
+        settings: &Settings,
+        machine: MachineId,
+        mesh: Option<Arc<Membership>>,
+    ) -> Self {
+        let folder = OwnFolder::of(&settings.environment);
+        let folder = folder.and_then(|it| node_folder(it.path(), &settings.node_name).ok());
+        let claim = folder.as_deref().and_then(stored_claim);
+        let client = MachineClient {
+            tag: MachineTag::of(machine),
+            claim: claim.unwrap_or(NameClaim::Unused),
+            started: since_1970(SystemTime::now()).as_millis() as u64,
+        };
+        let own = Self {
+            node: settings.node_name.clone(),
+            client: Mutex::new(client.clone()),
+            file: folder.map(|folder| folder.join(FILE)),
+            mesh,
+        };
+        own.publish(&client);
+        own
+    }
+
+    pub(crate) fn get(&self) -> MachineClient {
+        self.client.lock().clone()
+    }
+
+    /// The name for a request of a program on this machine. The first request claims it.
+    pub(crate) fn use_name(&self) -> ClientName {
+        let mut client = self.client.lock();
+        if client.claim == NameClaim::Unused {
+            client.claim = NameClaim::Since(since_1970(SystemTime::now()).as_secs());
+            self.publish(&client);
+        }
+        client.name(&self.node)
+    }
+
+    /// Takes the name with the tag. Returns that name, and the earlier one if programs have used it.
+    pub(crate) fn add_tag(&self) -> (ClientName, Option<ClientName>) {
+        let mut client = self.client.lock();
+        let earlier = (client.claim != NameClaim::Unused).then(|| client.name(&self.node));
+        client.claim = NameClaim::Tagged;
+        self.publish(&client);
+        (client.name(&self.node), earlier)
+    }
+
+    /// Begins anew with another key. What was stored for the earlier key stays with the machine that keeps it.
+    pub(crate) fn replace_key(&self, machine: MachineId) {
+        let mut client = self.client.lock();
+        (client.tag, client.claim) = (MachineTag::of(machine), NameClaim::Unused);
+        self.publish(&client);
+    }
+
+    /// Stores the claim, and tells the other nodes. It changes at most twice for a key, so this may block.
+    fn publish(&self, client: &MachineClient) {
+        let text = serde_json::to_string(&client.claim).expect("a name or a number makes JSON");
+        if let Some(file) = self.file.as_deref()
+            && !text_file::read(file).is_ok_and(|stored| stored == text)
+            && let Err(error) = text_file::replace(file, &text)
+        {
+            log::debug!(target: LOG, "cannot store the client name of this machine: {error}");
+        }
+        if let Some(mesh) = &self.mesh
+            && let Ok(metadata) = Metadata::new([(MachineClient::METADATA, &*client.to_string())])
+        {
+            mesh.node.tell(Command::UpdateMetadata(metadata));
+        }
+    }
+}
+
+/// Earlier releases stored no claim. A machine that ran one of them may have used its name since it got its key.
+fn stored_claim(folder: &Path) -> Option<NameClaim> {
+    if let Ok(text) = text_file::read(&folder.join(FILE)) {
+        return serde_json::from_str(&text).ok();
+    }
+    let key = std::fs::metadata(folder.join("machine.key")).ok()?;
+    let since = NameClaim::Since(since_1970(key.modified().ok()?).as_secs());
+    folder.join("batches").exists().then_some(since)
+}
+
+fn since_1970(time: SystemTime) -> Duration {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
