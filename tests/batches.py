@@ -1,9 +1,10 @@
 """Runs batches on three nodes while machines and the network fail, and measures what the documents promise.
 
-    sudo python tests/batches.py [killed] [cut] [person] [speed] [memory]
+    sudo python tests/batches.py [killed] [cut] [replaced] [traffic] [person] [speed] [memory] [upgrade]
 
 Needs root for network namespaces, and target/release/astromeshd or the one in $BIN. Each node has a host and a folder of its own. A stand-in for
 model servers counts how often it gets each prompt. Without arguments, all measurements run, with 10,000 lines; $LINES changes it.
+`upgrade` runs only if it is named, and needs the programs of the last release in $OLD_BIN.
 """
 
 import collections
@@ -99,18 +100,39 @@ class Node:
         (self.folder / "runtime.yaml").write_text(
             "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {name: test}\nspec:\n"
             f"  api: {{host: {self.address}, port: 8000}}\n  services: {{api: true, inference: true}}\n"
-            f"  mesh: {{enabled: true, node_name: n{place}, seeds: {json.dumps(seeds)}}}\n  providers:\n{providers}")
+            f"  mesh: {{enabled: true, seeds: {json.dumps(seeds)}}}\n  providers:\n{providers}")
+        self.name = f"n{place}"
         self.start()
 
-    def start(self):
-        environment = {"HOME": str(self.folder), "PATH": os.environ["PATH"]}
-        command = ["ip", "netns", "exec", self.host, DAEMON, "--config", self.folder]
+    def start(self, daemon=DAEMON):
+        environment = {"HOME": str(self.folder), "PATH": os.environ["PATH"], "ASTROMESH_NODE_NAME": self.name}
+        command = ["ip", "netns", "exec", self.host, daemon, "--config", self.folder]
         with open(self.folder / "log", "ab") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
 
     def kill(self):
         self.process.kill()
         self.process.wait()
+
+    def stop(self):
+        """Returns how many seconds the graceful shutdown took."""
+        begin = time.monotonic()
+        self.process.terminate()
+        self.process.wait(70)
+        return time.monotonic() - begin
+
+    def replace(self, daemon=DAEMON):
+        """Starts a node with another name and an empty disk."""
+        shutil.rmtree(self.folder / ".astromesh")
+        self.name += "r"
+        self.start(daemon)
+
+    def count_bytes_from(self, other):
+        run(f"ip netns exec {self.host} iptables -w -A INPUT -s {other.address}")
+
+    def counted_bytes(self):
+        rules = subprocess.check_output(f"ip netns exec {self.host} iptables -w -nvxL INPUT".split(), text=True)
+        return sum(int(rule.split()[1]) for rule in rules.splitlines()[2:])
 
     def cut(self, other):
         run(f"ip netns exec {self.host} iptables -w -A INPUT -s {other.address} -j DROP")
@@ -233,6 +255,54 @@ class Mesh:
             node.heal()
         self.check(batch, prompts, "60 s of partition")
 
+    def wait_until_asked(self, prompts, share):
+        """Asks no node, as if the client were away."""
+        wait_for(f"{share} of the requests", lambda: sum(any(it in server.asked for server in self.servers) for it in prompts[::50]) >= share * len(prompts[::50]))
+
+    def replaced(self):
+        prompts = [f"replaced {number}" for number in range(LINES)]
+        batch, stops = hand_in(self.nodes[0], prompts), []
+        for node, share in zip(self.nodes, [0.15, 0.4, 0.65]):
+            self.wait_until_asked(prompts, share)
+            stops.append(node.stop())
+            node.replace()
+        self.wait_until_asked(prompts, 1)
+        self.check(batch, prompts, f"each machine replaced, with stops of at most {max(stops):.1f} s")
+
+    def upgrade(self):
+        old = pathlib.Path(os.environ["OLD_BIN"]).resolve() / "astromeshd"
+        for node in self.nodes:
+            node.kill()
+            node.replace(old)
+        self.wait_until_ready()
+        prompts = [f"upgrade {number}" for number in range(LINES)]
+        batch = hand_in(self.nodes[0], prompts)
+        for place, share in [(0, 0.15), (2, 0.4), (1, 0.65)]:
+            self.wait_until_asked(prompts, share)
+            self.nodes[place].stop()
+            self.nodes[place].start()
+            if place == 0:
+                self.wait_until_ready()
+                for first in (0, 1):
+                    few = [f"mixed {first} {number}" for number in range(20)]
+                    self.check(hand_in(self.nodes[first], few), few, f"a batch of {'an old' if first else 'a new'} node in a mixed mesh")
+        self.check(batch, prompts, "each node upgraded with its disk")
+
+    def traffic(self):
+        batch = hand_in(self.nodes[0], [f"traffic {number}" for number in range(LINES)])
+        for node in self.nodes:
+            for other in self.nodes:
+                if other is not node:
+                    node.count_bytes_from(other)
+        before = counts(self.nodes[:1], batch)
+        time.sleep(20)
+        total, answers = sum(node.counted_bytes() for node in self.nodes), counts(self.nodes[:1], batch) - before
+        self.nodes[0].json("POST", f"/v1/batches/{batch}/cancel")
+        for node in self.nodes:
+            node.heal()
+        print(f"all packets between the nodes, with gossip, requests and answers: {total / 20_000:.0f} kB a second "
+              f"at {answers / 20:.0f} answers a second", flush=True)
+
     def person(self):
         batch = hand_in(self.nodes[0], [f"person {number}" for number in range(LINES)])
         wait_for("some answers", lambda: counts(self.nodes, batch) >= 200)
@@ -291,7 +361,7 @@ if __name__ == "__main__":
     mesh = None
     try:
         mesh = Mesh()
-        for name in sys.argv[1:] or ["killed", "cut", "person", "speed", "memory"]:
+        for name in sys.argv[1:] or ["killed", "cut", "replaced", "traffic", "person", "speed", "memory"]:
             getattr(mesh, name)()
     finally:
         if mesh:
