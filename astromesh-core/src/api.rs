@@ -361,6 +361,20 @@ pub struct MeshStatus {
     /// The models that only one of several machines has, by the names of the machines.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub single_copies: BTreeMap<String, Vec<String>>,
+    /// The batches of the responding node that lack a replica or another machine.
+    #[serde(default)]
+    pub batch_replicas: BatchReplicas,
+}
+
+/// The replication of batches on one node. Files and background requests count as batches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct BatchReplicas {
+    /// How many batches no other member has.
+    pub only_here: u64,
+    /// How many batches the node is copying from other members.
+    pub copying: u64,
+    /// How many requests wait for a second machine, because they were running at two crashes.
+    pub held_requests: u64,
 }
 
 /// Answers whose model server broke off, and which another one finished.

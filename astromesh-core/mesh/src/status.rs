@@ -61,6 +61,7 @@ impl Membership {
             continued: Vec::new(),
             lost: Vec::new(),
             single_copies: BTreeMap::new(),
+            batch_replicas: Default::default(),
         }
     }
 

@@ -318,6 +318,7 @@ pub fn seen_by_gateway(members: Vec<MemberStatus>) -> SystemStatus {
             continued: Vec::new(),
             lost: Vec::new(),
             single_copies: BTreeMap::new(),
+            batch_replicas: Default::default(),
         }),
         peers: Vec::new(),
         providers: Vec::new(),

@@ -1,5 +1,6 @@
 //! Leaves the mesh without losing a request, and joins it again.
 
+use crate::api::batches;
 use crate::app::App;
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::mesh_summary::left_hint;
@@ -44,6 +45,7 @@ async fn drain_and_leave(app: &App, limit: Duration) -> Option<()> {
     if lifecycle.phase() != Phase::Left {
         lifecycle.enter(Phase::Draining);
         mesh.node.tell(Command::Drain);
+        let limit = batches::hand_over(app, limit).await;
         let is_alone = mesh.view().members.len() < 2;
         let quiet = if is_alone { Duration::ZERO } else { QUIET };
         let start = Instant::now();

@@ -263,5 +263,8 @@ pub(crate) fn mesh_status(app: &App, mesh: &Membership) -> MeshStatus {
     status.continued = app.models.continued.recent();
     status.lost = app.models.continued.lost();
     status.single_copies = single_copies(servers::known(app).iter());
+    if let Some(batches) = &app.batches {
+        status.batch_replicas = batches.replicas();
+    }
     status
 }
