@@ -3,6 +3,9 @@
 //! The memory of a body counts until its last byte is dropped, also while the request is queued and runs. If the memory is
 //! used up, the upload that would take longest to complete at its present rate is rejected. So small bodies and nearly
 //! complete uploads succeed, and slow uploads do not block others.
+//!
+//! A large body can wait for memory instead: it is read only when there is room for all of it, and claims that room. The claim of a
+//! slow upload does not count.
 
 use crate::counters::NamedCounters;
 use crate::http::BoxError;
@@ -16,7 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::yield_now;
-use tokio::time::timeout_at;
+use tokio::time::{sleep, timeout, timeout_at};
 
 /// The `Retry-After` of a rejected upload.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -31,10 +34,22 @@ const SLOWEST: usize = 16 * 1_024;
 /// So much of a body is read before other requests on the same thread have their turn.
 const MAX_AT_ONCE: usize = 256 * 1_024;
 
+/// A body up to this length never waits for memory.
+const SMALL_BYTES: usize = 64 * 1_024;
+
+/// How often the first body that waits looks for memory. Nothing signals that an upload has become slow.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A claim counts for so long without any data, and then while the upload needs no more than [`MAX_SECONDS_LEFT`].
+const NEW_CLAIM: Duration = Duration::from_secs(2);
+const MAX_SECONDS_LEFT: f64 = 60.0;
+
 /// Reads request bodies, and counts their memory.
 pub struct Bodies {
     rejections: Arc<NamedCounters>,
     memory: Arc<Memory>,
+    /// Held by the first of the bodies that wait for memory.
+    queue: tokio::sync::Mutex<()>,
 }
 
 /// The limit for the length of a body.
@@ -76,6 +91,8 @@ struct Upload {
     data: Vec<u8>,
     /// Its announced length, or the longest one allowed.
     expected: usize,
+    /// The memory that waiting bodies leave to it.
+    claim: usize,
     since: Instant,
 }
 
@@ -84,6 +101,16 @@ impl Upload {
     fn seconds_left(&self) -> f64 {
         let length = self.data.len() as f64;
         (self.expected as f64 - length) / length * self.since.elapsed().as_secs_f64()
+    }
+
+    /// The memory that it will need soon.
+    fn needs(&self) -> usize {
+        let is_timely = self.since.elapsed() < NEW_CLAIM || self.seconds_left() < MAX_SECONDS_LEFT;
+        if is_timely {
+            self.claim.max(self.data.capacity())
+        } else {
+            0
+        }
     }
 }
 
@@ -135,7 +162,11 @@ impl Bodies {
             most_bytes,
             used: Mutex::default(),
         });
-        Self { rejections, memory }
+        Self {
+            rejections,
+            memory,
+            queue: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Whether the bodies in memory take less than half of their limit. Only then should a body be kept for longer than needed.
@@ -158,11 +189,11 @@ impl Bodies {
         B: hyper::body::Body<Data = Bytes> + Unpin,
         B::Error: Into<BoxError>,
     {
-        let read = self.try_read(body, longest, patience).await;
+        let read = self.try_read(body, longest, patience, Duration::ZERO).await;
         read.map_err(|refusal| refusal.told_by(|status, detail| error_response(status, detail)))
     }
 
-    /// As [`Bodies::read`], for callers that write errors in a format of their own.
+    /// As [`Bodies::read`], for callers that write errors in a format of their own. A large body waits up to `max_wait` for memory.
     ///
     /// # Errors
     /// If the body exceeds a limit or ends early.
@@ -171,12 +202,14 @@ impl Bodies {
         body: B,
         longest: Longest,
         patience: Duration,
+        max_wait: Duration,
     ) -> Result<Bytes, Refusal>
     where
         B: hyper::body::Body<Data = Bytes> + Unpin,
         B::Error: Into<BoxError>,
     {
-        let (counted, refusal) = match self.collect(body, longest.bytes, patience).await {
+        let body = self.collect(body, longest.bytes, patience, max_wait);
+        let (counted, refusal) = match body.await {
             Ok(bytes) => return Ok(bytes),
             Err(Refused::TooLong) => {
                 let refusal = Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, longest.exceeded());
@@ -214,6 +247,7 @@ impl Bodies {
         mut body: B,
         longest: usize,
         patience: Duration,
+        max_wait: Duration,
     ) -> Result<Bytes, Refused>
     where
         B: hyper::body::Body<Data = Bytes> + Unpin,
@@ -224,9 +258,18 @@ impl Bodies {
             return Err(Refused::TooLong);
         }
         let expected = size.exact().map_or(longest, |length| length as usize);
-        let (start, mut read, mut at_once) = (tokio::time::Instant::now(), 0, 0);
+        let (mut start, mut read, mut at_once) = (tokio::time::Instant::now(), 0, 0);
         let upload = self.begin(expected);
+        let mut may_wait = !max_wait.is_zero();
         loop {
+            if may_wait && read.max(size.lower() as usize) > SMALL_BYTES {
+                may_wait = false;
+                // Few bodies without a length are as long as they may be.
+                let guess = || expected.min(self.memory.most_bytes / 8);
+                let claim = size.exact().map_or_else(guess, |_| expected);
+                Box::pin(self.wait_for_room(&upload, claim, max_wait)).await;
+                start = tokio::time::Instant::now();
+            }
             let pace = Duration::from_secs_f64(read as f64 / SLOWEST as f64);
             let frame = timeout_at(start + patience + pace, body.frame()).await;
             let Some(frame) = frame.map_err(|_| Refused::Late)? else {
@@ -253,6 +296,20 @@ impl Bodies {
         }
     }
 
+    /// Waits until `upload` has claimed so many bytes. After `max_wait`, it competes with the other uploads without a claim.
+    async fn wait_for_room(&self, upload: &Uploading, bytes: usize, max_wait: Duration) {
+        if bytes > self.memory.most_bytes || upload.claim(bytes) {
+            return;
+        }
+        let claimed = async {
+            let _first = self.queue.lock().await;
+            while !upload.claim(bytes) {
+                sleep(ROOM_CHECK_INTERVAL).await;
+            }
+        };
+        drop(timeout(max_wait, claimed).await);
+    }
+
     fn begin(&self, expected: usize) -> Uploading {
         let mut used = self.memory.used.lock();
         let place = used.next;
@@ -260,6 +317,7 @@ impl Bodies {
         let upload = Upload {
             data: Vec::new(),
             expected,
+            claim: 0,
             since: Instant::now(),
         };
         used.uploads.insert(place, upload);
@@ -297,6 +355,29 @@ struct Uploading {
 }
 
 impl Uploading {
+    /// Claims so many bytes, unless complete bodies and other uploads need them. Returns whether it has.
+    fn claim(&self, bytes: usize) -> bool {
+        let mut used = self.memory.used.lock();
+        let mut needed = used.bytes;
+        for (place, upload) in &used.uploads {
+            let needs = if *place == self.place {
+                bytes
+            } else {
+                upload.needs()
+            };
+            needed = (needed - upload.data.capacity()).saturating_add(needs);
+        }
+        let fits = needed <= self.memory.most_bytes;
+        if fits && let Some(upload) = used.uploads.get_mut(&self.place) {
+            upload.claim = bytes;
+            if upload.data.is_empty() {
+                // The wait says nothing about its rate.
+                upload.since = Instant::now();
+            }
+        }
+        fits
+    }
+
     /// Adds data. If there is not enough memory, other uploads or this one are rejected.
     fn push(&self, data: &[u8]) -> Result<(), Refused> {
         let mut used = self.memory.used.lock();
@@ -453,6 +534,48 @@ mod tests {
         assert!(nothing.await.is_ok());
     }
 
+    const PHOTO: usize = 2 * SMALL_BYTES;
+
+    /// Reads a large body, and keeps it for `answer`. Returns after how many seconds it was read, or rejected.
+    async fn photo(bodies: &Bodies, answer: Duration) -> Result<u64, u64> {
+        let (start, body) = (tokio::time::Instant::now(), full(vec![b'x'; PHOTO]));
+        let longest = Longest {
+            bytes: PHOTO,
+            ..LONGEST
+        };
+        let (patience, max_wait) = (Duration::from_secs(1), Duration::from_secs(30));
+        let read = bodies.try_read(body, longest, patience, max_wait).await;
+        let seconds = start.elapsed().as_secs();
+        let _kept = read.map_err(|_| seconds)?;
+        sleep(answer).await;
+        Ok(seconds)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_bodies_wait_for_memory_in_their_order_and_not_for_ever() {
+        let bodies = bodies(2 * PHOTO);
+        let photos = (0..7).map(|_| photo(&bodies, Duration::from_secs(12)));
+        let read = futures_util::future::join_all(photos).await;
+        assert_eq!(
+            read,
+            [Ok(0), Ok(0), Ok(12), Ok(12), Ok(24), Ok(24), Err(30)]
+        );
+    }
+
+    #[test]
+    fn the_claim_of_an_upload_that_sends_nothing_lapses() {
+        let bodies = bodies(10);
+        let (silent, next) = (bodies.begin(9), bodies.begin(9));
+        assert!(silent.claim(9) && !next.claim(9));
+        let mut used = bodies.memory.used.lock();
+        let upload = used.uploads.get_mut(&silent.place).expect("it was begun");
+        upload.since = Instant::now()
+            .checked_sub(NEW_CLAIM)
+            .expect("a later moment");
+        drop(used);
+        assert!(next.claim(9));
+    }
+
     /// Frames that come one after the other, each after a pause.
     struct Slow {
         frames: usize,
@@ -490,7 +613,7 @@ mod tests {
             let every = Duration::from_millis(millis);
             let slow = Slow {
                 frames: 50,
-                pause: Box::pin(tokio::time::sleep(every)),
+                pause: Box::pin(sleep(every)),
                 every,
             };
             let bodies = bodies(usize::MAX);
