@@ -61,8 +61,10 @@ def ask(node, api, place=None, end=None):
     response = connection.getresponse()
     server = response.getheader("x-astromesh-provider")
     words, usage, ids, pause, error, last = [], None, set(), 0, None, time.monotonic()
+    has_end = api not in [CHAT, "/v1/completions"]
     for line in response:
         data = line.decode().removeprefix("data:").strip()
+        has_end |= data == "[DONE]"
         if not data.startswith("{"):
             continue
         event = json.loads(data)
@@ -75,6 +77,7 @@ def ask(node, api, place=None, end=None):
             words.append(text)
             if len(words) == place:
                 end(server)
+    assert has_end or error, f"an answer by {api} has neither its last event nor an error"
     return words, usage, ids, pause, error, server
 
 

@@ -260,11 +260,14 @@ impl CompletionHead {
         event_stream(drive(|events| async move {
             let send = |event: Bytes| drop(events.send(event));
             let (mut parser, mut has_text) = (Parser::default(), false);
-            // If the run breaks off, the stream ends without `[DONE]`, which clients take for an error.
+            let fail = |message: &str| {
+                let error = value!({"message": message, "type": "server_error"});
+                send(to_event(&value!({ "error": error })));
+            };
             while let Some(Ok(frame)) = body.frame().await {
                 let data = frame.into_data().unwrap_or_default();
                 let Ok(received) = parser.take(&data) else {
-                    return;
+                    break;
                 };
                 if received.is_empty() && data.starts_with(b":") {
                     send(data);
@@ -280,11 +283,12 @@ impl CompletionHead {
                         }
                         return send(self.end(&event["usage"]));
                     } else if let Some(detail) = event["detail"].as_str() {
-                        let error = value!({"message": detail, "type": "server_error"});
-                        return send(to_event(&value!({ "error": error })));
+                        return fail(detail);
                     }
                 }
             }
+            // OpenAI's clients take a stream that only lacks `[DONE]` for a complete answer.
+            fail("the run of the agent broke off before its answer was complete; try again");
         }))
     }
 }
@@ -292,6 +296,17 @@ impl CompletionHead {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_run_that_breaks_off_ends_with_an_error() {
+        let completion = CompletionHead::new("agent/ana".to_owned(), false);
+        let stream = completion.stream(full(to_event(&value!({"delta": "One"}))));
+        let events = read_bounded(stream.into_body(), usize::MAX).await;
+        let events = Parser::default().take(&events.expect("it ends in good order"));
+        let last = events.expect("they are text").pop().expect("an event");
+        let last: Value = serde_json::from_str(&last.data).expect("JSON");
+        assert_eq!(last["error"]["type"], "server_error", "{last}");
+    }
 
     #[test]
     fn the_last_message_of_the_user_is_the_query() {

@@ -16,9 +16,7 @@ fn obstacle(fields: &JsonFields, api: ModelApi) -> Option<&'static str> {
         !value.is_null() && value != false && value != "" && value != json!([])
     };
     let has_form = |field: &str| is_form(&fields.at(field));
-    if fields.value("n").as_u64().is_some_and(|number| number > 1) {
-        Some("it has several answers")
-    } else if FIELDS.into_iter().any(has_form) {
+    if FIELDS.into_iter().any(has_form) {
         Some("its form is prescribed")
     } else if ["suffix", "context", "template"].into_iter().any(is_set) {
         Some("its prompt has a form of its own")
@@ -57,6 +55,9 @@ pub(super) fn request(
     request: &ModelRequest,
     sent: &SentAnswer,
 ) -> Result<ModelRequest, &'static str> {
+    if request.choices > 1 {
+        return Err("it has several answers");
+    }
     if sent.has_call {
         return Err("a call of a tool was half sent");
     }
@@ -94,7 +95,7 @@ pub(super) fn request(
         }
         ModelApi::Completions => {
             let Value::String(prompt) = fields.value("prompt") else {
-                return Err("it has several prompts");
+                return Err("its prompt is a list");
             };
             fields.set("prompt", &format!("{prompt}{text}"));
         }

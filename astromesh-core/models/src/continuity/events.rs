@@ -48,6 +48,15 @@ pub(crate) fn body_of(
     Body::new(StreamBody::new(frames.fuse()))
 }
 
+/// Whether these events have the last one of OpenAI's streams. The space after the colon is optional.
+pub(crate) fn has_done(events: &[u8]) -> bool {
+    let mut lines = events.split(|byte| *byte == b'\n');
+    lines.any(|line| {
+        let data = line.strip_prefix(b"data:");
+        data.is_some_and(|data| data.trim_ascii() == b"[DONE]")
+    })
+}
+
 /// Passes whole events on. Half an event would be of no use if another server continues.
 #[derive(Debug)]
 pub(crate) struct Framing {
@@ -77,6 +86,18 @@ impl Framing {
     /// What remains at the end of a stream.
     pub(crate) fn finish(&mut self) -> Bytes {
         self.splitter.finish()
+    }
+
+    /// At the end of a stream: the last event with its end, if only that is missing. Half an event is dropped.
+    pub(crate) fn last_event(&mut self) -> Option<Bytes> {
+        let end: &[u8] = match self.delimiter {
+            Delimiter::Newline => b"\n",
+            Delimiter::EmptyLine => b"\n\n",
+        };
+        let rest = self.finish();
+        let event = [rest.trim_ascii_end(), end].concat();
+        let is_whole = has_done(&event) || !self.read(&event).is_empty();
+        is_whole.then(|| event.into())
     }
 
     /// Whether the beginning of an event has passed on and its end has not.

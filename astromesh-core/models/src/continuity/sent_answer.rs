@@ -3,20 +3,28 @@
 //! The client sees one answer: one id, one text, and the usage of an unbroken one.
 
 mod follow;
+mod messages;
+mod responses;
 
 pub(super) use follow::has_value;
 
-use super::events::Framing;
+use super::events::{Framing, has_done};
 use crate::ApiFormat;
 use astromesh_core::event_splitter::SplitEvents;
 use astromesh_core::model_api::ModelApi;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use memchr::memmem;
+use messages::Blocks;
+use responses::Items;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 /// Received events are read when there are so many bytes, or when the answer breaks off.
 const MAX_UNREAD_BYTES: usize = 64 * 1_024;
+
+/// An event names its type within so many bytes.
+const TYPE_BYTES: usize = 256;
 
 /// A longer answer cannot go on.
 const MAX_TEXT_BYTES: usize = 256 * 1_024;
@@ -45,18 +53,19 @@ pub(super) struct SentAnswer {
     pub(super) has_call: bool,
     /// Whether there is more than text and thoughts, such as a picture or a sound: the next server would begin it anew.
     pub(super) has_media: bool,
-    /// Whether the last event that passed was too long to be read.
-    is_last_unread: bool,
+    /// Whether the last event that passed was too long to be read, and may be the end of the answer.
+    may_have_ended: bool,
     is_finished: bool,
+    /// How many choices a completion has, and the indices of those that have ended.
+    choices: u64,
+    ended_choices: BTreeSet<u16>,
+    /// Whether the client has the event that begins an answer: the one with the role, or `message_start`.
+    has_start: bool,
     /// The fields that name the answer, from its first server.
     identity: Map<String, Value>,
     seam: Option<Seam>,
-    /// Messages: how many blocks have begun, and whether the last one is open.
-    blocks: u64,
-    is_block_open: bool,
-    /// Responses: the place of the text, and the last number of an event.
-    item: Map<String, Value>,
-    number: u64,
+    blocks: Blocks,
+    items: Items,
 }
 
 /// The last place at which another server took over.
@@ -64,10 +73,12 @@ pub(super) struct SentAnswer {
 struct Seam {
     /// The tokens before it.
     before: usize,
+    /// How many of them the next server has got in its prompt. Without a text, it begins the answer anew.
+    in_prompt: usize,
     /// The first text of the rest, until it is certain that it does not repeat the answer.
     beginning: Option<String>,
-    /// How much larger the indices of blocks are for the client.
-    shift: u64,
+    /// How much larger the indices of blocks or items are for the client. `None` until the rest has one.
+    shift: Option<u64>,
     has_thoughts: bool,
     /// Spaces at the end of the text before, which the rest may repeat.
     spaces: String,
@@ -101,15 +112,22 @@ impl SentAnswer {
             tokens: 0,
             has_call: false,
             has_media: false,
-            is_last_unread: false,
+            may_have_ended: false,
             is_finished: false,
+            choices: 1,
+            ended_choices: BTreeSet::new(),
+            has_start: false,
             identity: Map::new(),
             seam: None,
-            blocks: 0,
-            is_block_open: false,
-            item: Map::new(),
-            number: 0,
+            blocks: Blocks::default(),
+            items: Items::default(),
         }
+    }
+
+    /// The answer is complete only when so many choices have ended.
+    pub(super) fn with_choices(mut self, choices: u64) -> Self {
+        self.choices = choices;
+        self
     }
 
     /// An answer of which the client has this text.
@@ -117,6 +135,7 @@ impl SentAnswer {
         Self {
             tokens: text.split_inclusive(' ').count(),
             text,
+            has_start: true,
             ..Self::new(api)
         }
     }
@@ -133,10 +152,12 @@ impl SentAnswer {
         };
         let spaces = spaces.to_owned();
         let held = self.take_held();
+        self.items.begin_rest();
         self.seam = Some(Seam {
             spaces,
             held,
             before: self.tokens,
+            in_prompt: if self.text.is_empty() { 0 } else { self.tokens },
             beginning: can_repeat.then(String::new),
             ..Seam::default()
         });
@@ -149,6 +170,7 @@ impl SentAnswer {
 
     /// Takes data of the server, and returns what the client gets.
     pub(super) fn take(&mut self, data: Bytes) -> Passed {
+        let was_inside_event = self.framing.is_inside_event();
         let SplitEvents { long, mut whole } = self.framing.take(data);
         if self.is_failure(&whole) {
             return Passed::Failure(SplitEvents { long, whole }.joined());
@@ -157,13 +179,16 @@ impl SentAnswer {
         whole.truncate(stop.unwrap_or(whole.len()));
         // No text is as long as that.
         self.has_media |= !long.is_empty();
-        self.is_last_unread = whole.is_empty() && (self.is_last_unread || !long.is_empty());
+        if !long.is_empty() && !was_inside_event {
+            self.may_have_ended = self.may_be_end(&long);
+        }
+        self.may_have_ended &= whole.trim_ascii().is_empty();
         if self.seam.is_some() {
             match self.fit(&whole) {
                 Passed::Events(fitted) => whole = fitted,
                 other => return other,
             }
-        } else if !whole.is_empty() {
+        } else if !whole.trim_ascii().is_empty() {
             self.last = whole.clone();
             self.unread_bytes += whole.len();
             self.unread.push(whole.clone());
@@ -175,6 +200,16 @@ impl SentAnswer {
         match stop {
             Some(_) => Passed::Stopped(events),
             None => Passed::Events(events),
+        }
+    }
+
+    /// Whether an event that begins like this can end the answer. The last events of the other APIs are short.
+    fn may_be_end(&self, beginning: &[u8]) -> bool {
+        let beginning = &beginning[..beginning.len().min(TYPE_BYTES)];
+        let has = |kind: &str| memmem::find(beginning, kind.as_bytes()).is_some();
+        match self.api {
+            ModelApi::Responses => has("response.completed") || has("response.incomplete"),
+            api => api.is_ollama(),
         }
     }
 
@@ -194,25 +229,29 @@ impl SentAnswer {
         seam.map_or_else(String::new, |seam| std::mem::take(&mut seam.held))
     }
 
-    /// What remains at the end of a complete stream.
-    pub(super) fn finish(&mut self) -> Bytes {
-        self.framing.finish()
+    /// At the end of a stream: its last event, if the server has left out the line break behind it. Pass it to [`Self::take`].
+    pub(super) fn end_of_last_event(&mut self) -> Option<Bytes> {
+        self.framing.last_event()
     }
 
     /// Whether the answer is complete, after its stream has ended. `is_orderly`: the server has ended it, and the connection has not broken.
     pub(super) fn is_finished(&mut self, is_orderly: bool) -> bool {
-        if self.is_last_unread {
-            // It may have said so.
-            return is_orderly && !self.framing.is_inside_event();
+        if self.framing.is_inside_event() {
+            return false;
+        }
+        if self.may_have_ended {
+            return is_orderly;
         }
         // Most streams end like this, and need not be read.
-        let end: &[u8] = match self.api {
-            ModelApi::Messages => b"\"message_stop\"",
-            ModelApi::Responses => b"\"response.completed\"",
-            ModelApi::OllamaChat | ModelApi::OllamaGenerate => b"\"done\":true",
-            _ => b"data: [DONE]",
+        let last = self.framing.last(&self.last);
+        let has = |end: &str| memmem::find(last, end.as_bytes()).is_some();
+        let has_end = match self.api {
+            ModelApi::Messages => has(r#""type":"message_stop""#),
+            ModelApi::Responses => has(r#""type":"response.completed""#),
+            ModelApi::OllamaChat | ModelApi::OllamaGenerate => has(r#""done":true,"done_reason""#),
+            _ => false,
         };
-        if self.seam.is_none() && memmem::find(self.framing.last(&self.last), end).is_some() {
+        if self.seam.is_none() && (has_end || has_done(last)) {
             return true;
         }
         self.read();
@@ -229,7 +268,7 @@ impl SentAnswer {
                 event[name] = event["error"][name].clone();
             }
             event["type"] = "error".into();
-            event["sequence_number"] = self.number.saturating_add(1).into();
+            event["sequence_number"] = self.items.next_number().into();
         }
         let event = self.framing.write(&event);
         format!("{}{event}", self.framing.end_of_half_event()).into()
@@ -263,6 +302,9 @@ impl SentAnswer {
         for mut event in self.framing.read(events) {
             let has_text = !self.text.is_empty();
             let thoughts = self.thoughts.len();
+            if let Some(stop) = self.end_of_open_block(&event) {
+                fitted += &self.framing.write(&stop);
+            }
             if self.follow(&mut event) {
                 fitted += &self.framing.write(&event);
             }
@@ -272,12 +314,10 @@ impl SentAnswer {
                 return Passed::Repetition;
             }
         }
-        if self.api == ModelApi::ChatCompletions || self.api == ModelApi::Completions {
-            let end = b"data: [DONE]";
-            if memmem::find(events, end).is_some() {
-                self.is_finished = true;
-                fitted += "data: [DONE]\n\n";
-            }
+        if matches!(self.api, ModelApi::ChatCompletions | ModelApi::Completions) && has_done(events)
+        {
+            self.is_finished = true;
+            fitted += "data: [DONE]\n\n";
         }
         let is_finished = self.is_finished;
         if let Some(seam) = &mut self.seam {
@@ -343,14 +383,15 @@ impl SentAnswer {
             return;
         };
         self.tokens += 1;
+        let seam = self.seam.as_mut();
+        let is_first = seam.is_some_and(|seam| !std::mem::replace(&mut seam.has_thoughts, true));
+        let is_anew = is_first && !self.thoughts.is_empty();
+        let separator = if is_anew { "\n\n" } else { "" };
         if !self.is_too_long() {
-            self.thoughts += text;
+            self.thoughts.extend([separator, text]);
         }
-        if let Some(seam) = &mut self.seam
-            && !std::mem::replace(&mut seam.has_thoughts, true)
-            && seam.before > 0
-        {
-            *value = format!("\n\n{text}").into();
+        if is_anew {
+            *value = format!("{separator}{text}").into();
         }
     }
 
@@ -370,7 +411,7 @@ impl SentAnswer {
 mod tests {
     use super::*;
 
-    fn take(sent: &mut SentAnswer, events: &[Value]) -> Vec<Value> {
+    pub(super) fn take(sent: &mut SentAnswer, events: &[Value]) -> Vec<Value> {
         let framing = Framing::new(sent.api);
         let text: String = events.iter().map(|event| framing.write(event)).collect();
         match sent.take(text.into()) {
@@ -380,7 +421,12 @@ mod tests {
     }
 
     /// The events of the rest as a client gets them, after it has got `beginning`.
-    fn rest(api: ModelApi, beginning: &[Value], is_trimmed: bool, rest: &[Value]) -> Vec<Value> {
+    pub(super) fn rest(
+        api: ModelApi,
+        beginning: &[Value],
+        is_trimmed: bool,
+        rest: &[Value],
+    ) -> Vec<Value> {
         let mut sent = SentAnswer::new(api);
         assert_eq!(take(&mut sent, beginning), beginning, "they pass unchanged");
         assert!(!sent.is_finished(true));
@@ -459,6 +505,86 @@ mod tests {
         let found = rest(ModelApi::OllamaGenerate, &[beginning], false, &[last]);
         let expected = json!({"model": "m", "response": "two", "done": true, "prompt_eval_count": 8, "eval_count": 2});
         assert_eq!(found, [expected]);
+    }
+
+    #[test]
+    fn thoughts_of_a_generated_text_are_parted_as_in_a_chat() {
+        let thought = |text| json!({"response": "", "thinking": text, "done": false});
+        let end = |prompt, answer| json!({"response": "One", "done": true, "prompt_eval_count": prompt, "eval_count": answer});
+        let events = [thought("So"), end(9, 2)];
+        let found = rest(ModelApi::OllamaGenerate, &[thought("Hm")], false, &events);
+        assert_eq!(found, [thought("\n\nSo"), end(9, 3)]);
+    }
+
+    #[test]
+    fn calls_of_tools_in_a_generated_text_are_kept() {
+        let calls = json!([{"function": {"name": "f"}}]);
+        let last = json!({"message": {"content": "", "tool_calls": calls}, "done": true});
+        let beginning = json!({"response": "One ", "done": false});
+        let found = rest(ModelApi::OllamaGenerate, &[beginning], false, &[last]);
+        let expected = json!({"response": "", "tool_calls": calls, "done": true});
+        assert_eq!(found, [expected]);
+    }
+
+    #[test]
+    fn thoughts_under_two_names_stay_equal_and_count_once() {
+        let thought =
+            |text| json!({"choices": [{"delta": {"reasoning": text, "reasoning_content": text}}]});
+        let end = |answer: u64| {
+            let usage = json!({"prompt_tokens": 9, "completion_tokens": answer, "total_tokens": 9 + answer});
+            json!({"choices": [{"delta": {}, "finish_reason": "stop"}], "usage": usage})
+        };
+        let events = [thought("So"), end(1)];
+        let found = rest(ModelApi::ChatCompletions, &[thought("Hm")], false, &events);
+        assert_eq!(found, [thought("\n\nSo"), end(2)]);
+    }
+
+    #[test]
+    fn a_client_without_any_event_gets_the_start_of_the_next_server() {
+        let chat = json!({"choices": [{"delta": {"role": "assistant"}}]});
+        let stop = json!({"choices": [{"delta": {}, "finish_reason": "stop"}]});
+        let message = json!({"type": "message_start"});
+        for (api, events) in [
+            (ModelApi::ChatCompletions, [chat, stop]),
+            (
+                ModelApi::Messages,
+                [message, json!({"type": "message_stop"})],
+            ),
+        ] {
+            assert_eq!(rest(api, &[], false, &events), events);
+        }
+    }
+
+    #[test]
+    fn an_answer_is_complete_when_all_its_choices_have_ended() {
+        let end =
+            |index| json!({"choices": [{"index": index, "delta": {}, "finish_reason": "stop"}]});
+        let mut sent = SentAnswer::new(ModelApi::ChatCompletions).with_choices(2);
+        take(&mut sent, &[end(0), end(0)]);
+        assert!(!sent.is_finished(true));
+        take(&mut sent, &[end(1)]);
+        assert!(sent.is_finished(false));
+    }
+
+    #[test]
+    fn a_text_about_the_end_of_a_stream_is_not_its_end() {
+        let mut sent = SentAnswer::new(ModelApi::ChatCompletions);
+        take(
+            &mut sent,
+            &[json!({"choices": [{"delta": {"content": "data: [DONE]"}}]})],
+        );
+        assert!(!sent.is_finished(true));
+    }
+
+    #[test]
+    fn a_long_picture_in_the_middle_is_not_the_end() {
+        let picture = "iVBORw0KGgoA".repeat(200_000);
+        for api in [ModelApi::ChatCompletions, ModelApi::Responses] {
+            let mut sent = SentAnswer::new(api);
+            sent.take(format!("data: {{\"partial_image\":\"{picture}").into());
+            sent.take("\"}\n\n".into());
+            assert!(!sent.is_finished(true), "{api:?}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::ApiFormat;
 use crate::continuity::events::{Framing, with_changed_events};
 use crate::fit::verdict::Ending;
 use crate::provider::client::ProviderClient;
+use crate::provider::stream_usage::{UnwantedUsage, asking_for_usage};
 use crate::request::ModelRequest;
 use crate::request::json_fields::JsonFields;
 use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};
@@ -349,6 +350,9 @@ fn as_answer(mut response: Response, request: &ModelRequest) -> Response {
         response.headers_mut().insert(CONTENT_TYPE, stream);
     }
     response.headers_mut().remove(CONTENT_LENGTH);
+    if asking_for_usage(request).is_some_and(|asking| asking.is_unwanted) {
+        response.extensions_mut().insert(UnwantedUsage);
+    }
     let mut text = GeneratedText {
         api,
         model: request.model.clone(),
@@ -373,8 +377,17 @@ impl GeneratedText {
             .read(events)
             .into_iter();
         for event in events.filter(Value::is_object) {
+            if let Some(message) = event["error"].as_str() {
+                let format = ApiFormat::of(self.api);
+                text += &framing.write(&format.body(StatusCode::BAD_GATEWAY, None, None, message));
+                continue;
+            }
+            let is_over = event["done"] == true;
             for event in self.translate_one(event) {
                 text += &framing.write(&event);
+            }
+            if is_over && self.api == ModelApi::ChatCompletions {
+                text += "data: [DONE]\n\n";
             }
         }
         text
@@ -514,6 +527,7 @@ mod tests {
                     "{\"content\":\"two\"}",
                     "\"finish_reason\":\"length\"",
                     "\"completion_tokens\":1",
+                    "data: [DONE]\n\n",
                 ],
             ),
             (
@@ -543,6 +557,10 @@ mod tests {
             let text = answer.translate(lines.as_bytes());
             let places: Vec<_> = expected.iter().map(|part| text.find(part)).collect();
             assert!(places.is_sorted() && places[0].is_some(), "{api:?}: {text}");
+            let text = answer.translate(b"{\"error\":\"out of memory\"}\n");
+            let event = &Framing::new(api).read(text.as_bytes())[0];
+            let messages = [&event["error"], &event["error"]["message"]];
+            assert!(messages.contains(&&json!("out of memory")), "{text}");
         }
     }
 

@@ -30,7 +30,7 @@ impl SentAnswer {
     }
 
     /// Gives the event the fields that name the answer.
-    fn identify(&mut self, event: &mut Value, names: &[&str]) {
+    pub(super) fn identify(&mut self, event: &mut Value, names: &[&str]) {
         for name in names {
             if let Some(value) = event.get_mut(*name) {
                 let first = self.identity.entry(*name);
@@ -40,13 +40,13 @@ impl SentAnswer {
     }
 
     /// Moves the tokens before the seam from the prompt to the answer.
-    fn count(&self, usage: Option<&mut Value>, prompt: &str, answer: &str) {
+    pub(super) fn count(&self, usage: Option<&mut Value>, prompt: &str, answer: &str) {
         let (Some(seam), Some(usage)) = (&self.seam, usage) else {
             return;
         };
-        let before = seam.before as u64;
+        let (before, in_prompt) = (seam.before as u64, seam.in_prompt as u64);
         if let Some(tokens) = usage[prompt].as_u64() {
-            let tokens = tokens.saturating_sub(before);
+            let tokens = tokens.saturating_sub(in_prompt);
             usage[prompt] = tokens.into();
             // The next server may have found the beginning of the answer in its cache as well.
             let cached = usage.pointer_mut(&format!("/{prompt}_details/cached_tokens"));
@@ -56,6 +56,9 @@ impl SentAnswer {
         }
         if let Some(tokens) = usage[answer].as_u64() {
             usage[answer] = tokens.saturating_add(before).into();
+        }
+        if let Some(tokens) = usage["total_tokens"].as_u64() {
+            usage["total_tokens"] = tokens.saturating_add(before - in_prompt).into();
         }
     }
 
@@ -79,8 +82,12 @@ impl SentAnswer {
         let mut has_news = !event["usage"].is_null();
         let choices = event.get_mut("choices").and_then(Value::as_array_mut);
         for choice in choices.into_iter().flatten() {
-            has_news |= !choice["finish_reason"].is_null();
-            self.is_finished |= !choice["finish_reason"].is_null();
+            if has_value(&choice["finish_reason"]) {
+                has_news = true;
+                let index = choice["index"].as_u64().unwrap_or_default();
+                self.ended_choices.extend(u16::try_from(index));
+                self.is_finished |= self.ended_choices.len() as u64 >= self.choices;
+            }
             if let Some(text) = choice.get_mut("text") {
                 self.add(Some(text));
                 has_news |= text != "";
@@ -89,12 +96,17 @@ impl SentAnswer {
             let Some(delta) = choice.get_mut("delta").and_then(Value::as_object_mut) else {
                 continue;
             };
-            if self.seam.is_some() {
+            if std::mem::replace(&mut self.has_start, true) && self.seam.is_some() {
                 delta.remove("role");
             }
             self.look_for_media(delta);
-            for name in ["reasoning_content", "reasoning"] {
-                self.think(delta.get_mut(name));
+            // vLLM sends the same thoughts under both names.
+            let mut thoughts = delta.iter_mut().filter(|(name, value)| {
+                matches!(name.as_str(), "reasoning_content" | "reasoning") && has_value(value)
+            });
+            if let Some((_, first)) = thoughts.next() {
+                self.think(Some(first));
+                thoughts.for_each(|(_, same)| same.clone_from(first));
             }
             self.add(delta.get_mut("content"));
             let mut values = delta.values();
@@ -103,153 +115,42 @@ impl SentAnswer {
         self.seam.is_none() || has_news
     }
 
-    /// An event of Messages.
-    fn follow_message(&mut self, event: &mut Value) -> bool {
-        let kind = event["type"].as_str().unwrap_or_default().to_owned();
-        let is_rest = self.seam.is_some();
-        match kind.as_str() {
-            "message_start" if is_rest => return false,
-            "content_block_start" => {
-                let kind = event["content_block"]["type"].as_str().unwrap_or_default();
-                let continues = is_rest && self.is_block_open && event["index"] == 0;
-                self.has_call |= kind.ends_with("tool_use");
-                self.has_media |= !matches!(kind, "text" | "thinking" | "redacted_thinking");
-                if continues && kind == "text" {
-                    let blocks = self.blocks;
-                    if let Some(seam) = &mut self.seam {
-                        seam.shift = blocks.saturating_sub(1);
-                    }
-                    return false;
-                }
-                (self.blocks, self.is_block_open) = (self.blocks + 1, true);
-            }
-            "content_block_delta" => {
-                self.add(event.pointer_mut("/delta/text"));
-                self.think(event.pointer_mut("/delta/thinking"));
-            }
-            "content_block_stop" => self.is_block_open = false,
-            "message_delta" => {
-                self.count(event.get_mut("usage"), "input_tokens", "output_tokens");
-            }
-            "message_stop" => self.is_finished = true,
-            _ => {}
-        }
-        if let (Some(seam), Some(index)) = (&self.seam, event["index"].as_u64()) {
-            event["index"] = index.saturating_add(seam.shift).into();
-        }
-        true
-    }
-
-    /// An event of Responses.
-    fn follow_response(&mut self, event: &mut Value) -> bool {
-        const PLACE: [&str; 3] = ["item_id", "output_index", "content_index"];
-        let kind = event["type"].as_str().unwrap_or_default().to_owned();
-        let is_rest = self.seam.is_some();
-        let begins = matches!(
-            kind.as_str(),
-            "response.created"
-                | "response.in_progress"
-                | "response.output_item.added"
-                | "response.content_part.added"
-        );
-        if is_rest && begins && !self.item.is_empty() {
-            return false;
-        }
-        self.has_call |= event["item"]["type"]
-            .as_str()
-            .is_some_and(|kind| kind.ends_with("_call"));
-        match kind.as_str() {
-            "response.output_text.delta" => {
-                self.add(event.get_mut("delta"));
-                if self.item.is_empty() {
-                    let place = PLACE.iter().filter_map(|name| {
-                        let value = event.get(*name)?.clone();
-                        Some(((*name).to_owned(), value))
-                    });
-                    self.item = place.collect();
-                }
-            }
-            "response.reasoning_text.delta" | "response.reasoning_summary_text.delta" => {
-                self.think(event.get_mut("delta"));
-            }
-            "response.completed" | "response.incomplete" => self.is_finished = true,
-            kind if kind.ends_with(".delta") => {
-                self.has_media |= !kind.starts_with("response.reasoning");
-            }
-            _ => {}
-        }
-        if let Some(response) = event.get_mut("response") {
-            self.identify(response, &["id", "created_at", "model"]);
-            self.count(response.get_mut("usage"), "input_tokens", "output_tokens");
-        }
-        if is_rest {
-            self.place_in_response(event, &PLACE, &kind);
-            self.number = self.number.saturating_add(1);
-            event["sequence_number"] = self.number.into();
-        } else if let Some(number) = event["sequence_number"].as_u64() {
-            self.number = number;
-        }
-        true
-    }
-
-    /// Puts the whole text into events of Responses that repeat it, at the place of its first part.
-    fn place_in_response(&self, event: &mut Value, place: &[&str], kind: &str) {
-        for name in place {
-            if let (Some(first), Some(value)) = (self.item.get(*name), event.get_mut(*name)) {
-                value.clone_from(first);
-            }
-        }
-        let text = || Value::from(self.text.as_str());
-        if kind == "response.output_text.done" {
-            event["text"] = text();
-        }
-        if event["part"]["text"].is_string() {
-            event["part"]["text"] = text();
-        }
-        let (item, output) = match event.get_mut("response") {
-            Some(response) => (None, response.get_mut("output")),
-            None => (event.get_mut("item"), None),
-        };
-        let output = output.and_then(Value::as_array_mut);
-        for item in item.into_iter().chain(output.into_iter().flatten()) {
-            if item["type"] != "message" {
-                continue;
-            }
-            if let Some(id) = self.item.get("item_id") {
-                item["id"] = id.clone();
-            }
-            let parts = item.get_mut("content").and_then(Value::as_array_mut);
-            for part in parts.into_iter().flatten() {
-                if part["text"].is_string() {
-                    part["text"] = text();
-                }
-            }
-        }
-    }
-
     /// An event of Ollama's own API.
     fn follow_ollama(&mut self, event: &mut Value) -> bool {
         self.identify(event, &["model"]);
         self.is_finished |= event["done"] == true;
-        if self.api == ModelApi::OllamaGenerate
-            && let Some(text) = event["message"]["content"].as_str()
-        {
-            // The rest comes from Ollama's chat: only that continues a text.
-            event["response"] = text.into();
-            if let Some(event) = event.as_object_mut() {
-                event.remove("message");
-            }
-        }
-        self.add(match self.api {
-            ModelApi::OllamaGenerate => event.get_mut("response"),
-            _ => event.pointer_mut("/message/content"),
-        });
-        self.has_media |= has_value(&event["image"]);
         if let Some(message) = event["message"].as_object() {
             self.look_for_media(message);
         }
-        self.think(event.pointer_mut("/message/thinking"));
+        let (text, thoughts) = if self.api == ModelApi::OllamaGenerate {
+            as_generated(event);
+            ("/response", "/thinking")
+        } else {
+            ("/message/content", "/message/thinking")
+        };
+        self.add(event.pointer_mut(text));
+        self.think(event.pointer_mut(thoughts));
+        self.has_call |= has_value(&event["tool_calls"]);
+        self.has_media |= has_value(&event["image"]);
         self.count(Some(event), "prompt_eval_count", "eval_count");
         true
+    }
+}
+
+/// Gives an event of Ollama's chat the fields of `/api/generate`. The rest of a text comes from a chat, because only that continues one.
+/// (ollama/ollama, `api/types.go`, `ChatResponse` and `GenerateResponse`)
+fn as_generated(event: &mut Value) {
+    let message = event.as_object_mut().and_then(|it| it.remove("message"));
+    let Some(Value::Object(mut message)) = message else {
+        return;
+    };
+    for (in_chat, name) in [
+        ("content", "response"),
+        ("thinking", "thinking"),
+        ("tool_calls", "tool_calls"),
+    ] {
+        if let Some(value) = message.remove(in_chat) {
+            event[name] = value;
+        }
     }
 }
