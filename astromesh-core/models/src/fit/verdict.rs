@@ -2,10 +2,11 @@
 //!
 //! An answer is about its own request, unless it says that it is about the account or the server.
 
+mod size;
+
 use crate::fit::history::{Cause, LONGEST, NewPause};
 use crate::request::ModelRequest;
 use astromesh_core::api::PauseScope;
-use astromesh_core::model_api::is_too_long;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
@@ -74,8 +75,8 @@ enum ErrorSubject {
     Model,
     /// An earlier response or conversation, or thoughts that only the account can read which they are of. Another server may.
     Conversation,
-    /// The length of the request. Another server may have more room.
-    Length,
+    /// The size of the request, or of the answer that it asks for. Another server may have higher limits.
+    Size,
     /// Something that the request needs, such as eyes. Another server with the model may have it.
     Ability,
     /// Something else in the request.
@@ -149,7 +150,8 @@ impl Verdict {
                 pause(&model, Cause::Unfit, FAILURE),
                 "lacks_model",
             ),
-            (_, ErrorSubject::Length | ErrorSubject::Conversation | ErrorSubject::Ability) => {
+            (500.., ErrorSubject::Size) => (after_run(NextOrDeliver), None, "refused"),
+            (_, ErrorSubject::Size | ErrorSubject::Conversation | ErrorSubject::Ability) => {
                 (NextOrDeliver, None, "refused")
             }
             (404, ErrorSubject::Unknown) | (405 | 501, _) => (
@@ -246,8 +248,8 @@ impl ErrorSubject {
             };
         if is_about_account {
             Self::Account
-        } else if !matches!(status.as_u16(), 413 | 429) && is_too_long(&text) {
-            Self::Length
+        } else if size::is_refused(status, &error.text(body)) {
+            Self::Size
         } else if is_about_ability && !error.lacks_model(status, &request.model) {
             Self::Ability
         } else if !matches!(status.as_u16(), 400 | 404) {
@@ -297,8 +299,19 @@ impl ErrorWords {
         }
     }
 
+    /// The message and the codes in lower case, or the whole `body` if it has no known format.
+    fn text(&self, body: &[u8]) -> String {
+        let [code, kind] = &self.codes;
+        if self.message.is_empty() {
+            String::from_utf8_lossy(body).to_lowercase()
+        } else {
+            format!("{} {code} {kind}", self.message).to_lowercase()
+        }
+    }
+
     /// Whether the server says that it lacks `model`. A 404 names the model for this: in quotes, after a colon as Anthropic does,
-    /// or as `models/NAME` as Google does.
+    /// or as `models/NAME` as Google does. llama.cpp answers 400. (`router_validate_model` and `proxy_request` in its
+    /// `server-models.cpp`)
     fn lacks_model(&self, status: StatusCode, model: &str) -> bool {
         let has_code = |code: &String| code == "model_not_found" || code == "invalid_model";
         let is_named = || {
@@ -314,8 +327,18 @@ impl ErrorWords {
             })
         };
         let google_name = || format!("models/{} ", model.trim_start_matches("models/"));
+        let sentences = [
+            format!("{model} is not a valid model ID"),
+            format!("model '{model}' not found"),
+            "model is not loaded".to_owned(),
+        ];
+        // It may name the model otherwise, if the request has an alias.
+        let ends = [" is not running", " is not found"];
+        let is_absent = self.message.starts_with("model name=")
+            && ends.iter().any(|end| self.message.ends_with(end));
         self.codes.iter().any(has_code)
-            || self.message == format!("{model} is not a valid model ID")
+            || sentences.contains(&self.message)
+            || is_absent
             || status == StatusCode::NOT_FOUND
                 && (is_named() || self.message.contains(&google_name()))
     }
@@ -395,8 +418,19 @@ mod tests {
             (409, unfit.clone(), refused),
             (400, error("This model's maximum context length is 8"), long),
             (500, error("input is too long"), long),
-            (413, error("input is too long"), refused),
-            (413, String::new(), refused),
+            (413, error("input is too long"), long),
+            (413, String::new(), long),
+            (400, "Request body is too large".into(), long),
+            (
+                400,
+                r#"{"error":{"code":"context_length_exceeded","message":"no"}}"#.into(),
+                long,
+            ),
+            (504, error("the request took too long"), late),
+            (400, error("model 'm' not found"), no_model),
+            (400, error("model name=m is not running"), no_model),
+            (400, error("model is not loaded"), no_model),
+            (400, error("tool 'm' not found"), refused),
             (415, unfit, refused),
             (422, r#"{"detail":[]}"#.into(), refused),
             (401, error("Incorrect API key provided"), account),
