@@ -113,10 +113,11 @@ pub static PRODUCTS: [Product; 8] = [
         memory: Memory::LmStudioApi,
         ..OTHER
     },
-    // `README.md` and `server-http.cpp` of `tools/server` in ggml-org/llama.cpp. LocalAI has the same port.
+    // `README.md` and `server-http.cpp` of `tools/server` in ggml-org/llama.cpp. Earlier releases have the port of LocalAI.
     Product {
         name: "llama.cpp",
         owner: Some("llamacpp"),
+        port: Some(9_931),
         takes_any_name: true,
         shows_list_to_all: true,
         answers_while_busy: true,
@@ -205,6 +206,13 @@ pub fn is_temporary(model: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn llama_cpp_is_looked_for_at_its_present_and_its_earlier_port() {
+        let places = usual_places();
+        assert!(places.contains(&(9_931, "llama.cpp")), "{places:?}");
+        assert!(places.iter().any(|(port, _)| *port == 8_080), "{places:?}");
+    }
 
     #[test]
     fn only_names_of_transfers_are_temporary() {

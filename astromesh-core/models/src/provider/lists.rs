@@ -133,7 +133,7 @@ impl Provider {
     /// The models in memory by the field `status` of the list. `None` if no model has it.
     fn loaded_by_list(&self) -> Option<Vec<String>> {
         let server = self.server.load();
-        let status = |model: &Model| Some(model.more.get("status")?["value"] != "unloaded");
+        let status = |model: &Model| Some(model.more.get("status")?["value"] == "loaded");
         let models = server.models.iter();
         let known = models.filter_map(|model| Some((self.own_name(&model.id), status(model)?)));
         let known: Vec<_> = known.collect();

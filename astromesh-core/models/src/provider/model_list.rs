@@ -115,7 +115,8 @@ enum List {
     Bare(Vec<Value>),
 }
 
-/// Reads a provider's list, in the format of OpenAI, Anthropic or Together. Entries without a name are ignored.
+/// Reads a provider's list, in the format of OpenAI, Anthropic or Together. Entries without a name are ignored, and so are models that
+/// llama.cpp has not downloaded completely.
 pub(crate) fn parse(provider: &str, list: &[u8]) -> Result<Vec<Model>, serde_json::Error> {
     let data = match serde_json::from_slice(list)? {
         List::Object { data } => data.unwrap_or_default(),
@@ -124,7 +125,8 @@ pub(crate) fn parse(provider: &str, list: &[u8]) -> Result<Vec<Model>, serde_jso
     let models = data.iter().filter_map(|entry| {
         let text = |name: &str| entry[name].as_str();
         let id = text("id").filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len()))?;
-        if is_temporary(id) {
+        let status = entry["status"]["value"].as_str();
+        if is_temporary(id) || matches!(status, Some("downloading" | "incomplete")) {
             return None;
         }
         let created_at = || Some(text("created_at")?.parse::<Timestamp>().ok()?.as_second());
