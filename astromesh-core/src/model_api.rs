@@ -172,7 +172,17 @@ impl ModelApi {
 
     /// The API at `path`.
     pub fn at(path: &str) -> Option<Self> {
+        let path = Self::usual_path(path);
         Self::ALL.into_iter().find(|api| api.path() == path)
+    }
+
+    /// Returns the [path](Self::path) of an API for each other path that its clients use, and any other path as it is.
+    pub fn usual_path(path: &str) -> &str {
+        match path {
+            // Clients of Infinity and text-embeddings-inference, and those of Cohere.
+            "/rerank" | "/v2/rerank" => Self::Rerank.path(),
+            path => path,
+        }
     }
 
     /// Whether it is an API of Anthropic.

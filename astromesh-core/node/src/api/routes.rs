@@ -12,6 +12,7 @@ use astromesh_agents::channels::is_signed;
 use astromesh_copies::LAYERS_PATH;
 use astromesh_core::http::Body;
 use astromesh_core::http::response::{Response, common_error, not_found, wrong_method};
+use astromesh_core::model_api::ModelApi;
 use astromesh_core::settings::Service;
 use astromesh_models::ApiFormat;
 use astromesh_router::{LISTS_PATH, SERVERS_PATH, WAKE_PATH};
@@ -245,6 +246,7 @@ impl Route {
 
     /// Returns the route of a request to `path`.
     pub(crate) fn find(path: &str) -> Option<&'static Self> {
+        let path = ModelApi::usual_path(path);
         ROUTES.iter().find(|route| route.parameter(path).is_some())
     }
 
