@@ -27,7 +27,13 @@ use crate::selector::{
 pub struct Conversation {
     is_new: bool,
     last: Option<NodeId>,
+    /// How many requests a member may have beyond one and a half times those of the least busy one.
+    margin: u32,
 }
+
+/// The margin if several nodes choose for one conversation. None of them learns that another one has moved it, so each move is undone
+/// at the next request, and they see different loads.
+const SHARED_MARGIN: u32 = 5;
 
 impl Conversation {
     /// For the first request of a conversation.
@@ -43,6 +49,17 @@ impl Conversation {
         Self {
             is_new: false,
             last,
+            // To read the conversation again takes about as long as another request.
+            margin: 1,
+        }
+    }
+
+    /// For a later request if other nodes also choose for this conversation, as behind a load balancer. The key decides, so all choose the
+    /// same member. That one may have half as many requests again as the least busy one, and five more.
+    pub fn shared() -> Self {
+        Self {
+            margin: SHARED_MARGIN,
+            ..Self::resume(None)
         }
     }
 }
@@ -69,8 +86,8 @@ impl Selector for Conversation {
         }
         let for_each = |member: &Candidate<'_>| member.requests() / member.servers.max(1);
         let least = available.iter().map(for_each).min()?;
-        // To read the conversation again takes about as long as another request. Among many requests, small differences say nothing.
-        let limit = least + least / 2 + 1;
+        // Among many requests, small differences say nothing.
+        let limit = least + least / 2 + self.margin;
         // A member that must warm up has cached nothing.
         let warm_up = available.iter().map(|member| member.warm_up).min()?;
         let may_have_cache = |member: &Candidate<'_>| {

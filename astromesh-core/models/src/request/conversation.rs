@@ -163,19 +163,25 @@ impl ConversationKeys {
         if let Some(id) = &self.stored {
             return Conversation::resume(last.get(id));
         }
-        let Some((latest, earlier)) = self.before.split_last() else {
+        let turns = self.before.iter().rev().take(1 + MAX_LOOKUPS);
+        let mut servers = turns.map(|said| last.get(said));
+        let Some(latest) = servers.next() else {
             // Nothing is cached yet.
             return Conversation::begin();
         };
-        let server = last.get(latest);
-        let mut earlier = earlier.iter().rev().take(MAX_LOOKUPS);
-        // Another gateway had the last turn. All choose the same server then. What looks like answers may also be examples, with which
-        // each conversation of a program begins.
-        let is_known =
-            server.is_some() || self.name.is_some() || earlier.any(|said| last.get(said).is_some());
-        match is_known {
-            true => Conversation::resume(server),
-            false => Conversation::begin(),
+        let (mut has_gap, mut is_shared) = (latest.is_none(), false);
+        for server in servers {
+            // This gateway had a turn, and not a later one.
+            is_shared |= has_gap && server.is_some();
+            has_gap |= server.is_none();
+        }
+        match latest {
+            _ if is_shared => Conversation::shared(),
+            Some(server) => Conversation::resume(Some(server)),
+            // Other gateways had all turns until now.
+            None if self.name.is_some() => Conversation::shared(),
+            // What looks like answers may also be examples, with which each conversation of a program begins.
+            None => Conversation::begin(),
         }
     }
 
@@ -357,6 +363,37 @@ mod tests {
             user("more")
         ]);
         assert!(!is_new(&keys(ModelApi::ChatCompletions, None, &next)));
+    }
+
+    #[test]
+    fn gateways_that_take_turns_choose_by_the_same_rule() {
+        let server = NodeId::new("a").expect("an id");
+        let answer = json!({"role": "assistant", "content": "ok"});
+        let shared = Conversation::shared;
+        let (begin, resume) = (Conversation::begin, || {
+            Conversation::resume(Some(server.clone()))
+        });
+        for (name, order, expected) in [
+            (None, [0, 0, 0, 0], [begin(), resume(), resume(), resume()]),
+            (
+                Some("s"),
+                [0, 1, 0, 1],
+                [begin(), shared(), shared(), shared()],
+            ),
+            (None, [0, 1, 0, 0], [begin(), begin(), shared(), shared()]),
+        ] {
+            let gateways = [RecentSessions::default(), RecentSessions::default()];
+            let mut messages = Vec::new();
+            let rules = order.map(|gateway: usize| {
+                messages.push(user("more"));
+                let keys = keys(ModelApi::ChatCompletions, name, &json!(messages));
+                let rule = keys.selector(&gateways[gateway]);
+                keys.answered(&gateways[gateway], server.clone());
+                messages.push(answer.clone());
+                rule
+            });
+            assert_eq!(format!("{rules:?}"), format!("{expected:?}"), "{order:?}");
+        }
     }
 
     #[test]
