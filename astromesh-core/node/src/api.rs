@@ -6,5 +6,6 @@ pub(crate) mod call;
 mod gossip;
 mod handler;
 mod models;
+mod request_count;
 mod request_span;
 mod routes;

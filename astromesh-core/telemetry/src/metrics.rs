@@ -3,6 +3,7 @@
 //! The number of series is limited: clients, peers and providers cannot create labels without end.
 
 mod bounded;
+mod estimated_tokens;
 mod labels;
 mod models;
 mod reading;
@@ -167,7 +168,7 @@ impl Metrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "requests",
-            "Responses by route, node that ran the request, and status",
+            "Responses by route, node that ran the request, and status; an answer that fails after it began has 502",
             self.requests.family(),
         );
         registry.register(

@@ -1,6 +1,7 @@
 //! Tokens and latency of models, read from their responses while these are forwarded.
 
 use super::bounded::BoundedFamily;
+use super::estimated_tokens::{EstimatedTokens, places};
 use super::histograms;
 use super::labels::{OTHER, SingleLabel};
 use super::reported_tokens::{ReportedTokens, texts};
@@ -84,6 +85,7 @@ impl ModelMetrics {
             families: Arc::clone(&self.0),
             model: model.to_owned(),
             start: is_stream.then_some(start),
+            estimate: is_stream.then(EstimatedTokens::default),
             first: Vec::new(),
             last: Vec::new(),
             model_use,
@@ -100,7 +102,7 @@ impl ModelMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "model_tokens",
-            "Tokens of requests to models of this node, if the provider reports them",
+            "Tokens of requests to models of this node; those of a stream are estimated if the provider reports none",
             self.0.tokens.family(),
         );
         registry.register(
@@ -122,6 +124,8 @@ struct ObservedAnswer {
     model: String,
     /// Start of the request, until the first event of a stream arrives.
     start: Option<Instant>,
+    /// `None` if the answer is no stream.
+    estimate: Option<EstimatedTokens>,
     first: Vec<u8>,
     last: Vec<u8>,
     model_use: ModelUse,
@@ -135,6 +139,9 @@ impl ObservedAnswer {
             let labels = [("model", self.model.clone())];
             let first_token = &self.families.first_token;
             first_token.update(&labels, || true, |durations| durations.observe(seconds));
+        }
+        if let Some(estimate) = &mut self.estimate {
+            estimate.add(data);
         }
         let free = SEARCHED_BYTES - self.first.len();
         self.first.extend_from_slice(&data[..data.len().min(free)]);
@@ -185,7 +192,16 @@ impl Drop for ObservedAnswer {
             ReportedTokens::find(&self.last),
         );
         let input = first.input().max(last.input());
-        let output = first.output().max(last.output());
+        let mut output = first.output().max(last.output());
+        // Anthropic's first event has a number too, which only `message_delta` makes final.
+        let has = |part: &[u8], kind: &str| places(part, kind.as_bytes()).next().is_some();
+        let is_early =
+            has(&self.first, "\"message_start\"") && !has(&self.last, "\"message_delta\"");
+        if let Some(estimate) = &self.estimate
+            && (output.is_none() || is_early)
+        {
+            output = output.max(estimate.total(&self.last));
+        }
         if self.span.is_recording() {
             self.describe_answer();
         }
@@ -208,6 +224,7 @@ mod tests {
             families: Arc::clone(&models.0),
             model: "m".to_owned(),
             start: None,
+            estimate: None,
             first: Vec::new(),
             last: Vec::new(),
             model_use: usage.begin("webui/ana".into(), "m"),
