@@ -293,6 +293,20 @@ async fn a_copy_has_the_digest_of_the_model_whatever_registry_it_came_from() {
 }
 
 #[tokio::test]
+async fn a_model_with_a_list_of_manifests_comes_from_a_machine_that_has_it() {
+    let [desk, laptop] = two_machines(&library(), "").await;
+    desk.ollama.push_lists();
+    let body = json!({"model": "own2", "on": ["laptop"]});
+    // The second time, the server still has the manifest as a layer, so no upload shows its size at first.
+    for _ in 0..2 {
+        let seen = laptop.pull(&body).await;
+        assert!(is_success(&seen), "{seen:?}");
+        assert_eq!(laptop.ollama.digest("own2"), desk.ollama.digest("own2"));
+        laptop.ollama.delete("own2");
+    }
+}
+
+#[tokio::test]
 async fn a_broken_transfer_goes_on_with_the_layer_that_was_broken() {
     let [_desk, laptop] = two_machines(&library(), "").await;
     laptop.ollama.fail_once_after(3 * MB, "input/output error");

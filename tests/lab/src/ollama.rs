@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{Store, full_name};
@@ -56,6 +57,8 @@ struct State {
     uploads: Mutex<BTreeSet<String>>,
     /// The next layer that is longer cannot be stored, and why.
     failure: Mutex<Option<(u64, &'static str)>>,
+    /// Whether it pushes a list of manifests.
+    pushes_lists: AtomicBool,
     /// Method and path of each call but those for lists.
     calls: Mutex<Vec<String>>,
 }
@@ -92,6 +95,7 @@ impl Ollama {
             loaded: Mutex::default(),
             uploads: Mutex::default(),
             failure: Mutex::default(),
+            pushes_lists: AtomicBool::new(false),
             calls: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
@@ -158,6 +162,12 @@ impl Ollama {
     /// The bytes of all its files.
     pub fn bytes(&self) -> u64 {
         self.state.models.bytes()
+    }
+
+    /// Pushes each model as a list with one manifest, as Ollama 0.40 does with those of its library. No line says how large that manifest
+    /// is, as with models of tensors.
+    pub fn push_lists(&self) {
+        self.state.pushes_lists.store(true, Ordering::Relaxed);
     }
 
     /// Has the next layer fail that is longer than this.

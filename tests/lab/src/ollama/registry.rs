@@ -6,14 +6,16 @@ use super::{LineSender, State, pause};
 use astromesh_core::http::{Body, BoxError, empty, full};
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame, SizeHint};
-use hyper::header::{CONTENT_RANGE, LOCATION};
+use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, LOCATION};
 use hyper::{Method, Request, Response};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 /// Long layers are sent in parts of this length.
@@ -21,6 +23,8 @@ const PART_BYTES: u64 = 100_000_000;
 
 /// How often a part is sent before the push fails. The pause doubles each time.
 const RETRIES: u32 = 6;
+
+const MANIFEST_LIST: &str = "application/vnd.ollama.manifest.list.v2+json";
 
 /// A name that leads to a registry: its URL, the path of the model there, and the tag.
 fn place(name: &str) -> Option<(String, String, String)> {
@@ -56,7 +60,7 @@ pub(super) async fn pull(state: &State, name: &str, lines: &LineSender) -> Resul
             let answer = answer.map_err(|reason| failed(&reason))?;
             let body = answer.into_body().collect().await;
             let body = body.map_err(|error| failed(&error.to_string()))?;
-            body.to_bytes().to_vec()
+            select_manifest(state, url, body.to_bytes().to_vec()).await?
         }
         None => {
             let written = state.library.models.written(name);
@@ -94,23 +98,71 @@ pub(super) async fn pull(state: &State, name: &str, lines: &LineSender) -> Resul
     Ok(())
 }
 
+/// The manifest that a list names, or `written` if it is no list. (`pullSelectedManifest`, `remoteBlobLayer`)
+async fn select_manifest(state: &State, url: &str, written: Vec<u8>) -> Result<Vec<u8>, String> {
+    let list: Value = serde_json::from_slice(&written).unwrap_or_default();
+    if list["mediaType"] != MANIFEST_LIST {
+        return Ok(written);
+    }
+    let digest = list["manifests"][0]["digest"].as_str().unwrap();
+    let uri = format!("{url}/blobs/{digest}");
+    let answer = send(state, Method::HEAD, &uri, empty(), None).await?;
+    let manifest = std::fs::read(state.models.path(digest).unwrap()).unwrap();
+    let size = answer.headers().get(CONTENT_LENGTH);
+    if size != Some(&manifest.len().into()) {
+        return Err(format!("the manifest does not have the size {size:?}"));
+    }
+    Ok(manifest)
+}
+
+/// Sends the manifest of a model as a layer, and returns a list that names it. (`pushLayersForManifestList`)
+async fn push_selected_manifest(state: &State, name: &str, url: &str) -> Result<Value, String> {
+    let mut file = state.models.new_layer();
+    file.write(&state.models.written(name).unwrap()).unwrap();
+    let layer = Layer {
+        media_type: "application/vnd.docker.distribution.manifest.v2+json".to_owned(),
+        size: file.size(),
+        digest: state.models.keep(file),
+    };
+    let (nobody, _) = mpsc::channel(1);
+    push_layer(state, url, &layer, &nobody).await?;
+    let entry =
+        json!({"mediaType": layer.media_type, "digest": layer.digest, "runner": "llamacpp"});
+    Ok(json!({"schemaVersion": 2, "mediaType": MANIFEST_LIST, "manifests": [entry]}))
+}
+
+/// Sends a layer, unless the registry has it.
+async fn push_layer(
+    state: &State,
+    url: &str,
+    layer: &Layer,
+    lines: &LineSender,
+) -> Result<(), String> {
+    let uri = format!("{url}/blobs/{}", layer.digest);
+    match send(state, Method::HEAD, &uri, empty(), None).await {
+        Ok(_) => say(lines, progress("pushing", layer, layer.size)).await,
+        Err(error) if error == "404" => upload(state, url, layer, lines).await?,
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
 /// Sends a model to the registry that its name leads to: the layers one after the other, and then the manifest. (`PushModel`)
 pub(super) async fn push(state: &State, name: &str, lines: &LineSender) -> Result<(), String> {
     say(lines, json!({"status": "retrieving manifest"})).await;
     let manifest = state.models.manifest(name);
     let manifest = manifest.ok_or("file does not exist")?;
     let (url, _, tag) = place(name).ok_or("the stand-in has no account at the library")?;
+    let body = if state.pushes_lists.load(Ordering::Relaxed) {
+        full(push_selected_manifest(state, name, &url).await?.to_string())
+    } else {
+        full(serde_json::to_vec(&manifest).unwrap())
+    };
     for layer in manifest.all_layers() {
-        let uri = format!("{url}/blobs/{}", layer.digest);
-        match send(state, Method::HEAD, &uri, empty(), None).await {
-            Ok(_) => say(lines, progress("pushing", layer, layer.size)).await,
-            Err(error) if error == "404" => upload(state, &url, layer, lines).await?,
-            Err(error) => return Err(error),
-        }
+        push_layer(state, &url, layer, lines).await?;
     }
     say(lines, json!({"status": "pushing manifest"})).await;
     let uri = format!("{url}/manifests/{tag}");
-    let body = full(serde_json::to_vec(&manifest).unwrap());
     send(state, Method::PUT, &uri, body, None).await?;
     say(lines, json!({"status": "success"})).await;
     Ok(())
