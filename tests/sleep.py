@@ -28,6 +28,7 @@ from machines import home_network
 
 BIN = Path(os.environ.get("BIN") or HERE.parent / "target/debug")
 HOOK = HERE.parent / "recipes/package/system-sleep"
+NETWORK_HOOK = HERE.parent / "recipes/package/network-pre-down"
 PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
 ADDRESSES = {"shelf": "192.168.1.20", "desk": "192.168.1.30", "attic": "192.168.1.40"}
 PATIENCE = 90  # seconds
@@ -90,6 +91,7 @@ def listen_as_network_card():
 
 # Stand-ins for two programs of systemd. Their answers are those of `src/login/loginctl.c` and `systemctl` in systemd/systemd.
 LOGINCTL = """#!/bin/sh
+case $* in *PreparingForSleep*) exec cat preparing ;; esac
 echo "BlockInhibited=handle-power-key:handle-suspend-key
 IdleHint=yes
 IdleSinceHint=0"
@@ -103,7 +105,7 @@ class Home:
     def __init__(self, machines):
         self.machines, self.running, self.cards = machines, {name: [] for name in machines}, {}
         for machine in machines.values():
-            for program in [BIN / "astromeshd", BIN / "astromeshctl", HOOK]:
+            for program in [BIN / "astromeshd", BIN / "astromeshctl", HOOK, NETWORK_HOOK]:
                 shutil.copy2(program, machine.home)
             for name, text in {"loginctl": LOGINCTL, "systemctl": SYSTEMCTL, "loadavg": "0.01 0.01 0.01 1/99 1\n"}.items():
                 (machine.home / name).write_text(text)
@@ -167,6 +169,20 @@ def until(what, holds, seconds=PATIENCE):
         time.sleep(0.02)
 
 
+def close_laptop(home, name):
+    """NetworkManager ends a connection by Wi-Fi before systemd runs its scripts."""
+    home.type(name, "echo no >preparing; ./network-pre-down eth0 pre-down; echo done", "done")
+    assert "about to sleep" not in home.running[name][-1].text.rpartition("is awake")[2], "it only changes its network"
+    # The packets get lost, and the routes stay for the rest of this test.
+    home.type(name, "echo yes >preparing; ./network-pre-down eth0 pre-down; iptables -A OUTPUT -o eth0 -j DROP && echo done", "done")
+    home.fall_asleep(name)
+    home.type("shelf", "until ./astromeshctl mesh status | grep '0 dead; 1 asleep'; do sleep 0.2; done", "1 asleep")
+    home.type(name, "iptables -D OUTPUT -o eth0 -j DROP && echo done", "done")
+    home.wake_up(name)
+    home.type("shelf", "until ./astromeshctl mesh status | grep '3 alive' | grep -v asleep; do sleep 0.2; done", "3 alive")
+    print("a machine whose network ended before it slept counted as asleep", flush=True)
+
+
 def run(home):
     serve = f"{sys.executable} {HERE / 'sleep.py'} serve"
     code = home.start("shelf", "./astromeshd --invite", r"--join (\S+)\s")[1]
@@ -191,6 +207,8 @@ def run(home):
         home.type("shelf", "./astromeshctl mesh status --wait 3", "3 alive")
     print(f"{complete} of {ROUNDS} answers went on when their machine fell asleep", flush=True)
     assert complete == ROUNDS
+
+    close_laptop(home, "attic")
 
     # One machine tries whether it can be woken. The other one is not used for a minute.
     trial = home.machines["attic"].type("./astromeshctl doctor --sleep")
@@ -240,8 +258,8 @@ def main():
         server = ThreadingHTTPServer(("127.0.0.1", 8080), CountingModel)
         print("ready", flush=True)
         return server.serve_forever()
-    if os.geteuid() != 0 or not shutil.which("ip"):
-        print("not run: this needs root and the program ip")
+    if os.geteuid() != 0 or not all(map(shutil.which, ["ip", "iptables"])):
+        print("not run: this needs root and the programs ip and iptables")
         sys.exit(3)
     with tempfile.TemporaryDirectory(prefix="sleep-") as folder, home_network(ADDRESSES, Path(folder), PATH) as machines:
         home = Home(machines)

@@ -95,7 +95,9 @@ pub(crate) async fn wake(call: Call<'_>) -> HandlerResult {
 pub(crate) async fn fall_asleep(app: &App, mesh: &Membership) {
     let lifecycle = &app.router.lifecycle;
     let _guard = app.membership_change.lock().await;
-    if lifecycle.phase() == Phase::Left {
+    // NetworkManager says it for each connection, and systemd once more when the network is gone.
+    let is_repeated = mesh.has_announced_sleep() && lifecycle.phase() == Phase::Draining;
+    if is_repeated || lifecycle.phase() == Phase::Left {
         return;
     }
     mesh.announce_sleep();

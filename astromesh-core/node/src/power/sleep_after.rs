@@ -24,6 +24,24 @@ const GOSSIP: Duration = Duration::from_secs(4);
 const LOGIND: &str =
     "loginctl show-session --property=IdleHint --property=IdleSinceHint --property=BlockInhibited";
 
+/// How each warning of this file begins.
+const NO_EFFECT: &str = "spec.mesh.sleep_after has no effect";
+
+/// `logind` knows only what the desktop tells it. (`SetIdleHint` in org.freedesktop.login1(5))
+const NEVER_IDLE: &str = "the desktop has never told logind that it is idle (IdleHint). Either somebody has used it since it started, or it \
+    never does, like KDE Plasma, its login screen and COSMIC: then let the power settings of the desktop suspend the machine";
+
+/// Whether a person uses the machine, as far as `logind` knows.
+#[derive(Debug, PartialEq, Eq)]
+enum Presence {
+    /// Nobody has for so long.
+    Away(Duration),
+    /// Somebody does, or a program keeps the machine awake.
+    Here,
+    /// The desktop has never said that it is idle.
+    Unknown,
+}
+
 /// Lets the machine sleep whenever nobody has used it for as long as its settings say. Runs until it is dropped.
 pub(crate) async fn watch(app: Arc<App>) {
     let settings = app.settings.mesh.as_ref();
@@ -31,7 +49,10 @@ pub(crate) async fn watch(app: Arc<App>) {
         return;
     };
     let (mut last_use, mut requests) = (Instant::now(), 0);
+    let mut obstacle = None;
     loop {
+        // A reload of the settings replaces all warnings.
+        publish(&app, obstacle.as_deref());
         let (start, start_of_day) = (Instant::now(), SystemTime::now());
         sleep(INTERVAL).await;
         let requests_before = std::mem::replace(&mut requests, app.recent_load.requests());
@@ -45,8 +66,8 @@ pub(crate) async fn watch(app: Arc<App>) {
         if last_use.elapsed() < limit {
             continue;
         }
-        let suspended = match run(LOGIND).await.map(|text| unused_for(&text)) {
-            Ok(Some(time)) if time >= limit => {
+        let found = match run(LOGIND).await.map(|text| Presence::read(&text)) {
+            Ok(Presence::Away(time)) if time >= limit => {
                 log::info!(target: LOG, "nobody has used this machine for {} s", limit.as_secs());
                 fall_asleep(&app, mesh).await;
                 sleep(GOSSIP).await;
@@ -55,59 +76,101 @@ pub(crate) async fn watch(app: Arc<App>) {
                     wake_up(&app, mesh).await;
                     continue;
                 }
-                suspend().await
+                let failure = suspend().await.err();
+                if failure.is_some() {
+                    wake_up(&app, mesh).await;
+                }
+                last_use = Instant::now();
+                failure
             }
-            Ok(_) => continue,
-            Err(reason) => Err(reason),
+            Ok(Presence::Away(_) | Presence::Here) => {
+                obstacle.clone().filter(|it| it != NEVER_IDLE)
+            }
+            Ok(Presence::Unknown) => Some(NEVER_IDLE.to_owned()),
+            Err(reason) => {
+                last_use = Instant::now();
+                Some(reason)
+            }
         };
-        if let Err(reason) = suspended {
-            log::warn!(target: LOG, "spec.mesh.sleep_after has no effect: {reason}");
-            wake_up(&app, mesh).await;
+        if let Some(reason) = found.as_ref().filter(|_| found != obstacle) {
+            log::warn!(target: LOG, "{NO_EFFECT}: {reason}");
         }
-        last_use = Instant::now();
+        obstacle = found;
     }
 }
 
-/// For how long no person has used the machine, by the answer of `logind`. `None` while somebody does, or a program keeps it awake.
-fn unused_for(properties: &str) -> Option<Duration> {
-    let get = |name: &str| {
-        let mut lines = properties.lines().filter_map(|line| line.split_once('='));
-        lines.find(|(key, _)| *key == name).map(|(_, value)| value)
-    };
-    let mut blocked = get("BlockInhibited").unwrap_or_default().split(':');
-    if get("IdleHint") != Some("yes") || blocked.any(|what| what == "sleep") {
-        return None;
+/// Has the status of this node, and with it `astromeshctl doctor`, say why the machine does not sleep.
+fn publish(app: &App, obstacle: Option<&str>) {
+    app.warnings.rcu(|warnings| {
+        let others = warnings.iter().filter(|it| !it.starts_with(NO_EFFECT));
+        let own = obstacle.map(|reason| format!("{NO_EFFECT}: {reason}"));
+        others.cloned().chain(own).collect::<Vec<_>>()
+    });
+}
+
+impl Presence {
+    /// Reads the answer of `logind`.
+    fn read(properties: &str) -> Self {
+        let get = |name: &str| {
+            let mut lines = properties.lines().filter_map(|line| line.split_once('='));
+            lines.find(|(key, _)| *key == name).map(|(_, value)| value)
+        };
+        let mut blocked = get("BlockInhibited").unwrap_or_default().split(':');
+        // When the hint has last changed. This is 0 if it never has, and while nobody is logged in.
+        let since = get("IdleSinceHint").and_then(|micros| micros.parse().ok());
+        match (get("IdleHint"), since) {
+            _ if blocked.any(|what| what == "sleep") => Self::Here,
+            (Some("yes"), Some(micros)) => {
+                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+                Self::Away(now.saturating_sub(Duration::from_micros(micros)))
+            }
+            (_, Some(1..)) => Self::Here,
+            _ => Self::Unknown,
+        }
     }
-    // While nobody is logged in, this is 0.
-    let since = Duration::from_micros(get("IdleSinceHint")?.parse().ok()?);
-    (SystemTime::UNIX_EPOCH + since).elapsed().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// `loginctl` prints the properties in this order.
+    fn presence(idle: &str, since: u128, blocked: &str) -> Presence {
+        Presence::read(&format!(
+            "BlockInhibited={blocked}\nIdleHint={idle}\nIdleSinceHint={since}\n"
+        ))
+    }
+
     #[test]
     fn a_machine_is_unused_if_no_person_and_no_program_needs_it() {
         let now = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970");
-        let since = (now - Duration::from_secs(600)).as_micros();
+        let idle = Duration::from_secs(600);
+        let since = (now - idle).as_micros();
         let keys = "handle-power-key:handle-lid-switch";
-        for (idle, since, blocked, expected) in [
-            ("yes", since, keys, Some(600)),
-            ("yes", 0, "", Some(now.as_secs())),
-            ("no", since, "", None),
-            ("yes", since, "shutdown:sleep", None),
-        ] {
-            // `loginctl` prints them in this order.
-            let text =
-                format!("BlockInhibited={blocked}\nIdleHint={idle}\nIdleSinceHint={since}\n");
-            let seconds = unused_for(&text).map(|time| time.as_secs());
-            assert!(
-                seconds.unwrap_or(1).abs_diff(expected.unwrap_or(1)) < 9,
-                "{text}"
-            );
-            assert_eq!(seconds.is_some(), expected.is_some(), "{text}");
-        }
-        assert_eq!(unused_for(""), None);
+        assert!(
+            matches!(presence("yes", since, keys), Presence::Away(time) if (idle..now).contains(&time))
+        );
+        assert!(matches!(presence("yes", 0, ""), Presence::Away(time) if time >= now));
+        assert_eq!(presence("no", since, ""), Presence::Here);
+        assert_eq!(presence("yes", since, "shutdown:sleep"), Presence::Here);
+    }
+
+    #[test]
+    fn a_desktop_that_was_never_idle_says_nothing_about_its_user() {
+        assert_eq!(presence("no", 0, ""), Presence::Unknown);
+        assert_eq!(Presence::read(""), Presence::Unknown);
+    }
+
+    #[tokio::test]
+    async fn the_warnings_of_the_node_have_the_present_obstacle() {
+        let daemon = crate::Daemon::alone().await;
+        let app = &daemon.app;
+        app.warnings.store(Arc::new(vec!["another".to_owned()]));
+        publish(app, Some("it was refused"));
+        publish(app, Some(NEVER_IDLE));
+        let warning = format!("{NO_EFFECT}: {NEVER_IDLE}");
+        assert_eq!(**app.warnings.load(), ["another", &warning]);
+        publish(app, None);
+        assert_eq!(**app.warnings.load(), ["another"]);
     }
 }
