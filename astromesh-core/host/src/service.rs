@@ -3,6 +3,7 @@
 //! Each system has a `Plan`, which says what is copied where and which programs run. Carrying it out is the same everywhere.
 
 mod plan;
+mod step;
 
 use astromesh_core::settings::Environment;
 use astromesh_core::text_file;
@@ -10,9 +11,13 @@ use plan::Plan;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
+use step::{ThisSystem, run_all};
 
 /// The files that make a node a member of its mesh. The last one makes the others valid.
 const MESH_FILES: [&str; 3] = ["mesh.key", "members", "runtime.yaml"];
+
+/// How many earlier versions of a program may still run when it is replaced.
+const MAX_OLD_PROGRAMS: usize = 4;
 
 /// An installed service.
 #[derive(Debug)]
@@ -57,9 +62,7 @@ pub fn install() -> Result<Installation, ServiceError> {
         Some(folder) => copy_own_files(&folder, &plan.state_folder)?,
         None => plan.state_folder.join("runtime.yaml").exists(),
     };
-    for command in &plan.install {
-        execute(command)?;
-    }
+    run_all(&plan.install, &mut ThisSystem)?;
     Ok(Installation {
         has_mesh,
         status_command: plan.status,
@@ -81,9 +84,7 @@ fn write_program(file: &Path, text: &str) -> Result<(), ServiceError> {
 /// If the service manager fails, or a file cannot be removed.
 pub fn remove() -> Result<PathBuf, ServiceError> {
     let plan = Plan::for_this_system();
-    for command in &plan.remove {
-        execute(command)?;
-    }
+    run_all(&plan.remove, &mut ThisSystem)?;
     if !plan.is_packaged() {
         let sleep_files = plan.sleep_files.iter().map(|(file, _)| Path::new(file));
         for file in [plan.definition_file.as_path()]
@@ -183,8 +184,28 @@ fn copy_file(from: &Path, to: &Path) -> Result<(), ServiceError> {
     make_folder_of(to)?;
     // A program may be running.
     let next = to.with_extension("next");
-    let copied = fs::copy(from, &next).and_then(|_| fs::rename(&next, to));
+    let rename = |from: &Path, to: &Path| fs::rename(from, to);
+    let copied = fs::copy(from, &next).and_then(|_| replace(&next, to, rename));
     copied.map_err(|error| failed(&format!("copy {} to", from.display()), to, &error))
+}
+
+/// Puts `next` in the place of `file`. Windows cannot replace or delete a program that runs, but can give it another name. The next call
+/// deletes that one.
+fn replace(
+    next: &Path,
+    file: &Path,
+    rename: impl Fn(&Path, &Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let old = |number: usize| file.with_extension(format!("old-{number}"));
+    let is_free = |old: &PathBuf| fs::remove_file(old).is_ok() || !old.exists();
+    let free: Vec<_> = (0..MAX_OLD_PROGRAMS).map(old).filter(is_free).collect();
+    let Err(refusal) = rename(next, file) else {
+        return Ok(());
+    };
+    let Some(old) = free.first().filter(|old| rename(file, old).is_ok()) else {
+        return Err(refusal);
+    };
+    rename(next, file).inspect_err(|_| drop(rename(old, file)))
 }
 
 fn write(file: &Path, text: &str) -> Result<(), ServiceError> {
@@ -195,20 +216,6 @@ fn write(file: &Path, text: &str) -> Result<(), ServiceError> {
 fn make_folder_of(file: &Path) -> Result<(), ServiceError> {
     let folder = file.parent().unwrap_or(Path::new("."));
     fs::create_dir_all(folder).map_err(|error| failed("make", folder, &error))
-}
-
-fn execute(command: &[String]) -> Result<(), ServiceError> {
-    let line = command.join(" ");
-    let result = Command::new(&command[0]).args(&command[1..]).output();
-    let why = match result {
-        Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => {
-            let said = [output.stderr, output.stdout].concat();
-            String::from_utf8_lossy(&said).trim().to_owned()
-        }
-        Err(error) => error.to_string(),
-    };
-    Err(ServiceError(format!("{line}: {why}")))
 }
 
 fn failed(what: &str, path: &Path, error: &io::Error) -> ServiceError {
@@ -223,6 +230,26 @@ fn failed(what: &str, path: &Path, error: &io::Error) -> ServiceError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_that_runs_is_replaced_as_windows_permits_it() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [next, program] = ["node.next", "node.exe"].map(|name| folder.path().join(name));
+        let text = |file: &Path| fs::read_to_string(file).unwrap_or_default();
+        let rename = |from: &Path, to: &Path| {
+            if text(to) == "runs" {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
+            fs::rename(from, to)
+        };
+        fs::write(&program, "runs").expect("it can be written");
+        for (version, files) in [("new", 2), ("newer", 1)] {
+            fs::write(&next, version).expect("it can be written");
+            replace(&next, &program, rename).expect("it is replaced");
+            let found = fs::read_dir(folder.path()).expect("it can be read").count();
+            assert_eq!((text(&program).as_str(), found), (version, files));
+        }
+    }
 
     #[test]
     fn a_service_gets_the_mesh_of_the_user() {

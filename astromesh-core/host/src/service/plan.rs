@@ -1,13 +1,18 @@
 //! What each system needs to start the node with the machine.
 
+use super::step::Step;
 use astromesh_core::settings::service_folder;
 use std::path::{Path, PathBuf};
 
 /// The service of the Debian package. The node may use little, and writes only into the folder that it gets.
 const SYSTEMD: &str = include_str!("../../../../recipes/package/astromeshd.service");
 
-/// What systemd needs so that the machine can sleep in a mesh: the file that tells it to the mesh, and the permission for the node.
-const SLEEP_FILES: [(&str, &str); 2] = [
+/// What systemd needs so that the machine can sleep in a mesh: the files that tell it to the mesh, and the permission for the node.
+const SLEEP_FILES: [(&str, &str); 3] = [
+    (
+        "/usr/lib/NetworkManager/dispatcher.d/pre-down.d/astromesh",
+        include_str!("../../../../recipes/package/network-pre-down"),
+    ),
     (
         "/usr/lib/systemd/system-sleep/astromesh",
         include_str!("../../../../recipes/package/system-sleep"),
@@ -37,8 +42,8 @@ pub(super) struct Plan {
     pub(super) sleep_files: &'static [(&'static str, &'static str)],
     /// The same file of a package, which brings programs, too.
     package_file: Option<PathBuf>,
-    pub(super) install: Vec<Vec<String>>,
-    pub(super) remove: Vec<Vec<String>>,
+    pub(super) install: Vec<Step>,
+    pub(super) remove: Vec<Step>,
     /// The command that shows how the service is.
     pub(super) status: &'static str,
 }
@@ -72,12 +77,17 @@ impl Plan {
             definition: SYSTEMD.replace(start, "ExecStart=/usr/local/bin/astromeshd"),
             sleep_files: &SLEEP_FILES,
             package_file: Some("/usr/lib/systemd/system/astromeshd.service".into()),
-            install: commands(&[
-                "systemctl daemon-reload",
-                "systemctl enable astromeshd",
-                "systemctl restart astromeshd",
-            ]),
-            remove: commands(&["systemctl disable --now astromeshd"]),
+            install: vec![
+                Step::required(&["systemctl", "daemon-reload"]),
+                Step::required(&["systemctl", "enable", "astromeshd"]),
+                Step::required(&["systemctl", "restart", "astromeshd"]),
+            ],
+            remove: vec![Step::required(&[
+                "systemctl",
+                "disable",
+                "--now",
+                "astromeshd",
+            ])],
             status: "systemctl status astromeshd",
         }
     }
@@ -96,20 +106,17 @@ impl Plan {
             state_folder,
             sleep_files: &[],
             package_file: None,
-            // An earlier one may be loaded or not.
             install: vec![
-                [
-                    "sh",
-                    "-c",
-                    "launchctl bootout system/astromeshd 2>/dev/null; true",
-                ]
-                .map(str::to_owned)
-                .to_vec(),
-                ["launchctl", "bootstrap", "system", file]
-                    .map(str::to_owned)
-                    .to_vec(),
+                // An earlier node may be loaded or not. `bootout` returns before it has ended, and until then `bootstrap` fails.
+                Step::optional(&["launchctl", "bootout", "system/astromeshd"]),
+                Step::until_failure(&["launchctl", "print", "system/astromeshd"]),
+                Step::retried(&["launchctl", "bootstrap", "system", file]),
             ],
-            remove: commands(&["launchctl bootout system/astromeshd"]),
+            remove: vec![Step::required(&[
+                "launchctl",
+                "bootout",
+                "system/astromeshd",
+            ])],
             status: "sudo launchctl print system/astromeshd",
         }
     }
@@ -119,48 +126,70 @@ impl Plan {
         let definition_file = state_folder.with_file_name("task.xml");
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let program = text(&programs.join("astromeshd.exe"));
+        let allowed = format!("program={program}");
         let program = program.replace('&', "&amp;").replace('<', "&lt;");
-        let words = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let task = |words: &[&'static str]| [&["schtasks"], words, &["/tn", "Astromesh"]].concat();
+        let rule = |verb| {
+            vec![
+                "netsh",
+                "advfirewall",
+                "firewall",
+                verb,
+                "rule",
+                "name=Astromesh",
+            ]
+        };
+        // The firewall knows a program by its path, and asks nobody about one without a window.
+        let inbound = ["dir=in", "action=allow", "profile=private,domain", &allowed];
+        let (state, file) = (text(&state_folder), text(&definition_file));
         Self {
             programs: ["astromeshd.exe", "astromeshctl.exe"],
-            // By their numbers, because their names are translated: the system, administrators, and the account of the service.
             install: vec![
-                words(&[
+                // By their numbers, because their names are translated: the system, administrators, and the account of the service.
+                Step::required(&[
                     "icacls",
-                    &text(&state_folder),
+                    &state,
                     "/inheritance:r",
                     "/grant:r",
                     "*S-1-5-18:(OI)(CI)F",
                     "*S-1-5-32-544:(OI)(CI)F",
                     "*S-1-5-19:(OI)(CI)M",
                 ]),
-                words(&[
-                    "schtasks",
-                    "/create",
-                    "/f",
-                    "/tn",
-                    "Astromesh",
-                    "/xml",
-                    &text(&definition_file),
-                ]),
-                words(&["schtasks", "/run", "/tn", "Astromesh"]),
+                // A task that runs keeps its program.
+                Step::optional(&task(&["/end"])),
+                Step::required(&[task(&["/create", "/f"]), vec!["/xml", &file]].concat()),
+                Step::required(&task(&["/run"])),
+                // Rules with the same name would add up.
+                Step::optional(&rule("delete")),
+                Step::required(&[rule("add"), inbound.to_vec()].concat()),
             ],
             remove: vec![
-                words(&["schtasks", "/end", "/tn", "Astromesh"]),
-                words(&["schtasks", "/delete", "/f", "/tn", "Astromesh"]),
+                // Otherwise it may start again before it is deleted.
+                Step::required(&task(&["/change", "/disable"])),
+                Step::optional(&task(&["/end"])),
+                Step::required(&task(&["/delete", "/f"])),
+                Step::optional(&rule("delete")),
             ],
             program_folder: programs,
             state_folder,
             definition_file,
-            // By default, a task ends after three days and on a battery.
+            // By default, a task ends after three days and on a battery. `RestartOnFailure` is only for a program that cannot be started, so
+            // a trigger starts the node each minute unless it runs. A repetition of the boot trigger would begin only after the next boot.
             definition: format!(
                 r#"<Task version="1.2" xmlns="http://schemas.microsoft.com/windows/2004/02/mit/task">
-  <Triggers><BootTrigger><Enabled>true</Enabled></BootTrigger></Triggers>
+  <Triggers>
+    <BootTrigger><Enabled>true</Enabled></BootTrigger>
+    <TimeTrigger>
+      <Repetition><Interval>PT1M</Interval></Repetition>
+      <StartBoundary>2020-01-01T00:00:00</StartBoundary>
+      <Enabled>true</Enabled>
+    </TimeTrigger>
+  </Triggers>
   <Principals><Principal id="Node"><UserId>S-1-5-19</UserId></Principal></Principals>
   <Settings>
+    <MultipleInstancesPolicy>IgnoreNew</MultipleInstancesPolicy>
     <DisallowStartIfOnBatteries>false</DisallowStartIfOnBatteries>
     <StopIfGoingOnBatteries>false</StopIfGoingOnBatteries>
-    <RestartOnFailure><Interval>PT1M</Interval><Count>999</Count></RestartOnFailure>
     <ExecutionTimeLimit>PT0S</ExecutionTimeLimit>
   </Settings>
   <Actions Context="Node"><Exec><Command>{program}</Command></Exec></Actions>
@@ -174,15 +203,128 @@ impl Plan {
     }
 }
 
-/// Commands without spaces in their words.
-fn commands(lines: &[&str]) -> Vec<Vec<String>> {
-    let words = |line: &&str| line.split(' ').map(str::to_owned).collect();
-    lines.iter().map(words).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::step::{System, run_all};
+    use std::time::Duration;
+
+    /// launchd with a node that needs `stop_time` to end.
+    #[derive(Default)]
+    struct Launchd {
+        now: Duration,
+        stop_time: Duration,
+        is_loaded: bool,
+        /// When the node that was booted out ends.
+        end: Option<Duration>,
+    }
+
+    impl System for Launchd {
+        fn run(&mut self, words: &[String]) -> Result<(), String> {
+            let is_within = |more| self.end.is_some_and(|end| self.now < end + more);
+            let is_ending = is_within(Duration::ZERO);
+            // The label stays taken for a moment.
+            let is_taken = self.is_loaded || is_within(Duration::from_secs(2));
+            match words[1].as_str() {
+                "bootout" if self.is_loaded => {
+                    (self.is_loaded, self.end) = (false, Some(self.now + self.stop_time));
+                }
+                "print" if self.is_loaded || is_ending => {}
+                "bootstrap" if is_taken => return Err("5: Input/output error".to_owned()),
+                "bootstrap" => self.is_loaded = true,
+                _ => return Err("Could not find service".to_owned()),
+            }
+            Ok(())
+        }
+
+        fn sleep(&mut self, time: Duration) {
+            self.now += time;
+        }
+    }
+
+    #[test]
+    fn a_mac_has_a_node_after_each_installation() {
+        let plan = Plan::launchd(service_folder());
+        for seconds in [0, 6, 70] {
+            let mut launchd = Launchd {
+                stop_time: Duration::from_secs(seconds),
+                ..Launchd::default()
+            };
+            for _ in 0..2 {
+                assert_eq!(run_all(&plan.install, &mut launchd), Ok(()), "{seconds}");
+                assert!(launchd.is_loaded);
+            }
+        }
+    }
+
+    /// The task scheduler and the firewall of Windows.
+    #[derive(Debug, Default, PartialEq)]
+    struct Windows {
+        /// The version of the program file, and that of the node that runs.
+        installed: u32,
+        running: Option<u32>,
+        has_task: bool,
+        rules: Vec<String>,
+    }
+
+    impl System for Windows {
+        fn run(&mut self, words: &[String]) -> Result<(), String> {
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
+            match words[..] {
+                ["icacls", ..] => {}
+                ["schtasks", "/create", ..] => self.has_task = true,
+                ["schtasks", ..] if !self.has_task => return Err("no such task".to_owned()),
+                ["schtasks", "/run", ..] => self.running = self.running.or(Some(self.installed)),
+                ["schtasks", "/end", ..] => self.running = None,
+                ["schtasks", "/change", ..] => {}
+                ["schtasks", "/delete", ..] => self.has_task = false,
+                ["netsh", _, _, "add", ..] => self.rules.push(words[6..].join(" ")),
+                ["netsh", _, _, "delete", ..] if !self.rules.is_empty() => self.rules.clear(),
+                _ => return Err("nothing matches".to_owned()),
+            }
+            Ok(())
+        }
+
+        fn sleep(&mut self, _: Duration) {}
+    }
+
+    #[test]
+    fn windows_runs_the_installed_version_behind_one_rule_of_its_firewall() {
+        let plan = Plan::task_scheduler("/p".into(), "/data/node".into());
+        let program = Path::new("/p").join("astromeshd.exe");
+        let rule = format!(
+            "dir=in action=allow profile=private,domain program={}",
+            program.display()
+        );
+        let mut windows = Windows::default();
+        for version in [1, 2] {
+            windows.installed = version;
+            assert_eq!(run_all(&plan.install, &mut windows), Ok(()));
+            assert_eq!(windows.running, Some(version));
+            assert_eq!(windows.rules, [rule.as_str()]);
+        }
+        assert_eq!(run_all(&plan.remove, &mut windows), Ok(()));
+        let without_node = Windows {
+            installed: 2,
+            ..Windows::default()
+        };
+        assert_eq!(windows, without_node);
+    }
+
+    #[test]
+    fn windows_starts_a_node_that_has_ended_within_a_minute() {
+        let task = Plan::task_scheduler("/p".into(), "/data/node".into()).definition;
+        let (_, trigger) = task
+            .split_once("<TimeTrigger>")
+            .expect("one that is active at once");
+        // Without a duration, it repeats for ever.
+        let repetition = "<Repetition><Interval>PT1M</Interval></Repetition>";
+        assert!(trigger.trim_start().starts_with(repetition), "{task}");
+        assert!(
+            task.contains("<MultipleInstancesPolicy>IgnoreNew<"),
+            "{task}"
+        );
+    }
 
     #[test]
     fn each_system_starts_the_copied_program() {
