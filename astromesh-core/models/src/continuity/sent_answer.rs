@@ -163,6 +163,11 @@ impl SentAnswer {
         });
     }
 
+    /// Whether the client has nothing of the model yet.
+    pub(super) fn is_empty(&self) -> bool {
+        self.tokens == 0 && !self.has_call && !self.has_media
+    }
+
     /// Whether the answer is too long to be continued.
     pub(super) fn is_too_long(&self) -> bool {
         self.text.len() + self.thoughts.len() > MAX_TEXT_BYTES

@@ -2,7 +2,7 @@
 //!
 //! An answer is about its own request, unless it says that it is about the account or the server.
 
-mod size;
+pub(crate) mod size;
 
 use crate::fit::history::{Cause, LONGEST, NewPause};
 use crate::request::ModelRequest;

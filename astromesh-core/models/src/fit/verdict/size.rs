@@ -55,6 +55,12 @@ pub(super) fn is_refused(status: StatusCode, text: &str) -> bool {
     }
 }
 
+/// The same for error events of a stream. Some servers, such as LM Studio, send the status 200 before they look at the request.
+pub(crate) fn is_refused_in(events: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(events).to_lowercase();
+    is_refused(StatusCode::BAD_REQUEST, &text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
