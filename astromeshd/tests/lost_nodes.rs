@@ -1,6 +1,7 @@
 //! What clients and operators are told when a node or a server is gone: the reason, broken responses, and lost conversations.
 
 use crate::mock::{KEY, Mock, Step, openai, part, stream};
+use crate::program;
 use crate::support::mock_server::{MockServer, text_response};
 use crate::support::{
     PATIENCE, QUICK, eventually, folder_with_agent, get, kill_and_wait, post, run, settings_with,
@@ -10,7 +11,8 @@ use astromesh_core::api::{RunAnswer, SystemStatus};
 use astromesh_core::http::Answer;
 use astromesh_core::mesh_summary::problems;
 use astromeshd::Daemon;
-use serde_json::json;
+use lab::{DaemonProcess, within};
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -105,13 +107,28 @@ async fn status_problems(node: &Daemon) -> Vec<String> {
 async fn a_node_that_breaks_off_a_response_is_tested_at_once() {
     let models = Mock::with(&["m"]).await;
     models.respond_with(vec![stream(), part("data: {}\n\n"), Step::Await]);
-    let (gateway, folder) = (
-        gateway("gossip_interval: 0.2").await,
-        TempDir::new().unwrap(),
+    let gateway = gateway("gossip_interval: 0.2").await;
+    // A node in this process closes its connections one by one when it is killed, and may answer the health check meanwhile.
+    let port = lab::free_port(&["127.0.0.1"]);
+    let (api, url) = (
+        format!("host: 127.0.0.1, port: {port}"),
+        format!("http://127.0.0.1:{port}"),
     );
-    let providers = openai("p", &models);
-    let worker = start(&folder, "one", &gateway, "gossip_interval: 0.2", &providers).await;
-    wait_for_members(&[&gateway, &worker]).await;
+    let spec = lab::spec("one", &api, "", "gossip_interval: 0.2", &[&gateway.url()]);
+    let spec = format!(
+        "{spec}  providers: [{{name: p, base_url: 'http://{}/v1'}}]\n",
+        models.address
+    );
+    let mut worker = DaemonProcess::start(program(), "one", &url, &spec).await;
+    within(PATIENCE, "the gateway knows the model", async || {
+        let list: Value = get(&gateway, "/v1/models").await.json().unwrap();
+        list["data"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|model| model["id"] == "m")
+    })
+    .await;
 
     let mut connection = TcpStream::connect(gateway.address()).await.unwrap();
     let length = HELLO.len();
@@ -123,10 +140,14 @@ async fn a_node_that_breaks_off_a_response_is_tested_at_once() {
         assert_ne!(connection.read_buf(&mut received).await.unwrap(), 0);
     }
     assert_eq!(status_problems(&gateway).await, [""; 0]);
-    kill_and_wait(worker).await;
+    worker.kill();
+    // If the response has paused for a second, a check may be under way already.
+    let reasons = [
+        "it closed the connection during a response",
+        "it does not answer health checks",
+    ];
     let is_tested = |problem: &String| {
-        problem.starts_with("one ejected for ")
-            && problem.contains("it closed the connection during a response")
+        problem.starts_with("one ejected for ") && reasons.iter().any(|it| problem.contains(it))
     };
     let deadline = Instant::now() + PATIENCE;
     while !status_problems(&gateway).await.iter().any(is_tested) {
