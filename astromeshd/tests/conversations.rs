@@ -231,6 +231,8 @@ async fn a_conversation_survives_crashes_one_after_the_other() {
         .await;
         mesh.kill(&with_copy[0]).await;
     }
+    // On a busy machine, the short timeouts of this mesh may have expired for the survivors, too.
+    wait_for_members(&[&mesh.gateway, &mesh.workers[0], &mesh.workers[1]]).await;
     mesh.ask("s", "2").await;
     assert_eq!(mesh.seen(), ["1", "2"]);
 }

@@ -316,7 +316,8 @@ impl SessionCache {
     async fn copy_again(&self, copies: &SessionCopies) {
         let copy = |(key, session): (SessionKey, Session)| async move {
             let recipients = copies.recipients(&key);
-            if !recipients.is_empty() && recipients != session.copied_to {
+            // Also if there are none: copies may have been lost when the last ones fell silent, so these get them again when they are back.
+            if recipients != session.copied_to {
                 self.change(key.clone(), |session| session.copied_to = recipients);
                 self.copy(&key, &session.turns).await;
             }
