@@ -48,6 +48,7 @@ RULES = [
     ("one request tests a server", MODELS + "fit/history.rs", "pause.until = now + pause.lasts", "()"),
     ("conversations stay", SELECTOR + "conversation.rs", "members.max_by_key(rank)", "LeastConnections.select(request, available, rng)"),
     ("a busy server loses its conversations", SELECTOR + "conversation.rs", "for_each(member) <= limit", "true"),
+    ("conversations of several gateways stay longer", SELECTOR + "conversation.rs", "self.margin", "1"),
 ]
 
 # Added to the copy of maia/src/lib.rs.

@@ -1,6 +1,8 @@
 //! Tests what a client gets if the server of a streamed answer breaks off. The model servers are mocks; `tests/real_model.sh` has real
 //! ones.
 
+mod complete_answers;
+
 use crate::mock::{Mock, ReceivedRequest, Step, answer, end, node, part, settings, stream};
 use crate::support::{
     PATIENCE, QUICK, eventually, folder_with_agent, get, member, open, settings_in,

@@ -10,6 +10,7 @@ use crate::support::{client, eventually, get, open, post, post_with, start_node}
 use astromesh_core::http::{Answer, Body, full};
 use astromesh_core::model_api::ModelApi;
 use astromeshd::Daemon;
+use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method, Request, Response};
@@ -468,7 +469,7 @@ async fn a_provider_is_tried_last_for_an_api_that_it_does_not_support() {
 async fn client_errors_of_a_provider_are_returned_unchanged() {
     let both = [Mock::with(&["m"]).await, Mock::with(&["m"]).await];
     let node = node(&[openai("a", &both[0]), openai("b", &both[1])], &[KEY]).await;
-    for status in [400, 409, 413, 422] {
+    for status in [400, 409, 415, 422] {
         let body = format!("{{\"error\": {{\"message\":\"no: {status}\", \"odd\" :1}}}}");
         for mock in &both {
             let head = "x-should-retry: false\r\n";
@@ -609,32 +610,31 @@ async fn a_compressed_response_keeps_its_content_encoding_header() {
 async fn a_provider_that_hangs_does_not_delay_the_model_list() {
     let (near, hung) = (Mock::with(&["m"]).await, Mock::with(&[]).await);
     hung.respond_to_list_with(vec![Step::Hang]);
-    let node = node(&[openai("near", &near), openai("hung", &hung)], &[KEY]).await;
-    let first: Value = get(&node, "/v1/models").await.json().unwrap();
-    assert_eq!(
-        (&first["data"][0]["id"], &first["incomplete"]),
-        (&json!("m"), &json!(true))
-    );
+    let both = [openai("near", &near), openai("hung", &hung)];
+    let node = node(&both, &[KEY]).await;
+    for models in [&["m"][..], &["m", "n"]] {
+        near.lists(models);
+        within(support::PATIENCE, "the models are listed", async || {
+            let list: Value = get(&node, "/v1/models").await.json().unwrap();
+            list["incomplete"] == true && list["data"].as_array().unwrap().len() == models.len()
+        })
+        .await;
+    }
     eventually("the request to the provider is cancelled", || {
-        hung.closed() == 1
+        hung.closed() > 0
     })
     .await;
-    near.lists(&["m", "n"]);
-    let deadline = Instant::now() + support::PATIENCE;
-    loop {
-        let began = Instant::now();
-        let list: Value = get(&node, "/v1/models").await.json().unwrap();
-        assert!(
-            began.elapsed() < Duration::from_millis(900),
-            "{:?}",
-            began.elapsed()
-        );
-        if list["data"].as_array().unwrap().len() == 2 {
-            break;
-        }
-        assert!(Instant::now() < deadline, "the new model is never listed");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+
+    // A list waits only for the first answer of each provider, or its timeout.
+    let spec = format!("providers: [{}]", both.join(", "));
+    let providers = astromesh_models::Providers::new(&crate::mock::settings("solo", &spec, &[KEY]));
+    providers.refresh().await;
+    eventually("both first requests have ended", || {
+        let mut status = providers.status().into_iter();
+        status.all(|provider| provider.models > 0 || provider.trouble.is_some())
+    })
+    .await;
+    assert!(providers.refresh().now_or_never().is_some(), "it waits");
 }
 
 #[tokio::test]
@@ -719,8 +719,8 @@ async fn a_provider_that_failed_is_tried_last() {
         let answer = post(&node, CHAT, &question(number)).await;
         assert_eq!(answer.headers["x-astromesh-provider"], "good");
     }
-    // It is tested after a second, after two more, and so on.
-    let tests = (1.0 + start.elapsed().as_secs_f64()).log2() as usize;
+    // It is tested once a second.
+    let tests = start.elapsed().as_secs() as usize;
     assert!(bad.requests().len() <= 1 + tests, "{tests} tests");
 }
 

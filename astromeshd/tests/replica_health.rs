@@ -171,7 +171,7 @@ async fn a_node_with_a_failing_agent_still_runs_its_other_agents() {
 
 #[tokio::test]
 async fn a_model_server_that_refuses_each_request_is_ejected_and_named() {
-    for code in [400, 403, 413, 422] {
+    for code in [400, 403, 415, 422] {
         let (good, bad) = (model_server(200).await, model_server(code).await);
         // The key of the conversation decides between idle servers, so each name is tried.
         let mut troubles = Vec::new();

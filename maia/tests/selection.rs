@@ -701,3 +701,22 @@ fn a_conversation_begins_at_the_least_busy_member_and_stays_there() {
         "it is much busier than the others"
     );
 }
+
+#[test]
+fn a_shared_conversation_leaves_its_member_only_under_a_much_higher_load() {
+    let candidates = alive(&["ana", "bob"]);
+    let choose = || {
+        let request = RequestInfo {
+            affinity_key: Some("key"),
+        };
+        let available = candidates.available(|_| true);
+        let chosen = Conversation::shared().select(&request, &available, &mut Rng::from_seed(1));
+        chosen.expect("there are some").id().clone()
+    };
+    let home = choose();
+    let begin = |_| load(&candidates, home.as_str()).begin();
+    let _five: Vec<_> = (0..5).map(begin).collect();
+    assert_eq!(choose(), home);
+    let _sixth = begin(5);
+    assert_ne!(choose(), home);
+}
