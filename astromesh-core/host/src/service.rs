@@ -62,7 +62,7 @@ pub fn install() -> Result<Installation, ServiceError> {
         Some(folder) => copy_own_files(&folder, &plan.state_folder)?,
         None => plan.state_folder.join("runtime.yaml").exists(),
     };
-    run_all(&plan.install, &mut ThisSystem)?;
+    run_all(&plan.install, &mut ThisSystem).map_err(ServiceError)?;
     Ok(Installation {
         has_mesh,
         status_command: plan.status,
@@ -84,7 +84,7 @@ fn write_program(file: &Path, text: &str) -> Result<(), ServiceError> {
 /// If the service manager fails, or a file cannot be removed.
 pub fn remove() -> Result<PathBuf, ServiceError> {
     let plan = Plan::for_this_system();
-    run_all(&plan.remove, &mut ThisSystem)?;
+    run_all(&plan.remove, &mut ThisSystem).map_err(ServiceError)?;
     if !plan.is_packaged() {
         let sleep_files = plan.sleep_files.iter().map(|(file, _)| Path::new(file));
         for file in [plan.definition_file.as_path()]

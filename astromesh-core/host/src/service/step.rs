@@ -1,6 +1,5 @@
 //! The commands of a service manager, and what their failure means.
 
-use super::ServiceError;
 use std::process::Command;
 use std::time::Duration;
 
@@ -98,10 +97,10 @@ impl Step {
     }
 }
 
-/// Runs the steps in their order, until one fails.
-pub(super) fn run_all(steps: &[Step], system: &mut impl System) -> Result<(), ServiceError> {
+/// Runs the steps in their order, until one fails. The error names its command.
+pub(super) fn run_all(steps: &[Step], system: &mut impl System) -> Result<(), String> {
     steps.iter().try_for_each(|step| {
-        let failed = |why| ServiceError(format!("{}: {why}", step.words.join(" ")));
+        let failed = |why| format!("{}: {why}", step.words.join(" "));
         step.run(system).map_err(failed)
     })
 }

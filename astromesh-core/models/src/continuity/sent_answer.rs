@@ -3,6 +3,7 @@
 //! The client sees one answer: one id, one text, and the usage of an unbroken one.
 
 mod follow;
+mod items;
 mod messages;
 mod responses;
 
@@ -14,9 +15,8 @@ use astromesh_core::event_splitter::SplitEvents;
 use astromesh_core::model_api::ModelApi;
 use hyper::StatusCode;
 use hyper::body::Bytes;
+use items::Items;
 use memchr::memmem;
-use messages::Blocks;
-use responses::Items;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -66,6 +66,15 @@ pub(super) struct SentAnswer {
     seam: Option<Seam>,
     blocks: Blocks,
     items: Items,
+}
+
+/// The blocks of Messages that the client has.
+#[derive(Debug, Default)]
+struct Blocks {
+    /// How many have begun.
+    count: u64,
+    /// The type of the last one, until it stops.
+    open: Option<Value>,
 }
 
 /// The last place at which another server took over.

@@ -4,15 +4,6 @@
 use super::SentAnswer;
 use serde_json::{Value, json};
 
-/// The blocks that the client has.
-#[derive(Debug, Default)]
-pub(super) struct Blocks {
-    /// How many have begun.
-    count: u64,
-    /// The type of the last one, until it stops.
-    open: Option<Value>,
-}
-
 impl SentAnswer {
     /// The event that stops the block of the earlier server, if `next` begins the rest with a block of another type.
     pub(super) fn end_of_open_block(&mut self, next: &Value) -> Option<Value> {

@@ -2,112 +2,8 @@
 //! client has. Other items, such as calls of tools, get the next indices.
 
 use super::SentAnswer;
-use serde_json::{Map, Value};
-use std::collections::BTreeSet;
-
-/// The fields that say to which item and part an event belongs.
-const PLACE: [&str; 3] = ["item_id", "output_index", "content_index"];
-
-/// The events that begin or end something. A client gets each one once for its subject.
-const MILESTONES: [&str; 11] = [
-    "response.created",
-    "response.in_progress",
-    "response.output_item.added",
-    "response.output_item.done",
-    "response.content_part.added",
-    "response.content_part.done",
-    "response.output_text.done",
-    "response.reasoning_text.done",
-    "response.reasoning_summary_part.added",
-    "response.reasoning_summary_part.done",
-    "response.reasoning_summary_text.done",
-];
-
-/// What an event is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Subject {
-    Response,
-    Text,
-    Thoughts,
-    OtherItem,
-}
-
-/// The items that the client has.
-#[derive(Debug, Default)]
-pub(super) struct Items {
-    /// How many have begun.
-    count: u64,
-    /// The [`PLACE`] of the message, and that of the reasoning.
-    text: Map<String, Value>,
-    thoughts: Map<String, Value>,
-    /// The reasoning, if it is done.
-    reasoning: Option<Value>,
-    milestones: BTreeSet<(Subject, &'static str)>,
-    /// Those that earlier servers have sent.
-    earlier: BTreeSet<(Subject, &'static str)>,
-    /// The number of the last event.
-    number: Option<u64>,
-}
-
-impl Subject {
-    fn of(event: &Value, kind: &str) -> Self {
-        let item = event["item"]["type"].as_str();
-        let name = item.or(event["part"]["type"].as_str());
-        match name.unwrap_or(kind.trim_start_matches("response.")) {
-            _ if event["response"].is_object() => Self::Response,
-            name if name == "message" || name.starts_with("output_text") => Self::Text,
-            name if name == "summary_text" || name.starts_with("reasoning") => Self::Thoughts,
-            _ => Self::OtherItem,
-        }
-    }
-}
-
-impl Items {
-    /// Another server continues the answer.
-    pub(super) fn begin_rest(&mut self) {
-        self.earlier.clone_from(&self.milestones);
-    }
-
-    /// The `sequence_number` of the next event.
-    pub(super) fn next_number(&self) -> u64 {
-        self.number.map_or(0, |number| number.saturating_add(1))
-    }
-
-    /// Whether an earlier server has sent this event, or has finished the reasoning that it belongs to.
-    fn is_repeated(&self, subject: Subject, kind: &str) -> bool {
-        let has = |kind: &str| self.earlier.iter().any(|it| *it == (subject, kind));
-        has(kind) || subject == Subject::Thoughts && has("response.output_item.done")
-    }
-
-    /// Gives an event the place that its item has for the client. `shift` is that of the seam, if the event is of the rest.
-    fn place(&mut self, event: &mut Value, subject: Subject, shift: Option<&mut Option<u64>>) {
-        let mut unknown = Map::new();
-        let place = match subject {
-            Subject::Text => &mut self.text,
-            Subject::Thoughts => &mut self.thoughts,
-            Subject::Response | Subject::OtherItem => &mut unknown,
-        };
-        if let Some(mut index) = event["output_index"].as_u64()
-            && !place.contains_key("output_index")
-        {
-            if let Some(shift) = shift {
-                let shift = shift.get_or_insert(self.count.saturating_sub(index));
-                index = index.saturating_add(*shift);
-                event["output_index"] = index.into();
-            }
-            self.count = self.count.max(index.saturating_add(1));
-        }
-        let mut keep = |name: &str, value: Option<&mut Value>| {
-            if let Some(value) = value {
-                value.clone_from(place.entry(name).or_insert_with(|| value.clone()));
-            }
-        };
-        keep("item_id", event.pointer_mut("/item/id"));
-        for name in PLACE {
-            keep(name, event.get_mut(name));
-        }
-    }
-}
+use super::items::Subject;
+use serde_json::Value;
 
 impl SentAnswer {
     /// Follows an event. Returns whether the client gets it.
@@ -127,10 +23,7 @@ impl SentAnswer {
         if self.items.is_repeated(subject, &kind) {
             return false;
         }
-        let milestone = MILESTONES.into_iter().find(|milestone| *milestone == kind);
-        if let Some(milestone) = milestone.filter(|_| subject != Subject::OtherItem) {
-            self.items.milestones.insert((subject, milestone));
-        }
+        self.items.record(subject, &kind);
         if let Some(response) = event.get_mut("response") {
             self.identify(response, &["id", "created_at", "model"]);
             self.count(response.get_mut("usage"), "input_tokens", "output_tokens");
