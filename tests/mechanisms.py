@@ -85,6 +85,8 @@ MECHANISMS = [
      "leases", "a_term_rises_after_a_leader_whose_clock_was_ahead"),
     ("stale records", "merge/staleness.rs", "is_stale", "return false;",
      "ghosts", "a_member_that_dies_in_a_deployment_is_gone_within_both_timeouts"),
+    ("missed rounds", "local_member.rs", "skip_rounds", "return;",
+     "ghosts", "a_node_that_was_away_passes_no_dead_member_on_to_a_new_one"),
     ("limits of a failure detector", "failure_detector/policy.rs", "limited", "return self;",
      "failure_detector", "a_patient_detector_keeps_no_member_beyond_the_dead_timeout"),
     ("refused connections", "failure_detector/probe.rs", "connection_refused", "return;",
