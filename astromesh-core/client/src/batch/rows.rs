@@ -63,7 +63,7 @@ impl<'a> Rows<'a> {
             let (cell, after) = split_quoted(text).ok_or_else(|| self.open_quote())?;
             let after = after.trim_start_matches(' ');
             if after.chars().next().is_none_or(ends_cell) {
-                self.line += cell.matches('\n').count();
+                self.line += line_breaks(cell);
                 self.rest = after;
                 return Ok(if cell.contains('"') {
                     cell.replace("\"\"", "\"").into()
@@ -90,6 +90,11 @@ impl<'a> Rows<'a> {
     }
 }
 
+/// A carriage return alone also ends a line, as in the files that Excel saves as "CSV (Macintosh)".
+fn line_breaks(text: &str) -> usize {
+    text.matches(['\r', '\n']).count() - text.matches("\r\n").count()
+}
+
 /// Splits a text at its first quotation mark that is not doubled.
 fn split_quoted(text: &str) -> Option<(&str, &str)> {
     let mut end = 0;
@@ -108,7 +113,7 @@ impl<'a> Iterator for Rows<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let text = self.rest.trim_start_matches(['\r', '\n']);
         let skipped = &self.rest[..self.rest.len() - text.len()];
-        self.line += skipped.matches('\n').count();
+        self.line += line_breaks(skipped);
         self.rest = text;
         if text.is_empty() {
             return None;

@@ -247,6 +247,7 @@ mod tests {
             ("n\tm\n\"Best\" of 5\" disks\t1", &["\"Best\" of 5\" disks"]),
             ("n,m\na,1,,\nb", &["a", "b"]),
             ("n;m\ra;1\rb;2\r", &["a", "b"]),
+            ("Stock\r\rn\ra\rb\r", &["a", "b"]),
             ("N\n\nid,n\n1,a\n2,b", &["a", "b"]),
             ("N\nid;n\n1;a\n2;b", &["a", "b"]),
             ("N,,\n,,\nid,n,m\n1,a,2", &["a"]),
@@ -338,6 +339,7 @@ mod tests {
                 "{n}",
                 "line 4 has 3 cells",
             ),
+            (b"n,m\ra,1\rb,2,3", None, "{n}", "line 3 has 3 cells"),
             (b"n,n\na,b", None, "{n}", "several columns"),
             (b"n\nn,m\na", None, "{n}", "line 1 or line 2"),
         ] {
