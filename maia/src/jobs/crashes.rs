@@ -14,9 +14,10 @@
 //! it answers again.
 
 use super::Jobs;
-use super::io::{Attempts, Crash, KeeperId, ListId, Output};
+use super::io::Output;
 use super::list::List;
 use super::results::RunId;
+use super::state::{Attempts, Crash, KeeperId, ListId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -3,11 +3,12 @@
 //! Each update acknowledges the last one that its sender has received for that batch, and has only the changes since the last one that
 //! its receiver has acknowledged. So a lost message needs no special case: the next update includes it.
 
-use super::io::{KeeperId, ListId, ListState, Output, Storage};
+use super::io::Output;
 use super::list::List;
 use super::message::{Message, Replica, Sync, Update};
 use super::peer::{PeerStatus, Remote, SILENCE};
 use super::placement::ABSENCE_TIMEOUT;
+use super::state::{KeeperId, ListId, ListState, Storage};
 use super::{Jobs, MAX_LISTS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! This machine's replica of one batch, with a log of its last changes.
 
-use super::io::{Crash, End, KeeperId, ListState, Terms};
 use super::message::Replica;
 use super::results::{ResultId, Results};
+use super::state::{Crash, End, KeeperId, ListState, Terms};
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

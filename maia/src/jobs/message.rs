@@ -2,8 +2,8 @@
 //!
 //! The first release sends whole states in [`Message::lists`], and ignores [`Message::sync`]. Later releases use only `sync` with each other.
 
-use super::io::{Crash, ListId, ListState, Storage};
 use super::results::{ResultId, RunId};
+use super::state::{Crash, ListId, ListState, Storage};
 use crate::time::UnixTime;
 use std::collections::BTreeSet;
 

@@ -9,11 +9,11 @@
 //! - A machine removes only its own replica, and only when three machines before it in the order have all of it. The order is the same
 //!   everywhere, so machines with different member lists make too many replicas, but never too few.
 
-use super::io::{End, KeeperId, ListId, Storage, Terms};
 use super::list::List;
+use super::machines::{Abilities, Machines};
+use super::state::{End, KeeperId, ListId, Storage, Terms};
 use super::{Jobs, MAX_LISTS};
 use crate::rng::Rng;
-use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -25,39 +25,6 @@ const MIN_PRESENT: usize = 2;
 
 /// After this time, other machines get the replicas of an absent machine. Restarts are shorter.
 pub(super) const ABSENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-
-/// The machines on which replicas can be placed.
-#[derive(Debug, Default)]
-pub(super) struct Machines {
-    /// The other machines in the member list.
-    pub(super) members: BTreeSet<KeeperId>,
-    /// The machines that answer and accept replicas, which may include this one.
-    present: BTreeMap<KeeperId, Abilities>,
-    /// The machines that were present within [`ABSENCE_TIMEOUT`], and until when.
-    absent: BTreeMap<KeeperId, Instant>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Abilities {
-    runs_requests: bool,
-    /// Whether it stores batches for which it was not chosen at first.
-    takes_over: bool,
-}
-
-impl Machines {
-    pub(super) fn is_present(&self, machine: KeeperId) -> bool {
-        self.present.contains_key(&machine)
-    }
-
-    pub(super) fn forget(&mut self, machine: KeeperId) {
-        self.present.remove(&machine);
-    }
-
-    /// Whether no machine but `me` is present.
-    pub(super) fn is_last(&self, me: KeeperId) -> bool {
-        self.present.keys().all(|machine| *machine == me)
-    }
-}
 
 impl Terms {
     /// The position of a machine in the order of a batch. Batches that began on the same machines have the same order of all others, so a

@@ -8,10 +8,11 @@
 
 use super::Jobs;
 use super::crashes::Verdict;
-use super::io::{KeeperId, ListId, Output};
+use super::io::Output;
 use super::list::{Claim, List};
 use super::peer::SILENCE;
 use super::results::next_line;
+use super::state::{KeeperId, ListId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
