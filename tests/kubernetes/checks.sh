@@ -19,6 +19,7 @@ CHECKS_OF_BOTH=(
     nothing_is_lost_while_the_mesh_changes
     requests_on_idle_connections_are_not_rejected
     background_requests_are_answered
+    a_batch_outlasts_all_pods
     a_mesh_with_a_key_admits_only_tokens
     meshes_of_two_namespaces_stay_apart
 )
@@ -115,6 +116,16 @@ background_requests_are_answered() {
     response=$(client request /v1/agents/echo/run --body '{"query": "later", "background": true}')
     expect "$response" '200 '
     eventually prints '"answer":"later"' client request "/v1/runs/$(jq -r .id <<<"${response#* }")"
+}
+
+# Each new pod begins with an empty folder.
+a_batch_outlasts_all_pods() {
+    need_mesh
+    local script=(kubectl --namespace apps exec client -- /usr/bin/python3 /scripts/batch_survives.py --timeout "$TIMEOUT")
+    local url=http://maia.$namespace:8000 batch
+    batch=$("${script[@]}" submit "$url")
+    restart_mesh
+    "${script[@]}" verify "$url" "$batch"
 }
 
 a_mesh_with_a_key_admits_only_tokens() {
