@@ -27,6 +27,8 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 DAEMON = pathlib.Path(os.environ.get("BIN", ROOT / "target/release")).resolve() / "astromeshd"
 LINES = int(os.environ.get("LINES", "10000"))
 ANSWER_SECONDS = 0.3
+# The last release cannot pass on the answers of a server that indents its JSON.
+INDENT = None if "OLD_BIN" in os.environ else 2
 PLACES = 4  # of each model server
 PREFIX, SUBNET = f"ab{os.getpid()}", f"10.{os.getpid() % 200 + 20}.7"
 WIRE = f"{PREFIX}w"
@@ -67,7 +69,7 @@ class Exchange(http.server.BaseHTTPRequestHandler):
         self.answer({"id": "c", "object": "chat.completion", "created": 1, "model": "m", "choices": [choice], "usage": usage})
 
     def answer(self, value):
-        body = json.dumps(value, indent=2).encode()
+        body = json.dumps(value, indent=INDENT).encode()
         self.send_response(200)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
