@@ -65,12 +65,16 @@ async fn a_full_volume_rejects_files_with_the_reason() {
     let home = TempDir::new().unwrap();
     let mut command = program();
     command.env("HOME", home.path());
-    // 16 MiB stay free.
-    let mount = r#"mount -t tmpfs -o size=16484k volume "$HOME" && exec "$@""#;
+    // 16 MiB stay free, which leaves 256 KiB for uploads and the node's own files.
+    let mount = r#"mount -t tmpfs -o size=16640k volume "$HOME" && exec "$@""#;
     let command = wrap(&["unshare", "--mount", "sh", "-c", mount, "sh"], &command);
     let node = start(command, "").await;
 
-    assert_eq!(upload(&node, 40_000).await.0, 200);
+    let (status, body) = upload(&node, 40_000).await;
+    assert_eq!(status, 200, "{body}");
+    for _ in 0..5 {
+        upload(&node, 40_000).await;
+    }
     let (status, body) = upload(&node, 40_000).await;
     assert!(
         status == 507 && body.contains("give the node a larger volume"),

@@ -166,7 +166,12 @@ pub(crate) fn node_that_ran(answer: &Answer) -> String {
 pub(crate) async fn kill_and_wait(daemon: Daemon) {
     let port = daemon.address().port();
     daemon.kill().await;
-    eventually("the connections are closed", || !is_connected_to(port)).await;
+    // Reading the table of connections can take long, and the other nodes of the test answer on this thread.
+    lab::within(PATIENCE, "the connections are closed", async || {
+        let is_connected = tokio::task::spawn_blocking(move || is_connected_to(port));
+        !is_connected.await.unwrap()
+    })
+    .await;
 }
 
 /// Whether a process on this machine has an established connection to that port.
