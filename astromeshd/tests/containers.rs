@@ -70,12 +70,14 @@ async fn a_full_volume_rejects_files_with_the_reason() {
     let command = wrap(&["unshare", "--mount", "sh", "-c", mount, "sh"], &command);
     let node = start(command, "").await;
 
-    let (status, body) = upload(&node, 40_000).await;
-    assert_eq!(status, 200, "{body}");
-    for _ in 0..5 {
-        upload(&node, 40_000).await;
-    }
-    let (status, body) = upload(&node, 40_000).await;
+    let mut accepted = 0;
+    let (status, body) = loop {
+        match upload(&node, 40_000).await {
+            (200, _) => accepted += 1,
+            rejection => break rejection,
+        }
+    };
+    assert!((1..=6).contains(&accepted), "{accepted} files: {body}");
     assert!(
         status == 507 && body.contains("give the node a larger volume"),
         "{body}"
