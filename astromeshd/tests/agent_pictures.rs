@@ -126,7 +126,9 @@ async fn a_chat_with_many_photos_goes_on_without_the_oldest() {
         assert_eq!(status, 200, "{agent}: {body}");
     }
     for server in [&node.model, &node.web] {
-        let request = server.requests().pop().unwrap();
+        // The server of an agent also gets health checks.
+        let mut requests = server.requests().into_iter();
+        let request = requests.rfind(|it| it.method == "POST").unwrap();
         assert_eq!(pictures(&request), 2);
         assert!(request.body.contains("left out"));
     }
