@@ -1,4 +1,4 @@
-//! An answer is complete or an error, and counts as what it was. A request that one server refuses goes to another one that takes it.
+//! An answer is complete or ends with an error, and the metrics say which. A request that one server refuses goes to the next server.
 
 use super::{ask, beginning, hear_two, in_order, provider, read, rest};
 use crate::mock::{Mock, Step, answer, end, node, node_with, part, stream};

@@ -260,7 +260,7 @@ mod tests {
     /// The task scheduler and the firewall of Windows.
     #[derive(Debug, Default, PartialEq)]
     struct Windows {
-        /// The version of the program file, and that of the node that runs.
+        /// The version of the installed program, and the version of the running node.
         installed: u32,
         running: Option<u32>,
         has_task: bool,

@@ -1,7 +1,7 @@
 //! Estimates the tokens of a stream that ended before its server reported them, for example because the client hung up.
 //!
-//! Servers send an event for each token, and these events have nearly the same length. So the length of the stream and that of its last
-//! events give their number, and the events between need not be read.
+//! Servers send an event for each token, and these events have nearly the same length. So the length of the stream, divided by the length
+//! of its last events, gives their number, and the events between need not be read.
 
 /// Each event with a token has one of these fields, in every API. The first one that occurs counts: a chat has the first two.
 const FIELDS: [&[u8]; 3] = [b"\"delta\":", b"\"choices\":", b"\"done\":"];

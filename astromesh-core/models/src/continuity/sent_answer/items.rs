@@ -35,13 +35,13 @@ pub(super) enum Subject {
 pub(super) struct Items {
     /// How many have begun.
     count: u64,
-    /// The [`PLACE`] of the message, and that of the reasoning.
+    /// The [`PLACE`] of the message and of the reasoning.
     pub(super) text: Map<String, Value>,
     pub(super) thoughts: Map<String, Value>,
     /// The reasoning, if it is done.
     pub(super) reasoning: Option<Value>,
     milestones: BTreeSet<(Subject, &'static str)>,
-    /// Those that earlier servers have sent.
+    /// The milestones that earlier servers have sent.
     earlier: BTreeSet<(Subject, &'static str)>,
     /// The number of the last event.
     pub(super) number: Option<u64>,
@@ -85,7 +85,7 @@ impl Items {
         }
     }
 
-    /// Gives an event the place that its item has for the client. `shift` is that of the seam, if the event is of the rest.
+    /// Gives an event the position that its item has for the client. `shift` is the offset for events that follow a failover.
     pub(super) fn place(
         &mut self,
         event: &mut Value,

@@ -1,5 +1,5 @@
-//! Follows an answer of OpenAI's Responses, which is a list of items. The message and the reasoning of the rest continue those that the
-//! client has. Other items, such as calls of tools, get the next indices.
+//! Follows an answer of OpenAI's Responses, which is a list of items. After a failover, the new message and reasoning continue the
+//! items that the client already has. Other items, such as tool calls, get the next indices.
 
 use super::SentAnswer;
 use super::items::Subject;
