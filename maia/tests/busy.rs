@@ -3,10 +3,10 @@
 use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use maia::tokio::{Mesh, identity};
-use maia::{Command, Config, Event, Url};
+use maia::{Command, Config, Event, Handle, Instant, Url};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -41,45 +41,72 @@ async fn wait_until(holds: impl Fn() -> bool) {
     timeout(TIMEOUT, wait).await.expect("in time");
 }
 
-/// Both members share the only thread of the test, as tasks do in a container with one processor.
-#[tokio::test]
+/// When `node` received the last heartbeat of the other member.
+fn last_heartbeat(node: &Handle) -> Option<Instant> {
+    let view = node.view();
+    let other = view.members.iter().find(|member| !member.is_local);
+    other.map(|member| member.heard)
+}
+
+/// Blocks the thread for longer than the 5 s after which another member takes a job over. Returns whether each of the two `nodes` has
+/// received a heartbeat that late, before the thread is free again.
 #[expect(clippy::disallowed_methods, reason = "the job occupies its thread")]
+fn occupy_thread(nodes: &[Handle]) -> bool {
+    const BUSY: Duration = Duration::from_secs(7);
+    const PAUSE: Duration = Duration::from_millis(10);
+    let before: Vec<_> = nodes.iter().map(last_heartbeat).collect();
+    let is_late = |(node, before): (&Handle, &Option<Instant>)| {
+        let times = last_heartbeat(node).zip(*before);
+        times.is_some_and(|(last, before)| last.since(before) >= BUSY)
+    };
+    std::thread::sleep(BUSY);
+    (0..TIMEOUT.as_millis() / PAUSE.as_millis()).any(|_| {
+        std::thread::sleep(PAUSE);
+        nodes.iter().zip(&before).all(is_late)
+    })
+}
+
+/// Both members share the only thread of the test, as tasks do in a container with one processor.
+///
+/// The job itself looks for heartbeats. What the test sees afterwards depends on the order in which the blocked tasks continue: a protocol
+/// that was blocked, too, may publish a new view and finish the job before the other member takes it over.
+#[tokio::test]
 async fn a_job_that_occupies_the_only_thread_runs_once_and_its_member_stays_alive() {
     let folder = std::env::temp_dir().join(format!("maia-busy-{}", std::process::id()));
-    let runs = Arc::new(AtomicUsize::new(0));
-    let (mut members, mut seed) = (Vec::new(), None);
+    let (mut meshes, mut seed) = (Vec::new(), None);
     for name in ["ana", "bob"] {
         let (mesh, listener) = start(name, seed.as_ref()).await;
         seed = Some(mesh.me().url().clone());
         tokio::spawn(mesh.serve(listener));
-        let runs = Arc::clone(&runs);
-        let jobs = mesh.jobs("reports", folder.join(name), move |job| {
+        meshes.push(mesh);
+    }
+    let runs = Arc::new(AtomicUsize::new(0));
+    let has_heartbeats = Arc::new(AtomicBool::new(false));
+    let mut queues = Vec::new();
+    for mesh in &meshes {
+        let nodes: Vec<_> = meshes.iter().map(|mesh| mesh.node().clone()).collect();
+        let (runs, has_heartbeats) = (Arc::clone(&runs), Arc::clone(&has_heartbeats));
+        let folder = folder.join(mesh.me().name().as_str());
+        let jobs = mesh.jobs("reports", folder, move |job| {
             runs.fetch_add(1, Ordering::Relaxed);
-            // Longer than the 5 s after which another member takes a job over.
-            std::thread::sleep(Duration::from_secs(7));
+            has_heartbeats.store(occupy_thread(&nodes), Ordering::Relaxed);
             async { job }
         });
-        members.push((jobs.await.expect("a folder"), mesh));
+        queues.push(jobs.await.expect("a folder"));
     }
-    let (jobs, mesh) = &members[0];
     let has_jobs = |member: &&maia::Member| member.metadata().get("jobs:reports").is_some();
-    wait_until(|| {
-        members
-            .iter()
-            .all(|(_, it)| it.members().iter().filter(has_jobs).count() == 2)
-    })
-    .await;
-    let id = jobs.add("report").await.expect("it is stored");
+    let sees_both = |mesh: &Mesh| mesh.members().iter().filter(has_jobs).count() == 2;
+    wait_until(|| meshes.iter().all(sees_both)).await;
+    let id = queues[0].add("report").await.expect("it is stored");
     wait_until(|| runs.load(Ordering::Relaxed) > 0).await;
-    let view = mesh.node().view();
-    let result = timeout(TIMEOUT, jobs.result(&id)).await.expect("in time");
-    assert_eq!(result.expect("it is done"), b"report");
-    assert_eq!(runs.load(Ordering::Relaxed), 1);
     assert!(
-        view.published.since_start() > Duration::from_secs(6),
-        "the node has run meanwhile"
+        has_heartbeats.load(Ordering::Relaxed),
+        "no heartbeats arrive while the job occupies the thread"
     );
-    assert_eq!(mesh.members().len(), 2);
+    let result = timeout(TIMEOUT, queues[0].result(&id)).await;
+    assert_eq!(result.expect("in time").expect("it is done"), b"report");
+    assert_eq!(runs.load(Ordering::Relaxed), 1);
+    assert_eq!(meshes[0].members().len(), 2);
     std::fs::remove_dir_all(folder).expect("a folder");
 }
 
