@@ -6,6 +6,7 @@ use crate::support::model_servers::ModelServer;
 use crate::support::{
     PATIENCE, QUICK, eventually, get, kill_and_wait, post, post_with, wait_for_members,
 };
+use astromesh_core::api::{self, ServerList};
 use astromesh_core::http::Answer;
 use astromesh_core::session_owner::hmac_digits;
 use astromeshd::Daemon;
@@ -17,12 +18,20 @@ use tokio::net::TcpListener;
 
 const CHAT: &str = "/v1/chat/completions";
 
-/// Starts a node with short mesh timeouts and these providers.
+/// Mesh settings with short intervals, and with timeouts that a busy machine does not reach. A suspect member would change the routing.
+const STEADY: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 120, dead_timeout: 240, stable_after: 1";
+
+/// Starts a node with these providers, in a mesh that suspects no member.
 async fn member(name: &str, seeds: &[&Daemon], providers: &[String]) -> Daemon {
+    member_with(STEADY, name, seeds, providers).await
+}
+
+/// Like `member`, with these `times` for the mesh.
+async fn member_with(times: &str, name: &str, seeds: &[&Daemon], providers: &[String]) -> Daemon {
     let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
     let serves = !providers.is_empty();
     let spec = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: [{}]}}\nservices: {{inference: {serves}}}\ndefaults: {{echo: false}}\nproviders: [{}]",
+        "mesh: {{enabled: true, {times}, seeds: [{}]}}\nservices: {{inference: {serves}}}\ndefaults: {{echo: false}}\nproviders: [{}]",
         seeds.join(", "),
         providers.join(", ")
     );
@@ -45,6 +54,36 @@ async fn model_ids(node: &Daemon) -> Vec<String> {
     let models = list["data"].as_array().unwrap().iter();
     let ids = models.map(|model| model["id"].as_str().unwrap().to_owned());
     ids.filter(|id| !id.starts_with("agent/")).collect()
+}
+
+/// Waits until `node` knows `count` healthy model servers for which `holds` is true. A member is known before its servers are, and on a
+/// busy machine its first list may lack their models.
+async fn wait_for_servers(node: &Daemon, count: usize, holds: impl Fn(&api::ModelServer) -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let list: ServerList = get(node, "/v1/mesh/servers").await.json().unwrap();
+        let servers = list.nodes.iter().flat_map(|node| &node.models);
+        let servers = servers.filter(|server| server.trouble.is_none() && holds(server));
+        if servers.count() == count {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{}: {list:?}", node.name());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+fn has_model(id: &str) -> impl Fn(&api::ModelServer) -> bool {
+    move |server| server.models.iter().any(|model| model.id == id)
+}
+
+/// Waits until no node counts a request as in flight. A client has its response before the nodes do that, and gossip reports it later still.
+async fn wait_until_idle(nodes: &[&Daemon]) {
+    let is_idle = |node: &&Daemon| {
+        let view = node.view().unwrap();
+        let mut loads = view.members.iter().map(|member| member.load);
+        node.in_flight() == 0 && loads.all(|load| load.active_requests() == 0)
+    };
+    eventually("all nodes are idle", || nodes.iter().all(is_idle)).await;
 }
 
 #[tokio::test]
@@ -95,7 +134,7 @@ async fn a_model_of_another_node_is_found_without_its_tag() {
     let model = "model: {primary: {provider: ollama, model: llama3.2}}";
     let folder = support::folder_with_agent("helper", model);
     let spec = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: ['{}']}}\nservices: {{inference: false}}",
+        "mesh: {{enabled: true, {STEADY}, seeds: ['{}']}}\nservices: {{inference: false}}",
         gateway.url()
     );
     let settings = support::settings_in(&folder, "worker", &spec);
@@ -160,6 +199,7 @@ async fn a_model_request_is_retried_on_another_node_if_a_provider_fails() {
     let one = member("one", &[&gateway], &[openai("p", &first)]).await;
     let two = member("two", &[&gateway], &[openai("p", &second)]).await;
     wait_for_members(&[&gateway, &one, &two]).await;
+    wait_for_servers(&gateway, 2, has_model("m")).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
     first.respond_with(vec![answer(
         404,
@@ -207,6 +247,7 @@ async fn a_request_that_breaks_its_servers_breaks_at_most_two() {
     }
     let all: Vec<&Daemon> = nodes.iter().chain([&gateway]).collect();
     wait_for_members(&all).await;
+    wait_for_servers(&gateway, 4, has_model("m")).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
     let answer = ask(&gateway, "m").await;
     assert_eq!(answer.status, 502, "{}", answer.detail());
@@ -236,10 +277,12 @@ async fn a_model_added_later_is_found() {
 #[tokio::test]
 async fn a_model_whose_only_node_was_killed_returns_503_instead_of_404() {
     let (red, blue) = (provider_of(&["red"]).await, provider_of(&["blue"]).await);
-    let gateway = member("gateway", &[], &[]).await;
-    let one = member("one", &[&gateway], &[openai("p", &red)]).await;
-    let two = member("two", &[&gateway], &[openai("p", &blue)]).await;
+    let gateway = member_with(QUICK, "gateway", &[], &[]).await;
+    let one = member_with(QUICK, "one", &[&gateway], &[openai("p", &red)]).await;
+    let two = member_with(QUICK, "two", &[&gateway], &[openai("p", &blue)]).await;
     wait_for_members(&[&gateway, &one, &two]).await;
+    wait_for_servers(&gateway, 1, has_model("red")).await;
+    wait_for_servers(&gateway, 1, has_model("blue")).await;
     assert_eq!(model_ids(&gateway).await, ["blue", "red"]);
     kill_and_wait(one).await;
     assert_eq!(ask(&gateway, "red").await.status, 503);
@@ -295,6 +338,7 @@ async fn a_node_whose_provider_is_rate_limited_is_tried_last() {
     let one = member("one", &[&gateway], &[openai("p", &limited)]).await;
     let two = member("two", &[&gateway], &[openai("p", &free)]).await;
     wait_for_members(&[&gateway, &one, &two]).await;
+    wait_for_servers(&gateway, 2, has_model("m")).await;
     let mut retries = 0;
     for _ in 0..20 {
         let answer = ask(&gateway, "m").await;
@@ -320,6 +364,7 @@ async fn a_request_goes_to_a_node_that_supports_its_api() {
     let one = member("one", &[&gateway], &[only("chat/completions", &chats)]).await;
     let two = member("two", &[&gateway], &[only("embeddings", &embeds)]).await;
     wait_for_members(&[&gateway, &one, &two]).await;
+    wait_for_servers(&gateway, 2, has_model("m")).await;
     let body = r#"{"model":"m","input":"hello"}"#;
     for _ in 0..5 {
         let answer = post(&gateway, "/v1/embeddings", body).await;
@@ -343,6 +388,7 @@ async fn a_conversation_stays_at_its_node_at_any_gateway() {
     let two = member("two", &[&gateway], &[openai("p", &mocks[1])]).await;
     wait_for_members(&[&gateway, &other, &one, &two]).await;
     for node in [&gateway, &other] {
+        wait_for_servers(node, 2, has_model("m")).await;
         assert_eq!(model_ids(node).await, ["m"]);
     }
     let mut moved = 0;
@@ -376,6 +422,7 @@ async fn a_request_is_retried_if_its_node_dies_before_the_model_answers() {
         mock.respond_with(vec![Step::Hang]);
     }
     wait_for_members(&[&gateway, &nodes[0], &nodes[1]]).await;
+    wait_for_servers(&gateway, 2, has_model("m")).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
     let kill = async {
         eventually("a provider has the request", || {
@@ -407,23 +454,16 @@ async fn a_node_that_has_the_model_in_memory_is_preferred_until_it_is_busy() {
     let unloaded =
         async |node| get(node, "/v1/models").await.json::<Value>().unwrap()["unloaded"].clone();
     for node in [&gateway, &one] {
-        let deadline = Instant::now() + PATIENCE;
-        // One of the servers has the model in memory, which both nodes know.
-        while String::from_utf8(get(node, "/v1/mesh/servers").await.body)
-            .unwrap()
-            .matches("\"unloaded\"")
-            .count()
-            != 1
-        {
-            assert!(Instant::now() < deadline, "{} never knows it", node.name());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait_for_servers(node, 1, |server| server.unloaded.contains("m")).await;
+        wait_for_servers(node, 1, |server| server.loaded.contains_key("m")).await;
     }
     assert_eq!(unloaded(&one).await, Value::Null);
     for conversation in 0..8 {
         let text = format!("conversation {conversation}");
         let body = json!({"model": "m", "messages": [{"role": "user", "content": text}]});
         for node in [&gateway, &one] {
+            // One request in flight weighs as much as loading the model.
+            wait_until_idle(&[&gateway, &one, &two]).await;
             let answer = post(node, CHAT, &body.to_string()).await;
             assert_eq!(answer.headers["x-astromesh-inference-node"], "two");
         }
@@ -454,6 +494,7 @@ async fn a_stored_conversation_goes_on_where_it_is() {
     let one = member("one", &[&gateway], &both).await;
     let two = member("two", &[&gateway], &[]).await;
     wait_for_members(&[&gateway, &one, &two]).await;
+    wait_for_servers(&gateway, 2, has_model("m")).await;
     let ask = async |input: &str, previous: Option<&str>| {
         let body = json!({"model": "m", "input": input, "previous_response_id": previous});
         let answer = post(&gateway, "/v1/responses", &body.to_string()).await;
@@ -487,6 +528,7 @@ async fn a_node_without_a_server_for_one_model_still_gets_requests_for_others() 
     let one = member("one", &[&gateway], &[off, openai("p", &mocks[0])]).await;
     let two = member("two", &[&gateway], &[openai("p", &mocks[1])]).await;
     wait_for_members(&[&gateway, &one, &two]).await;
+    wait_for_servers(&gateway, 2, has_model("m")).await;
     assert_eq!(model_ids(&gateway).await, ["lost", "m"]);
     // More failures in a row than a healthy node may have.
     for _ in 0..8 {
@@ -542,6 +584,7 @@ async fn each_server_of_a_model_gets_its_share() {
     let three = member("three", &[&gateway], &providers).await;
     let one = member("one", &[&gateway], &[openai("p", &mocks[3])]).await;
     wait_for_members(&[&gateway, &three, &one]).await;
+    wait_for_servers(&gateway, 4, has_model("m")).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
     let requests = || mocks.iter().map(|mock| mock.requests().len());
     let mut clients = tokio::task::JoinSet::new();
@@ -582,6 +625,8 @@ async fn a_slow_large_model_does_not_affect_routing_to_a_small_model() {
     let two = member("two", &[&gateway], &[openai("p", &small[1])]).await;
     let three = member("three", &[&gateway], &[openai("p", &small[2])]).await;
     wait_for_members(&[&gateway, &one, &two, &three]).await;
+    wait_for_servers(&gateway, 1, has_model("large")).await;
+    wait_for_servers(&gateway, 3, has_model("small")).await;
     assert_eq!(model_ids(&gateway).await, ["large", "small"]);
     let ask = async |model: &str, number: usize| {
         let text = format!("question {number}");
