@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod daemon_process;
+mod generated_page;
 mod members;
 mod ollama;
 mod request_load;
@@ -11,6 +12,7 @@ pub mod untidy;
 mod virtual_network;
 
 pub use daemon_process::{DaemonProcess, memory_bytes, program, spec, wrap};
+pub use generated_page::check_generated_page;
 pub use members::{all_alive, final_leader, is_one_mesh, member, one_leader, wait_for_members};
 pub use ollama::{Ollama, OllamaLibrary};
 pub use request_load::{FinishedRequest, RequestLoad, RequestResults};
