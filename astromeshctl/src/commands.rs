@@ -4,24 +4,8 @@
 //! result. A command returns its output and does not print it, so nothing is on stdout if it fails. Only commands that show progress, such as
 //! `mesh watch`, `pull`, and `run` on a terminal, print while they run.
 //!
-//! # JSON
-//! `--json` prints the body of the daemon's response: `GET /v1/system/status` for `status`, `mesh status` and `mesh nodes`,
-//! `GET /v1/agents` for `agents list`, `GET /v1/mesh/servers` for `models`, `GET /v1/mesh/usage` for `usage`, `POST /v1/mesh/deletion` for
-//! `forget`, `GET /v1/batches` for `batch`, and the response of the agent for `run`. `mesh watch` prints one event of `GET /v1/mesh/events` a line, and `pull` the lines of `POST /api/pull`. Other commands print an object of their own:
-//! * `mesh leave`: `{"left":true,"url":"http://…"}`
-//! * `mesh join`: `{"joined":true,"nodes":4,"url":"http://…"}`
-//! * `mesh drain`, `mesh undrain`: `{"name":"…","drain":true,"active_requests":0}`
-//! * `mesh forget`: `{"forgotten":true,"name":"…","node_id":"…","url":"http://…"}`
-//! * `doctor`: `[{"name":"ready","result":"…","problems":[]},…]`
-//! * `peers list`: `{"peers":[{"name":"…","status":"alive","url":"http://…","services":["api"]},…]}`
-//! * `services`: `{"services":{"agents":true,…}}`
-//! * `providers list`: `{"providers":[…]}`, as in `GET /v1/system/status`
-//! * `metrics`: `{"metrics":{"astromesh_ready":1.0,…}}`
-//! * `log-level`: `{"level":"debug","previous":"info"}`
-//! * `mesh invite`: `{"ASTROMESH_KEY":"…",…}`, the variables for another node
-//! * `key new`: `{"id":"…","key":"amk1-…"}`
-//! * `key client`: `{"token":"amc.…"}`
-//! * `healthcheck`: `{"healthy":true,"readiness":…}`, with the body of `GET /readyz`, or `null`
+//! The help is also the reference in `docs/COMMANDS.md`: after a change, run `UPDATE_DOCS=1 cargo test reference`. A description is one
+//! sentence, because lists of commands show it. Notes have the rest, such as the output of `--json` and the default of `--timeout`.
 
 mod agents;
 mod batch;
@@ -49,27 +33,38 @@ use crate::output::CommandResult;
 use argh::{ArgsInfo, FromArgs};
 use std::time::Duration;
 
-/// Shows and manages the mesh through one of its nodes, and runs agents.
+/// Shows and manages a mesh through one of its nodes, and sends queries to agents and models.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     help_triggers("-h", "--help"),
-    note = "Options can be anywhere, as --name value or --name=value. -V or --version prints the version.",
-    note = "Without --url, the command connects to ASTROMESH_URL, else to port ASTROMESH_PORT (8000) of this machine.",
-    error_code(0, "success"),
-    error_code(1, "the daemon refused or failed (healthcheck: not healthy)"),
-    error_code(2, "the command line or a variable is wrong"),
-    error_code(3, "the daemon cannot be reached, or did not answer in time"),
-    error_code(4, "--check, --expect or doctor found a problem, or --wait timed out"),
-    error_code(5, "the mesh is off on this node")
+    note = "--url, --json and --timeout apply to all commands, and may stand anywhere. Write an option as `--name value` or `--name=value`.",
+    note = "Without --url, a command calls the node in ASTROMESH_URL. Without that variable, it calls the node on this machine, at the port in ASTROMESH_PORT or in the node's configuration (8000 by default).",
+    note = "If the mesh has a key, a command uses the key of the node on this machine. Without that key, it sends the token in ASTROMESH_TOKEN.",
+    note = "-V or --version prints the version.",
+    error_code(0, "The command succeeded."),
+    error_code(
+        1,
+        "The node rejected the request, or the command failed. For `healthcheck`: the node does not respond."
+    ),
+    error_code(2, "The command line, a variable or an input file is wrong."),
+    error_code(
+        3,
+        "The node cannot be reached, did not respond in time, or broke off its response."
+    ),
+    error_code(
+        4,
+        "--check, --expect or `doctor` found a problem, or --wait timed out."
+    ),
+    error_code(5, "The command needs a mesh, and the mesh is off on the node.")
 )]
-pub(crate) struct CommandLine {
-    /// the node to connect to, as http://host:port
+pub struct CommandLine {
+    /// the node to call, as `http://host:port`
     #[argh(option)]
     pub(crate) url: Option<String>,
-    /// print the daemon's JSON instead of text
+    /// print JSON instead of text
     #[argh(switch)]
     pub(crate) json: bool,
-    /// timeout of the command, for run the longest silence (default 5; leave and forget 30, run 120, healthcheck 2, --wait 60, drain --wait 600)
+    /// the timeout in seconds; the default is 5, unless the help of the command names another
     #[argh(option, arg_name = "seconds", from_str_fn(seconds))]
     pub(crate) timeout: Option<Duration>,
     /// the command

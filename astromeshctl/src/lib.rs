@@ -9,7 +9,8 @@ mod hints;
 mod output;
 mod terminal;
 
-use crate::commands::CommandLine;
+pub use crate::commands::CommandLine;
+
 use crate::context::{Context, Environment};
 use crate::hints::hint;
 use crate::output::{CommandError, CommandOutput, CommandResult, Exit, print_output};

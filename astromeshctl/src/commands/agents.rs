@@ -36,9 +36,14 @@ enum AgentsCommand {
     List(AgentsList),
 }
 
-/// Shows all agents and the nodes that host them.
+/// Lists all agents, and the nodes that host them.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "list", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "list",
+    help_triggers("-h", "--help"),
+    note = "With --json, the command prints the response of `GET /v1/agents`."
+)]
 struct AgentsList {}
 
 /// Shows all agents and the nodes that host them.

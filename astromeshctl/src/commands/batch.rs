@@ -22,37 +22,42 @@ use std::time::Duration;
 /// The default of `--timeout`. The daemon waits up to 10 s for other nodes, and these write to their disks.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Has a model answer a file of requests, and prints the answers. The nodes work on if this program ends or machines fail: the same command finds the answers again. Without a file, it shows all batches.
+/// Runs a file of requests as a batch, and prints the answers.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "batch",
     help_triggers("-h", "--help"),
-    example = "astromeshctl batch --model qwen3:8b --prompt 'Translate into German: {{name}}' shop.csv >german.csv"
+    example = "astromeshctl batch --model qwen3:8b --prompt 'Translate into German: {{name}}' shop.csv >german.csv",
+    example = "astromeshctl batch",
+    note = "The batch continues if the command ends or machines fail. Run the same command again to get the answers.",
+    note = "Without a file or an id, the command lists your batches. With --json, it then prints the response of `GET /v1/batches`.",
+    note = "The command exits with 1 if requests have failed or were cancelled.",
+    note = "--timeout limits each call to the node, not the batch. Its default is 30 s."
 )]
 pub(crate) struct Options {
-    /// a text with a prompt on each line, a table (see --prompt), or requests in OpenAI's format; or the id of a batch, to print its answers so far
+    /// a text file with a prompt on each line, a CSV table (see --prompt), or requests in OpenAI's batch format; or the id of a batch, to print its answers so far
     #[argh(positional, arg_name = "file|id")]
     what: Option<String>,
     /// the model that answers
     #[argh(option, arg_name = "name")]
     model: Option<String>,
-    /// the prompt for each row of a table, with the names of columns in braces. The answers are in a new column
+    /// the prompt for each row of a table, with the names of columns in braces; the answers go into a new column
     #[argh(option, arg_name = "text")]
     prompt: Option<String>,
     /// the encoding of a file that is not UTF-8, such as windows-1252
     #[argh(option, arg_name = "name")]
     encoding: Option<String>,
-    /// send only those requests of the file again that have failed or were cancelled, and print all answers
+    /// with a file: send only the failed and cancelled requests again, and print all answers
     #[argh(switch)]
     retry: bool,
-    /// wait until all requests of the batch have a result
+    /// with an id: wait until all requests of the batch have a result
     #[argh(switch)]
     wait: bool,
-    /// run no further requests of the batch
+    /// with an id: run no further requests of the batch
     #[argh(switch)]
     cancel: bool,
-    /// delete the batch and its answers on all machines
+    /// with an id: delete the batch and its answers on all machines
     #[argh(switch)]
     delete: bool,
 }

@@ -16,7 +16,7 @@ use argh_complete::zsh::Zsh;
     example = "source <(astromeshctl completion bash)"
 )]
 pub(crate) struct Options {
-    /// bash, zsh or fish
+    /// the shell: `bash`, `zsh` or `fish`
     #[argh(positional)]
     shell: Shell,
 }

@@ -12,11 +12,18 @@ use std::time::Duration;
 /// The default of `--timeout`. With `--sleep`, other nodes take over the answers of this one first.
 const SLEEP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Checks addresses, connections, versions, agents and models, and says what to do about each problem.
+/// Checks addresses, connections, versions, agents and models, and says how to solve each problem.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "doctor", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "doctor",
+    help_triggers("-h", "--help"),
+    note = "The command exits with 4 if it finds a problem.",
+    note = "With --sleep, the default of --timeout is 15 s.",
+    note = r#"With --json, the command prints `[{{"name":"ready","result":"…","problems":[]}},…]`."#
+)]
 pub(crate) struct Options {
-    /// let this machine sleep for a minute, and see whether another one wakes it
+    /// test Wake-on-LAN instead: suspend this machine for a minute, and check that another machine wakes it
     #[argh(switch)]
     sleep: bool,
 }

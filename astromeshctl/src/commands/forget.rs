@@ -17,19 +17,23 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// How many nodes with the same problem are named.
 const MAX_NAMED: usize = 5;
 
-/// Deletes the sessions, logs of runs and usage of a client on all nodes, or one session. Prints what each node has deleted.
+/// Deletes the data of a client, or one session, on all nodes.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "forget",
     help_triggers("-h", "--help"),
-    example = "astromeshctl forget --client ana"
+    example = "astromeshctl forget --client ana",
+    example = "astromeshctl forget --session trip --agent helper",
+    note = "Give either --client, or --session with --agent. The command prints what each node has deleted.",
+    note = "The default of --timeout is 30 s.",
+    note = "With --json and --client, the command prints the response of `POST /v1/mesh/deletion`."
 )]
 pub(crate) struct Options {
-    /// the client, as `usage` names it
+    /// delete the sessions, logs of runs, batches and usage of this client, by the name that `usage` shows
     #[argh(option, arg_name = "name")]
     client: Option<String>,
-    /// only this session of yours
+    /// delete this session, which must be one of your own
     #[argh(option, arg_name = "id")]
     session: Option<String>,
     /// the agent of the session

@@ -12,9 +12,16 @@ use std::time::Duration;
 /// The default of `--timeout`. It is shorter than the timeout of the health check in the container image.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Exits with 0 if the daemon runs, else with 1. For the HEALTHCHECK of a container.
+/// Exits with 0 if the node responds, and otherwise with 1.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "healthcheck", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "healthcheck",
+    help_triggers("-h", "--help"),
+    note = "The command is for the `HEALTHCHECK` of a container. It prints whether the node is ready, but that does not change the exit code.",
+    note = "The default of --timeout is 2 s.",
+    note = r#"With --json, the command prints `{{"healthy":true,"readiness":…}}`, with the response of `GET /readyz` or `null`."#
+)]
 pub(crate) struct Options {}
 
 /// Checks whether the daemon responds. The exit code is always 0 or 1, because Docker supports no others.

@@ -6,9 +6,14 @@ use argh::{ArgsInfo, FromArgs};
 use maia::key::{Key, Scope};
 use std::collections::BTreeSet;
 
-/// Makes keys for a mesh, and tokens for clients.
+/// Creates keys for a mesh, and tokens for clients.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "key", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "key",
+    help_triggers("-h", "--help"),
+    note = "These commands do not need a running node."
+)]
 pub(crate) struct Options {
     /// the command
     #[argh(subcommand)]
@@ -25,24 +30,33 @@ enum KeyCommand {
     Client(KeyClientOptions),
 }
 
-/// Prints a new key for a mesh. Every program that has it is a member: keep it secret.
+/// Prints a new key for a mesh.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "new", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "new",
+    help_triggers("-h", "--help"),
+    example = "(umask 077; astromeshctl key new >mesh.key)",
+    note = "Every program that has the key can join the mesh, so keep it secret.",
+    note = r#"With --json, the command prints `{{"id":"…","key":"amk1-…"}}`."#
+)]
 struct KeyNew {}
 
-/// Prints a token for a client, signed with the key in ASTROMESH_KEY or in the file ASTROMESH_KEY_FILE.
+/// Prints a token for a client, signed with the key of the mesh.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "client",
     help_triggers("-h", "--help"),
-    example = "astromeshctl key client ci --can run,models"
+    example = "astromeshctl key client ci --can run,models",
+    note = "The command uses the key of the node on this machine. If it finds none, set ASTROMESH_KEY or ASTROMESH_KEY_FILE.",
+    note = r#"With --json, the command prints `{{"token":"amc.…"}}`."#
 )]
 struct KeyClientOptions {
     /// the name of the client
     #[argh(positional)]
     name: String,
-    /// what the client may do: run (agents), models, read (state, events and metrics), users (name its own), manage (models of machines), with commas between them
+    /// the scopes, separated by commas: `run` (run agents), `models` (use models), `read` (read state, events and metrics), `users` (name the end user of a request), `manage` (pull, copy and delete models)
     #[argh(option, arg_name = "scopes", from_str_fn(scopes))]
     can: BTreeSet<Scope>,
 }

@@ -5,16 +5,18 @@ use crate::output::{CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::text::one_line;
 
-/// Changes how much the daemon logs, until it is restarted.
+/// Changes the log level of a running node.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "log-level",
     help_triggers("-h", "--help"),
-    example = "astromeshctl log-level debug"
+    example = "astromeshctl log-level debug",
+    note = "The level applies until the node restarts, or applies `spec.log.level` again.",
+    note = r#"With --json, the command prints `{{"level":"debug","previous":"info"}}`."#
 )]
 pub(crate) struct Options {
-    /// error, warn, info, debug, trace or off; target=level; or several of them with commas between
+    /// the level: `error`, `warn`, `info`, `debug`, `trace` or `off`; or `target=level`; or several of these, separated by commas
     #[argh(positional)]
     levels: String,
 }

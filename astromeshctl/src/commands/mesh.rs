@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::output::CommandResult;
 use argh::{ArgsInfo, FromArgs};
 
-/// Shows the mesh, and manages the node's membership.
+/// Shows the mesh, and manages its members.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "mesh", help_triggers("-h", "--help"))]
 pub(crate) struct Options {

@@ -8,7 +8,12 @@ use std::collections::BTreeMap;
 
 /// Prints the metrics of the node, in the format of Prometheus.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "metrics", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "metrics",
+    help_triggers("-h", "--help"),
+    note = r#"With --json, the command prints `{{"metrics":{{"astromesh_ready":1.0,…}}}}`."#
+)]
 pub(crate) struct Options {}
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {

@@ -11,9 +11,15 @@ use astromesh_core::mesh_summary;
 use astromesh_core::text::{excerpt, one_line};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Shows all models with their sizes and the servers that have them, and which models only one machine has.
+/// Lists all models, with their sizes and the servers that have them.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "models", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "models",
+    help_triggers("-h", "--help"),
+    note = "The command also names the models that only one machine has.",
+    note = "With --json, the command prints the response of `GET /v1/mesh/servers`."
+)]
 pub(crate) struct Options {}
 
 /// Shows all models.

@@ -21,16 +21,22 @@ const COLUMNS: [Column; 4] = [
 /// The status of a static peer. It sends no heartbeats, so nobody knows whether it is alive.
 const STATIC: &str = "static";
 
-/// Shows the other members of the mesh, or the node's static peers.
+/// Lists the other members of the mesh, or the static peers of a node without a mesh.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "peers", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "peers",
+    help_triggers("-h", "--help"),
+    note = "`peers list` is the same command.",
+    note = r#"With --json, the command prints `{{"peers":[{{"name":"…","status":"alive","url":"…","services":["api"]}},…]}}`."#
+)]
 pub(crate) struct Options {
     /// the command
     #[argh(subcommand)]
     _command: Option<List>,
 }
 
-/// Shows the other members of the mesh, or the node's static peers. This is the default.
+/// Does the same as `peers` alone.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "list", help_triggers("-h", "--help"))]
 struct List {}

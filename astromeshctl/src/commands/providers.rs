@@ -16,16 +16,23 @@ const COLUMNS: [Column; 5] = [
     Column::left("STATUS"),
 ];
 
-/// Shows the model servers of the node. The command models shows those of all nodes.
+/// Lists the model servers of the node.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "providers", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "providers",
+    help_triggers("-h", "--help"),
+    note = "`providers list` is the same command.",
+    note = "`models` shows the model servers of all nodes.",
+    note = r#"With --json, the command prints `{{"providers":[…]}}`, as in `GET /v1/system/status`."#
+)]
 pub(crate) struct Options {
     /// the command
     #[argh(subcommand)]
     _command: Option<List>,
 }
 
-/// Shows the model servers of the node. This is the default.
+/// Does the same as `providers` alone.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "list", help_triggers("-h", "--help"))]
 struct List {}

@@ -14,22 +14,26 @@ use std::time::Duration;
 /// The default of `--timeout`. After a download, Ollama sends nothing while it checks the file.
 const TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Gets a model for a machine of the mesh: for the one with the most room that its owner permits (spec.models.disk), else for this one.
+/// Downloads a model to one or several machines of the mesh.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "pull",
     help_triggers("-h", "--help"),
-    example = "astromeshctl pull qwen3:8b --copies 2"
+    example = "astromeshctl pull qwen3:8b --copies 2",
+    example = "astromeshctl pull qwen3:8b --on desk --on shelf",
+    note = "The machine with the most free room in its disk quota (`spec.models.disk`) gets the model. If there is no such machine, this machine gets it.",
+    note = "--timeout limits the time without progress. Its default is 900 s.",
+    note = "With --json, the command prints the lines of `POST /api/pull`."
 )]
 pub(crate) struct Options {
-    /// the model, by its name in Ollama's library
+    /// the name of the model in Ollama's library
     #[argh(positional)]
     model: String,
-    /// a machine that is to have it, also if its owner has set no limit; several with one --on each. If it has the model, it looks for a newer one
+    /// a machine that gets the model even without a disk quota; if it has the model already, it looks for a newer version; may be repeated
     #[argh(option, arg_name = "name")]
     on: Vec<String>,
-    /// how many machines are to have it (default 1), so that an answer goes on if one of them breaks down
+    /// the number of machines that should have the model; the default is 1, and failover needs 2
     #[argh(option, arg_name = "number")]
     copies: Option<usize>,
 }

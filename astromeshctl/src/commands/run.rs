@@ -20,25 +20,31 @@ use std::time::Duration;
 /// The default of `--timeout`. Language models are slow.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs an agent, or asks a model, on any node that has it. Prints the answer to stdout, and the node, model and session to stderr. Without a query, a terminal shows a conversation.
+/// Sends a query to an agent or a model, on any node that has it.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "run",
     help_triggers("-h", "--help"),
-    example = "astromeshctl run echo \"hello, mesh\""
+    example = r#"astromeshctl run echo "hello, mesh""#,
+    example = r#"astromeshctl run --session trip helper "What is the weather there?""#,
+    example = "astromeshctl run qwen3:8b",
+    note = "The answer goes to stdout. The node, the model and the session go to stderr.",
+    note = "Without a query, the command starts an interactive chat on a terminal, and otherwise reads the query from standard input.",
+    note = "--timeout limits the time without a response. Its default is 120 s.",
+    note = "With --json, the command prints the response of the agent or the model."
 )]
 pub(crate) struct Options {
     /// the name of an agent or a model, as `agents list` and `models` show them
     #[argh(positional)]
     agent: String,
-    /// the question or task; - stands for standard input, which is also read without a query and a terminal; write -- before a query that begins with a dash
+    /// the question or the task, in which `-` stands for standard input; write `--` before a query that begins with a dash
     #[argh(positional)]
     query: Vec<String>,
-    /// continue this session
+    /// continue the session with this id
     #[argh(option, arg_name = "id")]
     session: Option<String>,
-    /// show which nodes could run it, and why one was chosen
+    /// show which nodes could run the request, and why one was chosen
     #[argh(switch)]
     explain: bool,
 }

@@ -5,13 +5,13 @@ use crate::output::{CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_host::service;
 
-/// Starts the node with this machine, or no longer.
+/// Installs or removes the system service that starts the node with the machine.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "service",
     help_triggers("-h", "--help"),
-    example = "sudo astromeshctl service install"
+    note = "These commands need `sudo`, or on Windows the terminal of an administrator."
 )]
 pub(crate) struct Options {
     /// the command
@@ -29,14 +29,25 @@ enum ServiceCommand {
     Remove(ServiceRemove),
 }
 
-/// Has the system start the node, in the mesh of this machine. Use sudo, or a terminal of the administrator.
+/// Installs the node as a system service, in the mesh that this machine has joined.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "install", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "install",
+    help_triggers("-h", "--help"),
+    example = "sudo astromeshctl service install"
+)]
 struct ServiceInstall {}
 
-/// Ends that. The node stays a member of its mesh.
+/// Removes the system service.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "remove", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "remove",
+    help_triggers("-h", "--help"),
+    example = "sudo astromeshctl service remove",
+    note = "The key of the mesh and the addresses of the members stay on the machine."
+)]
 struct ServiceRemove {}
 
 /// Installs the service or removes it.

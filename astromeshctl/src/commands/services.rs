@@ -12,7 +12,12 @@ const COLUMNS: [Column; 2] = [Column::left("SERVICE"), Column::left("STATUS")];
 
 /// Shows which services of the node are on, such as agents and inference.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "services", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "services",
+    help_triggers("-h", "--help"),
+    note = r#"With --json, the command prints `{{"services":{{"agents":true,…}}}}`."#
+)]
 pub(crate) struct Options {}
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {

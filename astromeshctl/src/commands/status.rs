@@ -9,14 +9,20 @@ use astromesh_core::api::SystemStatus;
 use astromesh_core::mesh_summary::{age, count};
 use astromesh_core::text::one_line;
 
-/// Shows the same as mesh status, or the state of a node that has no mesh.
+/// Shows the same as `mesh status`, and also works on a node without a mesh.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "status", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "status",
+    help_triggers("-h", "--help"),
+    note = "With --check or --wait, a node without a mesh makes the command exit with 5.",
+    note = "With --json, the command prints the response of `GET /v1/system/status`."
+)]
 pub(crate) struct Options {
-    /// exit with 4 unless this node has joined and all members are alive
+    /// exit with 4 unless the node has joined the mesh, is reachable, and sees all members alive
     #[argh(switch)]
     check: bool,
-    /// wait until this number of nodes is alive; exit with 4 after --timeout
+    /// wait until at least this number of nodes is alive, and with --check until that check passes; exit with 4 after --timeout
     #[argh(option, arg_name = "nodes", from_str_fn(node_count))]
     wait: Option<usize>,
 }

@@ -12,19 +12,22 @@ use astromesh_core::text::one_line;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-/// Shows which client has used how much of each model, on all nodes. A day begins at midnight in the time zone of the node.
+/// Shows how much each client has used each model, on all nodes.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "usage",
     help_triggers("-h", "--help"),
-    example = "astromeshctl usage --days 7"
+    example = "astromeshctl usage --days 7",
+    example = "astromeshctl usage --days 31 --csv >usage.csv",
+    note = "A day begins at midnight in the time zone of the node.",
+    note = "With --json, the command prints the response of `GET /v1/mesh/usage`."
 )]
 pub(crate) struct Options {
-    /// how many days, with today as the last one: 1 (the default) to 400. More than 31 may begin with a whole month
+    /// the number of days up to and including today, from 1 (the default) to 400; a period of more than 31 days may begin with a whole month
     #[argh(option, arg_name = "days", from_str_fn(days), default = "1")]
     days: u32,
-    /// print a table for a spreadsheet: a line for each day or month, node, client and model
+    /// print CSV, with a line for each day or month, node, client and model; not together with --json
     #[argh(switch)]
     csv: bool,
 }

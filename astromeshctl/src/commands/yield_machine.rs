@@ -19,19 +19,22 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the command looks whether the program runs.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Frees this machine now: no new requests, running answers go on elsewhere, and models leave the memory of Ollama.
+/// Frees this machine for other work, such as a game.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "yield",
     help_triggers("-h", "--help"),
-    example = "astromeshctl yield --while factorio"
+    example = "astromeshctl yield",
+    example = "astromeshctl yield --while factorio",
+    note = "The node gets no new requests, its answers in progress fail over to other nodes, and Ollama unloads its models.",
+    note = "The default of --timeout is 10 s."
 )]
 pub(crate) struct Options {
-    /// do it whenever this program runs, until Ctrl-C
+    /// free the machine whenever this program runs, until Ctrl-C
     #[argh(option, long = "while", arg_name = "program")]
     program: Option<String>,
-    /// give the machine back to the mesh; a restart of the node does that, too
+    /// return the machine to the mesh; a restart of the node does that, too
     #[argh(switch)]
     end: bool,
 }

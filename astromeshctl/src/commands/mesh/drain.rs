@@ -11,22 +11,26 @@ use std::time::Duration;
 /// The default of `--timeout`. With `--wait`, long answers have to end first.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Keeps new requests away from a node, which stays in the mesh; a restart ends this too.
+/// Stops sending new requests to a node, which stays in the mesh.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "drain",
     help_triggers("-h", "--help"),
-    example = "astromeshctl mesh drain worker-2 --reason \"new disk\""
+    example = r#"astromeshctl mesh drain worker-2 --reason "new disk""#,
+    example = "astromeshctl mesh drain --wait --timeout 900",
+    note = "`mesh undrain` or a restart of the node ends the drain.",
+    note = "With --wait, the default of --timeout is 600 s.",
+    note = r#"With --json, the command prints `{{"name":"…","drain":true,"active_requests":0}}`."#
 )]
 pub(crate) struct Options {
-    /// its name or its id; this node by default
+    /// the name or the id of the node; by default the node that the command calls
     #[argh(positional, arg_name = "name|id")]
     who: Option<String>,
-    /// why, for the other operators: mesh status shows it on all nodes
+    /// a text for other operators, which `mesh status` shows on all nodes
     #[argh(option, default = "String::new()")]
     reason: String,
-    /// return when the node runs no request any more; exit with 4 after --timeout
+    /// wait until the node has no requests in flight; exit with 4 after --timeout
     #[argh(switch)]
     wait: bool,
 }

@@ -7,16 +7,17 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_core::settings::parse_seconds;
 use jiff::Timestamp;
 
-/// Prints what happened in the mesh, a line each.
+/// Prints past events of the mesh, one on each line.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "events",
     help_triggers("-h", "--help"),
-    example = "astromeshctl mesh events --since 15m"
+    example = "astromeshctl mesh events --since 15m",
+    note = "With --json, the command prints the response of `GET /v1/mesh/history`."
 )]
 pub(crate) struct Options {
-    /// only events of this time, such as 15m or 2h (default 1h)
+    /// how far to look back, such as `15m` or `2h`; the default is `1h`
     #[argh(option, arg_name = "time", from_str_fn(span), default = "3_600.0")]
     since: f64,
 }

@@ -6,11 +6,19 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::status::find_member;
 use astromesh_core::text::one_line;
 
-/// Removes a dead member from this node's member list now, not after 60 s. If it is alive after all, it returns.
+/// Removes a dead member from the node's member list at once.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "forget", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "forget",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl mesh forget worker-2",
+    note = "Without this command, a dead member is removed after 60 s. The other nodes keep their own member lists.",
+    note = "A member that is still running returns. To revoke the access of a machine, use `mesh remove`.",
+    note = r#"With --json, the command prints `{{"forgotten":true,"name":"…","node_id":"…","url":"…"}}`."#
+)]
 pub(crate) struct Options {
-    /// the name or id of the member
+    /// the name or the id of the member
     #[argh(positional, arg_name = "name|id")]
     who: String,
 }

@@ -12,11 +12,17 @@ use astromesh_core::text::one_line;
 use maia::Url;
 use std::io::{self, IsTerminal};
 
-/// Shows a code with which other machines can join for ten minutes. Without a terminal it prints shell commands with the key.
+/// Shows a code with which other machines can join for ten minutes.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "invite", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "invite",
+    help_triggers("-h", "--help"),
+    note = "Without a terminal, or if the mesh has no key, the command prints shell commands that start another node. They contain the key, if the mesh has one.",
+    note = r#"With --json, the command prints the variables of these shell commands: `{{"ASTROMESH_KEY":"…",…}}`."#
+)]
 pub(crate) struct Options {
-    /// a short code, for a machine with release 0.1.2
+    /// show a short code for a machine with release 0.1.2; with such a code, programs that listen in the network can get the key
     #[argh(switch)]
     old: bool,
 }

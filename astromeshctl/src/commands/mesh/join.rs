@@ -5,9 +5,15 @@ use crate::output::{CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::mesh_summary::count;
 
-/// Brings a node that left back into the mesh.
+/// Brings the node back into the mesh after `mesh leave`.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "join", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "join",
+    help_triggers("-h", "--help"),
+    note = "A new machine joins with `astromeshd --join` or `astromeshd --seed` instead.",
+    note = r#"With --json, the command prints `{{"joined":true,"nodes":4,"url":"…"}}`."#
+)]
 pub(crate) struct Options {}
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {

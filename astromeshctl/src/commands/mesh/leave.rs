@@ -12,9 +12,16 @@ const LEAVING: &str = "the node may still be leaving: see astromeshctl mesh stat
 /// The default of `--timeout`. The daemon waits up to 25 s for its requests.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Takes this node out of the mesh, after it has finished its requests.
+/// Takes the node out of the mesh, after it has finished its requests.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "leave", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "leave",
+    help_triggers("-h", "--help"),
+    note = "The process keeps running, and `mesh join` brings the node back.",
+    note = "The default of --timeout is 30 s.",
+    note = r#"With --json, the command prints `{{"left":true,"url":"…"}}`."#
+)]
 pub(crate) struct Options {}
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {

@@ -42,11 +42,19 @@ const ALL_COLUMNS: [Column; 10] = [
     Column::left("ID"),
 ];
 
-/// Shows all nodes, those with problems first: status, address, role, version, agents and load.
+/// Lists the nodes with their status, address, role, version, agents and load.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "nodes", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "nodes",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl mesh nodes --wide",
+    example = "astromeshctl mesh nodes worker-2",
+    note = "Nodes with problems come first.",
+    note = "With --json, the command prints the response of `GET /v1/system/status`, or the entry of the named node in it."
+)]
 pub(crate) struct Options {
-    /// show all columns; this is the default without a terminal
+    /// show all columns, which is the default without a terminal
     #[argh(switch)]
     wide: bool,
     /// show all details of the node with this name or id

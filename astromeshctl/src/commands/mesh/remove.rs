@@ -17,14 +17,22 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A machine that is known for a shorter time is marked: a thief can add machines with the lost one.
 const NEW_SECONDS: u64 = 24 * 60 * 60;
 
-/// Shuts out a machine that is lost or sold: all others get a new key, and the old one is revoked for ever.
+/// Revokes the access of a lost or sold machine.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "remove", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "remove",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl mesh remove laptop",
+    note = "All other machines get a new key. The old key and all tokens of clients become invalid.",
+    note = "On a terminal, the command lists the machines that get the new key, and asks for confirmation.",
+    note = "The default of --timeout is 20 s."
+)]
 pub(crate) struct Options {
     /// the name of the machine, or the id of its node
     #[argh(positional, arg_name = "name|id")]
     who: String,
-    /// continue even if some machines cannot get the new key: they leave the mesh, too
+    /// continue even if some machines cannot get the new key; these machines lose their access, too
     #[argh(switch)]
     anyway: bool,
 }

@@ -10,9 +10,16 @@ use std::time::Duration;
 /// The default of `--timeout`. Other nodes take over the answers of this one first.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Tells the other nodes that this machine is about to sleep; they go on with its answers. systemd does it in an installed service.
+/// Tells the other nodes that this machine is about to sleep.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "sleep", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "sleep",
+    help_triggers("-h", "--help"),
+    note = "The answers in progress fail over to other nodes. The command does not suspend the machine.",
+    note = "If the node is installed as a service of systemd, the system runs this command before each sleep.",
+    note = "The default of --timeout is 15 s."
+)]
 pub(crate) struct Options {}
 
 /// Has the node tell the others that its machine is about to sleep.

@@ -17,18 +17,26 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Shows the number of nodes, the leader, and all problems.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "status", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "status",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl mesh status",
+    example = "astromeshctl mesh status --wait 3 --check",
+    note = "With --wait, the default of --timeout is 60 s.",
+    note = "With --json and without --all, the command prints the response of `GET /v1/system/status`."
+)]
 pub(crate) struct Options {
-    /// exit with 4 unless this node has joined and all members are alive
+    /// exit with 4 unless the node has joined the mesh, is reachable, and sees all members alive
     #[argh(switch)]
     pub(crate) check: bool,
-    /// wait until this number of nodes is alive (with --check also until there are no problems); exit with 4 after --timeout
+    /// wait until at least this number of nodes is alive, and with --check until that check passes; exit with 4 after --timeout
     #[argh(option, arg_name = "nodes", from_str_fn(node_count))]
     pub(crate) wait: Option<usize>,
     /// exit with 4 unless exactly this number of nodes is alive
     #[argh(option, arg_name = "nodes", from_str_fn(node_count))]
     pub(crate) expect: Option<usize>,
-    /// ask every member, and show those that see another mesh
+    /// ask every member, and show the members whose view of the mesh differs; with --check, a difference exits with 4
     #[argh(switch)]
     pub(crate) all: bool,
 }

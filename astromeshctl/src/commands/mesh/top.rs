@@ -27,9 +27,15 @@ const SAMPLES_IN_ONE: usize = 2;
 /// Erases the terminal.
 const ERASE: &str = "\x1b[H\x1b[2J";
 
-/// Shows the busiest nodes, with their requests in the last ten minutes, until Ctrl-C. Prints them once without a terminal.
+/// Shows the busiest nodes, with their requests in the last ten minutes.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "top", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "top",
+    help_triggers("-h", "--help"),
+    note = "On a terminal, the table is updated until Ctrl-C. Otherwise it is printed once.",
+    note = "With --json, the command prints the response of `GET /v1/system/status?recent`."
+)]
 pub(crate) struct Options {}
 
 /// Shows the busiest nodes until Ctrl-C. Without a terminal, or with `json`, it prints them once.

@@ -8,9 +8,15 @@ use astromesh_core::text::one_line;
 
 /// Sends requests to a drained node again.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "undrain", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "undrain",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl mesh undrain worker-2",
+    note = r#"With --json, the command prints `{{"name":"…","drain":false,"active_requests":0}}`."#
+)]
 pub(crate) struct Options {
-    /// its name or its id; this node by default
+    /// the name or the id of the node; by default the node that the command calls
     #[argh(positional, arg_name = "name|id")]
     who: Option<String>,
 }

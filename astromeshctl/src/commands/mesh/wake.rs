@@ -9,11 +9,17 @@ use std::time::Duration;
 /// The default of `--timeout`. The daemon waits up to 120 s for the other machine.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(130);
 
-/// Wakes a machine that is asleep or off, and waits until its node is back.
+/// Wakes a machine with Wake-on-LAN, and waits until its node is back.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "wake", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "wake",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl mesh wake desk",
+    note = "With a name, the default of --timeout is 130 s."
+)]
 pub(crate) struct Options {
-    /// its name; without it, the command tells the other nodes that this machine is awake again
+    /// the name of the machine; without a name, the command tells the other nodes that this machine is awake again
     #[argh(positional, arg_name = "name")]
     who: Option<String>,
 }

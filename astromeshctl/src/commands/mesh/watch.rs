@@ -11,9 +11,15 @@ use astromesh_core::text::printable;
 use std::io::{self, ErrorKind, Write};
 use tokio::task::spawn_blocking;
 
-/// Prints the events of the mesh until Ctrl-C. --timeout applies only to connecting.
+/// Prints the events of the mesh as they happen, until Ctrl-C.
 #[derive(Debug, ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "watch", help_triggers("-h", "--help"))]
+#[argh(
+    subcommand,
+    name = "watch",
+    help_triggers("-h", "--help"),
+    note = "The command reconnects if the connection breaks. --timeout applies only to connecting.",
+    note = "With --json, the command prints one event of `GET /v1/mesh/events` on each line."
+)]
 pub(crate) struct Options {}
 
 /// Prints events until Ctrl-C, or until stdout is closed.
