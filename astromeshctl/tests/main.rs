@@ -9,6 +9,7 @@ mod key;
 mod output;
 mod processes;
 mod pull;
+mod reference;
 mod stage;
 #[cfg(unix)]
 mod terminal;
