@@ -168,7 +168,7 @@ impl Metrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "requests",
-            "Responses by route, node that ran the request, and status; an answer that fails after it began has 502",
+            "Responses by route, node that ran the request, and status; a stream that ends with an error counts as 502",
             self.requests.family(),
         );
         registry.register(
@@ -183,17 +183,17 @@ impl Metrics {
         );
         registry.register(
             "ejections",
-            "Nodes ejected because they failed or were too slow",
+            "Times that this node ejected a node because it failed or was too slow",
             self.ejections.clone(),
         );
         registry.register(
             "mesh_events",
-            "Events of the mesh that this node noticed",
+            "Events of the membership protocol on this node, by type",
             self.mesh_events.clone(),
         );
         registry.register(
             "configuration_loads",
-            "Configurations read at the start and after agent files changed, by result",
+            "Loads of the configuration, at the start and after a change of its file, a secret or an agent file, by result",
             self.configuration_loads.clone(),
         );
         registry.register(

@@ -107,7 +107,7 @@ impl ModelMetrics {
         );
         registry.register(
             "client_tokens",
-            "The same for each client, by the name in its token",
+            "Tokens of requests to models of this node, by client",
             self.0.client_tokens.family(),
         );
         registry.register(
