@@ -43,6 +43,7 @@ mod mesh;
 mod mesh_calls;
 mod mesh_key;
 mod metrics;
+mod metrics_reference;
 mod mock;
 mod models;
 mod neighbours;
