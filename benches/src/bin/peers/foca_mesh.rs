@@ -1,14 +1,17 @@
-//! Nodes of foca in a simulated network that follows the rules of `maia::sim`. They use foca's codec, and its settings for a
-//! local network.
+//! Nodes of foca in a simulated network that follows the rules of `maia::sim`. They use foca's codec.
 
+use crate::contender::Settings;
 use crate::measurements::{SimulatedMesh, StatusReport};
-use foca::{Config, Foca, NoCustomBroadcast, Notification, PostcardCodec, Runtime, Timer};
+use crate::results::grouped;
+use foca::{
+    Config, Foca, NoCustomBroadcast, Notification, PeriodicParams, PostcardCodec, Runtime, Timer,
+};
 use maia::Rng;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
 /// The identity of a node: its place, and a number that changes when it joins again after it was called dead.
@@ -51,6 +54,69 @@ enum SimulatedEvent {
 struct Outputs<'a> {
     simulation: &'a mut Simulation,
     place: usize,
+}
+
+/// Returns foca's own settings for a local network.
+pub(crate) fn lan_config(nodes: usize) -> Config {
+    let size = u32::try_from(nodes).ok().and_then(NonZeroU32::new);
+    Config::new_lan(size.expect("a mesh has a node"))
+}
+
+/// Returns settings with which foca may send as much as `maia`: in one message, and in an idle mesh.
+pub(crate) fn same_budget_config(nodes: usize) -> Config {
+    let max_bytes = maia::Config::default().max_message_bytes;
+    let periodic = |frequency, members| {
+        let num_members = NonZeroUsize::new(members).expect("at least one member");
+        Some(PeriodicParams {
+            frequency,
+            num_members,
+        })
+    };
+    // The answer to an announcement lists all members, and repairs what gossip has missed. Announcements get the idle traffic of
+    // `maia` that foca's probes leave over. A test compares the traffic of the two.
+    let announcement_bytes = 16.0 + 9.0 * nodes as f64;
+    let spare_bytes_per_second = 530.0 + 0.8 * nodes as f64;
+    let announce_interval = Duration::from_secs_f64(announcement_bytes / spare_bytes_per_second);
+    Config {
+        // foca counts the members of a packet in a `u16`. At 9 bytes a member, this size cannot overflow it.
+        max_packet_size: NonZeroUsize::new(max_bytes).expect("a message has bytes"),
+        periodic_announce: periodic(announce_interval, 1),
+        // These are 64 B/s while members are down. `maia` sends more to lost addresses: two HTTP requests in each round.
+        periodic_announce_to_down_members: periodic(Duration::from_millis(500), 2),
+        // A node misses an update with a probability of about e^-20. With the 12 of `new_lan`, a few of the million pairs in a mesh of
+        // 1,024 nodes would wait for an announcement.
+        max_transmissions: NonZeroU8::new(20).expect("not zero"),
+        ..lan_config(nodes)
+    }
+}
+
+/// Returns the settings that decide the figures.
+pub(crate) fn settings(config: &Config) -> Settings {
+    let seconds = |time: Duration| format!("{} s", (time.as_secs_f64() * 10.0).round() / 10.0);
+    let periodic = |params: &Option<PeriodicParams>| match params {
+        Some(params) => format!("{} every {}", params.num_members, seconds(params.frequency)),
+        None => "off".to_owned(),
+    };
+    let bytes = grouped(config.max_packet_size.get() as u64);
+    vec![
+        ("max_packet_size", format!("{bytes} B")),
+        ("max_transmissions", config.max_transmissions.to_string()),
+        ("periodic_gossip", periodic(&config.periodic_gossip)),
+        ("periodic_announce", periodic(&config.periodic_announce)),
+        (
+            "periodic_announce_to_down_members",
+            periodic(&config.periodic_announce_to_down_members),
+        ),
+        (
+            "notify_down_members",
+            config.notify_down_members.to_string(),
+        ),
+        ("probe_period", seconds(config.probe_period)),
+        (
+            "suspect_to_down_after",
+            seconds(config.suspect_to_down_after),
+        ),
+    ]
 }
 
 impl FocaId {
@@ -127,8 +193,7 @@ impl Runtime<FocaId> for Outputs<'_> {
 }
 
 impl FocaMesh {
-    pub(crate) fn new(nodes: usize, seed: u64) -> Self {
-        let size = u32::try_from(nodes).ok().and_then(NonZeroU32::new);
+    pub(crate) fn new(config: Config, nodes: usize, seed: u64) -> Self {
         Self {
             nodes: (0..nodes).map(|_| None).collect(),
             simulation: Simulation {
@@ -141,7 +206,7 @@ impl FocaMesh {
                 bytes: 0,
                 reports: Vec::new(),
             },
-            config: Config::new_lan(size.expect("a mesh has a node")),
+            config,
             seed,
         }
     }

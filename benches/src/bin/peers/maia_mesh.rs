@@ -1,6 +1,8 @@
 //! Nodes of `maia` in `maia::sim`.
 
+use crate::contender::Settings;
 use crate::measurements::{SimulatedMesh, StatusReport};
+use crate::results::grouped;
 use maia::message::Sender;
 use maia::node::{Input, Node, Output};
 use maia::sim::{Process, Sim, WALL_AT_START};
@@ -37,8 +39,7 @@ struct ObservedNode {
 }
 
 impl MaiaMesh {
-    pub(crate) fn new(nodes: usize, seed: u64) -> Self {
-        let mut config = Config::default();
+    pub(crate) fn new(mut config: Config, nodes: usize, seed: u64) -> Self {
         config.limits.nodes = config.limits.nodes.max(nodes);
         // As long as the ids of the daemon.
         let id = |node| NodeId::new(&format!("00000000-0000-4000-8000-{node:012x}"));
@@ -80,6 +81,19 @@ impl MaiaMesh {
         let wall = UnixTime::from_unix_millis(WALL_AT_START.unix_millis() + elapsed);
         Node::new(config, me, now, wall, self.rng.split()).expect("default settings go together")
     }
+}
+
+/// Returns the settings that decide the figures.
+pub(crate) fn settings(config: &Config) -> Settings {
+    let seconds = |time: Duration| format!("{} s", time.as_secs_f64());
+    let bytes = grouped(config.max_message_bytes as u64);
+    vec![
+        ("max_message_bytes", format!("{bytes} B")),
+        ("gossip_interval", seconds(config.gossip_interval)),
+        ("gossip_fanout", config.gossip_fanout.to_string()),
+        ("failure_timeout", seconds(config.failure_timeout)),
+        ("dead_timeout", seconds(config.dead_timeout)),
+    ]
 }
 
 fn name(place: usize) -> String {

@@ -1,24 +1,23 @@
 //! Compares `maia` with foca in the same simulated network: `cargo run --release --bin peers`.
 //!
-//! Each row is measured in a process of its own, for its memory and processor time. Prints a Markdown table with the aims for
-//! `maia`, and exits with 1 if a limit is exceeded.
+//! Each mesh is measured in a process of its own, for its memory and processor time. Prints Markdown tables with the settings,
+//! the comparison and the aims for `maia`, and exits with 1 if a limit is exceeded.
 #![expect(clippy::print_stdout, reason = "the program prints a table")]
 #![expect(clippy::print_stderr, reason = "progress is not part of the table")]
 
+mod contender;
 mod foca_mesh;
 mod maia_mesh;
 mod measurements;
 mod results;
+mod tables;
 
 use argh::FromArgs;
-use foca_mesh::FocaMesh;
-use maia_mesh::MaiaMesh;
-use measurements::{Durations, measure};
-use results::{HEAD, Results};
+use benches::machine::{heading, processor_time};
+use contender::{Contender, LIBRARIES};
+use measurements::{Scope, measure};
+use results::Results;
 use std::process::{Command, ExitCode, Stdio};
-use std::time::Instant;
-
-const LIBRARIES: [&str; 2] = ["maia", "foca"];
 
 /// Compare maia with foca in a simulated network.
 #[derive(FromArgs)]
@@ -29,9 +28,22 @@ struct Options {
     /// seed (1)
     #[argh(option, default = "1")]
     seed: u64,
-    /// measure only maia or foca, in this process, and print only the rows
+    /// measure only maia, maia-quick, foca or foca-same-budget, in this process, and print a line of JSON for each mesh
     #[argh(option)]
-    only: Option<String>,
+    only: Option<Contender>,
+    /// measure only the comparison, without changing load and packet loss
+    #[argh(switch)]
+    comparison: bool,
+}
+
+impl Options {
+    fn scope(&self) -> Scope {
+        if self.comparison {
+            Scope::Comparison
+        } else {
+            Scope::All
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -45,72 +57,75 @@ fn main() -> ExitCode {
         eprintln!("peers: --nodes needs numbers of at least 4, separated by commas");
         return ExitCode::from(2);
     };
-    let is_ok = match &options.only {
-        Some(library) => sizes
+    let is_ok = match options.only {
+        Some(contender) => sizes
             .iter()
-            .all(|nodes| print_row(library, *nodes, options.seed)),
-        None => print_table(&sizes, options.seed),
+            .all(|nodes| print_json(contender, *nodes, &options)),
+        None => print_tables(&sizes, &options),
     };
     ExitCode::from(u8::from(!is_ok))
 }
 
-/// Measures a row and prints it. Returns whether all limits hold.
-fn print_row(library: &str, nodes: usize, seed: u64) -> bool {
-    let begun = Instant::now();
-    let mut results = Results::new(library, nodes);
-    let durations = Durations::of(library, nodes);
-    match library {
-        "maia" => measure(
-            &mut MaiaMesh::new(nodes, seed),
-            nodes,
-            &durations,
-            seed,
-            &mut results,
-        ),
-        _ => measure(
-            &mut FocaMesh::new(nodes, seed),
-            nodes,
-            &durations,
-            seed,
-            &mut results,
-        ),
-    }
-    println!("{}", results.row());
+/// Measures one mesh and prints its results. Returns whether all limits hold.
+fn print_json(contender: Contender, nodes: usize, options: &Options) -> bool {
+    let used_before = processor_time(std::process::id());
+    let results = measure(contender, nodes, options.seed, options.scope());
+    let json = serde_json::to_string(&results).expect("all keys are names");
+    println!("{json}");
+    let name = contender.name();
     for what in &results.missed {
-        eprintln!("failed: {library} with {nodes} nodes: {what}");
+        eprintln!("failed: {name} with {nodes} nodes: {what}");
     }
-    eprintln!(
-        "{library}, {nodes} nodes: {:.0} s",
-        begun.elapsed().as_secs_f64()
-    );
+    let used = (processor_time(std::process::id()) - used_before).as_secs_f64();
+    eprintln!("{name}, {nodes} nodes: {used:.0} s of processor time");
     results.missed.is_empty()
 }
 
-/// Measures both libraries at the same time, and prints the table. Returns whether all limits hold.
-fn print_table(sizes: &[usize], seed: u64) -> bool {
-    let measure_all = |library: &str| {
-        let mut rows = String::new();
-        let mut is_ok = true;
-        for nodes in sizes {
-            let mut command = Command::new(std::env::current_exe().expect("this program"));
-            command.args(["--only", library, "--nodes", &nodes.to_string()]);
-            command
-                .args(["--seed", &seed.to_string()])
-                .stderr(Stdio::inherit());
-            let output = command.output().expect("this program starts again");
-            rows += &String::from_utf8_lossy(&output.stdout);
-            is_ok &= output.status.success();
-        }
-        (rows, is_ok)
+/// Measures one mesh in a process of its own. Returns `None` if that process ends without results.
+fn measure_in_child(contender: Contender, nodes: usize, options: &Options) -> Option<Results> {
+    let mut command = Command::new(std::env::current_exe().expect("this program"));
+    command.args(["--only", contender.name(), "--nodes", &nodes.to_string()]);
+    command
+        .args(["--seed", &options.seed.to_string()])
+        .args(options.comparison.then_some("--comparison"))
+        .stderr(Stdio::inherit());
+    let output = command.output().expect("this program starts again");
+    let results = serde_json::from_slice(&output.stdout).ok();
+    if results.is_none() {
+        let (name, status) = (contender.name(), output.status);
+        eprintln!("failed: {name} with {nodes} nodes: no results, {status}");
+    }
+    results
+}
+
+/// Measures both libraries at the same time, and prints the tables. Returns whether all limits hold.
+fn print_tables(sizes: &[usize], options: &Options) -> bool {
+    let measure_library = |contenders: [Contender; 2]| {
+        let of_size = |nodes: &usize| contenders.map(|one| measure_in_child(one, *nodes, options));
+        sizes.iter().flat_map(of_size).collect::<Vec<_>>()
     };
-    let [(ours, is_ok), (foca, has_run)] = std::thread::scope(|scope| {
-        let threads = LIBRARIES.map(|library| scope.spawn(move || measure_all(library)));
+    let measured = std::thread::scope(|scope| {
+        let threads = LIBRARIES.map(|library| scope.spawn(move || measure_library(library)));
         threads.map(|thread| thread.join().expect("no panic"))
     });
-    println!(
-        "{}\n\n{HEAD}\n{ours}{foca}\n{}",
-        benches::machine::heading(),
-        results::NOTES
-    );
-    is_ok && has_run
+    let is_ok = measured
+        .iter()
+        .flatten()
+        .all(|results| results.as_ref().is_some_and(|one| one.missed.is_empty()));
+    let results: Vec<_> = measured.into_iter().flatten().flatten().collect();
+
+    println!("{} Seed {}.\n\n## Settings\n", heading(), options.seed);
+    for library in LIBRARIES {
+        println!("{}\n", tables::settings(library, sizes));
+    }
+    println!("## Comparison\n\n{}\n", tables::comparison(&results, sizes));
+    println!("{}", tables::METHOD);
+    if options.scope() == Scope::All {
+        println!(
+            "\n## Aims for `maia`\n\n{}\n",
+            tables::aims(&results, sizes)
+        );
+        println!("{}", tables::METHOD_OF_AIMS);
+    }
+    is_ok
 }

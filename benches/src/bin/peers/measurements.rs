@@ -1,6 +1,7 @@
 //! The measurements, which are the same for both libraries.
 
-use crate::results::{CPU, DEAD, HEAL, IDLE, JOIN, MOVING, PAIR, Results};
+use crate::contender::Contender;
+use crate::results::{Figure, Results, rounded};
 use benches::machine::processor_time;
 use lab::memory_bytes;
 use maia::Rng;
@@ -8,6 +9,10 @@ use std::time::Duration;
 
 /// How often the simulation checks whether all nodes see each other.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How much later all nodes must still see each other. Bytes are counted until then, because a node repeats updates that all
+/// others already have.
+const CONFIRMATION: Duration = Duration::from_secs(10);
 
 /// A simulated mesh. All nodes join through node 0.
 pub(crate) trait SimulatedMesh {
@@ -42,7 +47,7 @@ pub(crate) struct StatusReport {
 
 /// The duration of each measurement in seconds of virtual time. Zero skips it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Durations {
+struct Durations {
     /// The most time until all nodes see each other.
     join: u64,
     /// From the start of the last node until bytes are counted, or longer if joining takes longer.
@@ -58,19 +63,20 @@ pub(crate) struct Durations {
 }
 
 impl Durations {
-    pub(crate) fn of(library: &str, nodes: usize) -> Self {
+    fn of(contender: Contender, nodes: usize) -> Self {
         let (join, settle, count, crash) = if nodes > 2_048 {
             (120, 20, 10, 35)
         } else {
             (600, 120, 60, 60)
         };
-        let (loss, heavy_loss, cut, heal) = match (library, nodes > 2_048) {
-            ("maia", false) => (300, 300, 120, 300),
-            ("maia", true) => (20, 20, 35, 60),
-            (_, false) => (300, 0, 120, 300),
+        let is_maia = matches!(contender, Contender::Maia | Contender::MaiaQuick);
+        let (loss, heavy_loss, cut, heal) = match (is_maia, nodes > 2_048) {
+            (true, false) => (300, 300, 120, 300),
+            (true, true) => (20, 20, 35, 60),
+            (false, false) => (300, 0, 120, 300),
             // Joining takes ten minutes of processor time, because foca searches its member list for each update. Healing a
             // partition would take as long again.
-            (_, true) => (20, 0, 0, 0),
+            (false, true) => (20, 0, 0, 0),
         };
         Self {
             join,
@@ -85,36 +91,30 @@ impl Durations {
     }
 }
 
-struct Measurement<'a> {
-    mesh: &'a mut dyn SimulatedMesh,
+struct Measurement {
+    mesh: Box<dyn SimulatedMesh>,
     nodes: usize,
     crashed: Vec<usize>,
     rng: Rng,
 }
 
-/// Runs all measurements in the order of the columns.
-pub(crate) fn measure(
-    mesh: &mut dyn SimulatedMesh,
-    nodes: usize,
-    durations: &Durations,
-    seed: u64,
-    results: &mut Results,
-) {
+/// Which figures are measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Joining, idle traffic, a crash and a partition.
+    Comparison,
+    /// Also changing load and packet loss, which take most of the time.
+    All,
+}
+
+/// Runs the measurements one after the other in the same mesh.
+pub(crate) fn measure(contender: Contender, nodes: usize, seed: u64, scope: Scope) -> Results {
+    let mut measurement = Measurement::new(contender, nodes, seed);
+    let durations = &Durations::of(contender, nodes);
+    let mut results = Results::new(contender, nodes);
     let own = std::process::id();
     let memory_before = memory_bytes(own, "VmRSS");
-    let rng = Rng::from_seed(seed ^ 0xc057);
-    let mut measurement = Measurement {
-        mesh,
-        nodes,
-        crashed: Vec::new(),
-        rng,
-    };
-    let joined = measurement.join(durations);
-    results.must(
-        joined.is_some(),
-        "not all nodes see each other after joining",
-    );
-    results.add_value(joined, JOIN);
+    measurement.join(durations, &mut results);
 
     let used = || {
         // Linux updates the time when it schedules.
@@ -122,38 +122,47 @@ pub(crate) fn measure(
         processor_time(own)
     };
     let used_before = used();
-    results.add_value(
-        Some(measurement.count_bytes(durations.count, |_, _| {})),
-        IDLE,
-    );
+    let bytes = measurement.count_bytes(durations.count, |_, _| {});
+    results.add_value(Figure::IdleBytes, bytes);
     let micros = (used() - used_before).as_secs_f64() * 1e6;
-    results.add_value(Some(micros / (nodes as f64 * durations.count as f64)), CPU);
+    let node_seconds = nodes as f64 * durations.count as f64;
+    results.add_value(Figure::ProcessorTime, micros / node_seconds);
     // In a small mesh, most of the memory belongs to the simulator.
-    let grown = memory_bytes(own, "VmRSS").saturating_sub(memory_before) as f64;
-    results.add_value(
-        (nodes >= 1_000).then_some(grown / (nodes * nodes) as f64),
-        PAIR,
-    );
-    let mut reports_load = true;
-    let bytes = measurement.count_bytes(durations.count, |measurement, second| {
-        reports_load &= second % 5 != 0 || measurement.change_loads();
-    });
-    results.add_value(reports_load.then_some(bytes), MOVING);
-
-    measurement.crash(1, durations.crash, false, results);
-    measurement.lose(0.05, durations.loss, results);
-    measurement.crash(2, durations.crash, true, results);
-    measurement.lose(0.30, durations.heavy_loss, results);
-    measurement.partition(durations, results);
+    if nodes >= 1_000 {
+        let grown = memory_bytes(own, "VmRSS").saturating_sub(memory_before) as f64;
+        results.add_value(Figure::Memory, grown / (nodes * nodes) as f64);
+    }
+    if scope == Scope::All {
+        measurement.count_bytes_with_load(durations.count, &mut results);
+    }
+    measurement.crash(1, durations.crash, Figure::Crash, &mut results);
+    if scope == Scope::All {
+        measurement.lose(0.05, durations.loss, Figure::FalseReports, &mut results);
+        measurement.crash(2, durations.crash, Figure::CrashWithLoss, &mut results);
+        let figure = Figure::FalseReportsWithHeavyLoss;
+        measurement.lose(0.30, durations.heavy_loss, figure, &mut results);
+    }
+    measurement.partition(durations, &mut results);
+    results
 }
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-impl Measurement<'_> {
+impl Measurement {
+    fn new(contender: Contender, nodes: usize, seed: u64) -> Self {
+        Self {
+            mesh: contender.mesh(nodes, seed),
+            nodes,
+            crashed: Vec::new(),
+            rng: Rng::from_seed(seed ^ 0xc057),
+        }
+    }
+
     /// Starts all nodes within a second, and waits until all see each other.
-    fn join(&mut self, durations: &Durations) -> Option<f64> {
+    fn join(&mut self, durations: &Durations, results: &mut Results) {
+        let bytes_before = self.mesh.bytes();
         self.mesh.start(0);
         let pause = Duration::from_secs_f64(1.0 / self.nodes as f64);
         for node in 1..self.nodes {
@@ -161,21 +170,52 @@ impl Measurement<'_> {
             self.mesh.start(node);
         }
         let start = self.mesh.now();
-        let joined = self.run_until_whole(seconds(durations.join));
+        let figures = (Figure::JoinTime, Figure::JoinBytes);
+        let has_joined = self.converge(durations.join, bytes_before, figures, results);
+        results.must(has_joined, "not all nodes see each other after joining");
         let settled = start + seconds(durations.settle);
         self.mesh.run_for(settled.saturating_sub(self.mesh.now()));
-        joined
     }
 
-    fn run_until_whole(&mut self, most: Duration) -> Option<f64> {
+    /// Waits at most `most` seconds until all nodes see each other, and returns whether they do. Records the time, and the bytes
+    /// that a node has sent since the count was `bytes_before`.
+    fn converge(
+        &mut self,
+        most: u64,
+        bytes_before: u64,
+        (time_figure, bytes_figure): (Figure, Figure),
+        results: &mut Results,
+    ) -> bool {
+        let time = self.run_until_whole(seconds(most));
+        let running = self.nodes - self.crashed.len();
+        let kilobytes = (self.mesh.bytes() - bytes_before) as f64 / running as f64 / 1e3;
+        if let Some(time) = time {
+            results.add_value(time_figure, time.as_secs_f64());
+            results.add_value(bytes_figure, kilobytes);
+        } else {
+            results.add(time_figure, format!("more than {most}"), None);
+            let text = format!("more than {}", rounded(kilobytes));
+            results.add(bytes_figure, text, None);
+        }
+        time.is_some()
+    }
+
+    /// Returns the time after which all nodes see each other, and still do after [`CONFIRMATION`].
+    fn run_until_whole(&mut self, most: Duration) -> Option<Duration> {
         let start = self.mesh.now();
-        while !self.mesh.is_whole() {
-            if self.mesh.now() - start >= most {
+        loop {
+            let elapsed = self.mesh.now() - start;
+            if self.mesh.is_whole() {
+                self.mesh.run_for(CONFIRMATION);
+                if self.mesh.is_whole() {
+                    return Some(elapsed);
+                }
+            }
+            if elapsed >= most {
                 return None;
             }
             self.mesh.run_for(CHECK_INTERVAL);
         }
-        Some((self.mesh.now() - start).as_secs_f64())
     }
 
     /// Measures the bytes that a node sends a second, while `each_second` is called.
@@ -188,6 +228,17 @@ impl Measurement<'_> {
         (self.mesh.bytes() - before) as f64 / self.nodes as f64 / count as f64
     }
 
+    /// Measures the bytes that a node sends a second while loads change, if nodes report a load.
+    fn count_bytes_with_load(&mut self, count: u64, results: &mut Results) {
+        let mut reports_load = true;
+        let bytes = self.count_bytes(count, |measurement, second| {
+            reports_load &= second % 5 != 0 || measurement.change_loads();
+        });
+        if reports_load {
+            results.add_value(Figure::LoadBytes, bytes);
+        }
+    }
+
     /// Changes the load of every tenth node.
     fn change_loads(&mut self) -> bool {
         let all = (0..self.nodes).collect();
@@ -197,7 +248,7 @@ impl Measurement<'_> {
     }
 
     /// Measures how soon the others detect that `node` has crashed.
-    fn crash(&mut self, node: usize, time: u64, has_aim: bool, results: &mut Results) {
+    fn crash(&mut self, node: usize, time: u64, figure: Figure, results: &mut Results) {
         let since = self.mesh.crash(node);
         self.crashed.push(node);
         self.mesh.take_reports();
@@ -210,22 +261,18 @@ impl Measurement<'_> {
         results.must(missing == 0, "not all nodes detected a crash");
         let first = after.iter().copied().fold(f64::INFINITY, f64::min);
         let last = after.iter().copied().fold(0.0, f64::max);
-        let last = if has_aim {
-            results.judged(last, DEAD)
-        } else {
-            format!("{last:.1}")
-        };
-        results.add(match missing {
-            0 => format!("{first:.1}–{last}"),
+        let text = match missing {
+            0 => format!("{first:.1} to {last:.1}"),
             _ if after.is_empty() => "by none".to_owned(),
-            missing => format!("{first:.1}–{last}; {missing} nodes not"),
-        });
+            missing => format!("{first:.1} to {last:.1}; not within {time} by {missing}"),
+        };
+        results.add(figure, text, (missing == 0).then_some(last));
     }
 
     /// Counts false reports at this packet loss, which stays.
-    fn lose(&mut self, part: f64, time: u64, results: &mut Results) {
+    fn lose(&mut self, part: f64, time: u64, figure: Figure, results: &mut Results) {
         if time == 0 {
-            return results.add("–".to_owned());
+            return;
         }
         self.mesh.lose(part);
         self.mesh.take_reports();
@@ -239,28 +286,59 @@ impl Measurement<'_> {
             is_right,
             &format!("false reports at {} % loss", 100.0 * part),
         );
-        results.add(format!(
-            "{} dead, {} others in {time} s",
-            dead.len(),
-            others.len()
-        ));
+        let text = format!("{} dead, {} others in {time} s", dead.len(), others.len());
+        results.add(figure, text, None);
     }
 
     /// Measures how long two halves take to merge.
     fn partition(&mut self, durations: &Durations, results: &mut Results) {
         if durations.cut == 0 {
-            return results.add("–".to_owned());
+            return;
         }
         self.mesh.lose(0.0);
         self.mesh.run_for(seconds(durations.cut.min(60)));
         self.mesh.cut(Some(self.nodes / 2));
         self.mesh.run_for(seconds(durations.cut));
         self.mesh.cut(None);
-        let healed = self.run_until_whole(seconds(durations.heal));
-        results.must(healed.is_some(), "a partition did not heal");
-        match healed {
-            None => results.add(format!("not in {}", durations.heal)),
-            healed => results.add_value(healed, HEAL),
+        let bytes_before = self.mesh.bytes();
+        let figures = (Figure::HealTime, Figure::HealBytes);
+        let has_healed = self.converge(durations.heal, bytes_before, figures, results);
+        results.must(has_healed, "a partition did not heal");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn idle_bytes(contender: Contender, nodes: usize) -> f64 {
+        let mut measurement = Measurement::new(contender, nodes, 1);
+        let durations = Durations {
+            settle: 30,
+            ..Durations::of(contender, nodes)
+        };
+        measurement.join(&durations, &mut Results::new(contender, nodes));
+        measurement.count_bytes(20, |_, _| {})
+    }
+
+    #[test]
+    fn foca_with_the_same_budget_has_the_idle_traffic_of_maia() {
+        for nodes in [16, 128] {
+            let ratio =
+                idle_bytes(Contender::FocaSameBudget, nodes) / idle_bytes(Contender::Maia, nodes);
+            assert!((0.9..1.1).contains(&ratio), "{ratio} with {nodes} nodes");
+        }
+    }
+
+    #[test]
+    fn the_bytes_of_joining_and_healing_are_counted_for_both_libraries() {
+        for contender in [Contender::Maia, Contender::FocaSameBudget] {
+            let results = measure(contender, 8, 1, Scope::Comparison);
+            for figure in [Figure::JoinBytes, Figure::HealBytes] {
+                let text = results.value(figure).expect("it was measured");
+                let kilobytes: f64 = text.parse().expect("the mesh became whole");
+                assert!(kilobytes > 1.0, "{contender:?}, {figure:?}: {text}");
+            }
         }
     }
 }

@@ -1,40 +1,79 @@
-//! A row of the table, with the aims for `maia` and the limits that must hold.
+//! The figures of one mesh, with the aims for `maia` and the limits that must hold.
 
-/// The columns of the table.
-pub(crate) const HEAD: &str = "\
-| library | nodes | all joined, s | bytes/s a node, idle | CPU µs a node-second | bytes a pair | bytes/s with changing load \
-| crash detected, first–last s | false at 5 % loss | crash at 5 % loss | false at 30 % loss | partition healed, s |
-|---|---|---|---|---|---|---|---|---|---|---|---|";
+use crate::contender::Contender;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
-pub(crate) const NOTES: &str = "\
-Both use the same simulated network: latency 0.5 to 1.5 ms, independent packet loss. All nodes start within a second and join \
-through the first.
-Bytes: payload of TCP or UDP, for maia with the HTTP headers.
-Changing load: the load of every tenth node changes every 5 s. Nodes of foca do not report a load.
-Crash: time until the first and the last other node calls it dead. For maia it counts from the last heartbeat, which is up to \
-2 s before the crash; for foca from the crash.
-False: suspicions, deaths and rejoins of running nodes. foca does not report suspicions.
-CPU: in the idle mesh, including the simulator, and for maia the encoding of messages. Memory: growth of the process for each pair \
-of observer and member.
-Meshes of more than 2,048 nodes are measured for a shorter time.";
+/// What is measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Figure {
+    JoinTime,
+    JoinBytes,
+    HealTime,
+    HealBytes,
+    Crash,
+    CrashWithLoss,
+    IdleBytes,
+    LoadBytes,
+    ProcessorTime,
+    Memory,
+    FalseReports,
+    FalseReportsWithHeavyLoss,
+}
+
+impl Figure {
+    pub(crate) fn title(self) -> &'static str {
+        match self {
+            Self::JoinTime => "time until all nodes have joined, s",
+            Self::JoinBytes => "sent by a node for joining, kB",
+            Self::HealTime => "time until a partition has healed, s",
+            Self::HealBytes => "sent by a node for healing, kB",
+            Self::Crash => "time until a crash is detected, s",
+            Self::CrashWithLoss => "time until a crash is detected at 5 % loss, s",
+            Self::IdleBytes => "traffic of an idle node, B/s",
+            Self::LoadBytes => "traffic of a node with changing load, B/s",
+            Self::ProcessorTime => "processor time of an idle node, µs/s",
+            Self::Memory => "memory of a node for each member, B",
+            Self::FalseReports => "false reports at 5 % loss",
+            Self::FalseReportsWithHeavyLoss => "false reports at 30 % loss",
+        }
+    }
+
+    fn aim(self) -> Option<Aim> {
+        match self {
+            Self::JoinTime => Some(JOIN),
+            Self::HealTime => Some(HEAL),
+            Self::CrashWithLoss => Some(DEAD),
+            Self::IdleBytes => Some(IDLE),
+            Self::LoadBytes => Some(MOVING),
+            Self::ProcessorTime => Some(CPU),
+            Self::Memory => Some(PAIR),
+            Self::JoinBytes
+            | Self::HealBytes
+            | Self::Crash
+            | Self::FalseReports
+            | Self::FalseReportsWithHeavyLoss => None,
+        }
+    }
+}
 
 /// An aim for several sizes of the mesh.
 type Aim = &'static [(f64, f64)];
 
 /// Bytes that a node sends a second.
-pub(crate) const IDLE: Aim = &[(100.0, 800.0), (1_000.0, 1_500.0), (10_000.0, 9_000.0)];
+const IDLE: Aim = &[(100.0, 800.0), (1_000.0, 1_500.0), (10_000.0, 9_000.0)];
 /// The same if the load of every tenth node changes every five seconds.
-pub(crate) const MOVING: Aim = &[(100.0, 900.0), (1_000.0, 2_000.0), (10_000.0, 12_000.0)];
+const MOVING: Aim = &[(100.0, 900.0), (1_000.0, 2_000.0), (10_000.0, 12_000.0)];
 /// Seconds from the last heartbeat of a dead node until all others call it dead, at 5 % packet loss.
-pub(crate) const DEAD: Aim = &[(100.0, 31.0), (1_000.0, 32.0), (10_000.0, 33.0)];
+const DEAD: Aim = &[(100.0, 31.0), (1_000.0, 32.0), (10_000.0, 33.0)];
 /// Microseconds of processor time for each node and second.
-pub(crate) const CPU: Aim = &[(100.0, 10.0), (1_000.0, 15.0), (10_000.0, 50.0)];
+const CPU: Aim = &[(100.0, 10.0), (1_000.0, 15.0), (10_000.0, 50.0)];
 /// Seconds until all nodes see each other: three rounds, or four in a large mesh.
-pub(crate) const JOIN: Aim = &[(1_024.0, 6.0), (4_096.0, 8.0)];
+const JOIN: Aim = &[(1_024.0, 6.0), (4_096.0, 8.0)];
 /// Seconds until a partition has healed: three rounds.
-pub(crate) const HEAL: Aim = &[(1_000.0, 6.0)];
+const HEAL: Aim = &[(1_000.0, 6.0)];
 /// Bytes of memory for each pair of observer and member.
-pub(crate) const PAIR: Aim = &[(1_000.0, 32.0)];
+const PAIR: Aim = &[(1_000.0, 32.0)];
 
 /// Returns the aim for this number of nodes. Between two sizes it is interpolated on a logarithmic scale.
 fn aim_for(aim: Aim, nodes: usize) -> f64 {
@@ -50,54 +89,80 @@ fn aim_for(aim: Aim, nodes: usize) -> f64 {
     }
 }
 
+/// Formats a number with commas between thousands.
+pub(crate) fn grouped(number: u64) -> String {
+    match number / 1_000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), number % 1_000),
+    }
+}
+
+/// Formats a number with one decimal, or with none from 100 on.
+pub(crate) fn rounded(value: f64) -> String {
+    if value < 100.0 {
+        format!("{value:.1}")
+    } else {
+        grouped(value.round() as u64)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Results {
-    is_maia: bool,
-    nodes: usize,
-    cells: Vec<String>,
+    pub(crate) contender: Contender,
+    pub(crate) nodes: usize,
+    cells: BTreeMap<Figure, Cell>,
     /// The limits that `maia` must hold and did not.
     pub(crate) missed: Vec<String>,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Cell {
+    text: String,
+    /// The number that is compared with the aim.
+    number: Option<f64>,
+}
+
 impl Results {
-    pub(crate) fn new(library: &str, nodes: usize) -> Self {
+    pub(crate) fn new(contender: Contender, nodes: usize) -> Self {
         Self {
-            is_maia: library == "maia",
+            contender,
             nodes,
-            cells: vec![library.to_owned(), nodes.to_string()],
+            cells: BTreeMap::new(),
             missed: Vec::new(),
         }
     }
 
-    /// Adds the next cell.
-    pub(crate) fn add(&mut self, text: String) {
-        self.cells.push(text);
+    /// Records a figure as a text, with the number that is compared with its aim.
+    pub(crate) fn add(&mut self, figure: Figure, text: String, number: Option<f64>) {
+        self.cells.insert(figure, Cell { text, number });
     }
 
-    /// Adds a value, and for `maia` whether it meets the aim. `None` is a dash.
-    pub(crate) fn add_value(&mut self, value: Option<f64>, aim: Aim) {
-        let text = value.map(|value| self.judged(value, aim));
-        self.add(text.unwrap_or("–".to_owned()));
+    pub(crate) fn add_value(&mut self, figure: Figure, value: f64) {
+        self.add(figure, rounded(value), Some(value));
     }
 
-    pub(crate) fn judged(&self, value: f64, aim: Aim) -> String {
-        let decimals = usize::from(value < 100.0);
-        let aim = aim_for(aim, self.nodes);
-        let is_met = if value <= aim { "met" } else { "**missed**" };
-        let judgement = format!(" (≤ {aim:.decimals$}: {is_met})");
-        let judgement = if self.is_maia { &judgement } else { "" };
-        format!("{value:.decimals$}{judgement}")
-    }
-
-    /// Records a limit that `maia` must hold.
+    /// Records a limit that `maia` must hold with its defaults.
     pub(crate) fn must(&mut self, holds: bool, what: &str) {
-        if self.is_maia && !holds {
+        if self.contender == Contender::Maia && !holds {
             self.missed.push(what.to_owned());
         }
     }
 
-    /// Formats the row.
-    pub(crate) fn row(&self) -> String {
-        format!("| {} |", self.cells.join(" | "))
+    /// Returns a figure, if it was measured.
+    pub(crate) fn value(&self, figure: Figure) -> Option<String> {
+        Some(self.cells.get(&figure)?.text.clone())
+    }
+
+    /// Returns a figure, and for `maia` with its defaults whether it meets the aim.
+    pub(crate) fn judged_value(&self, figure: Figure) -> Option<String> {
+        let Cell { text, number } = self.cells.get(&figure)?;
+        let (Contender::Maia, Some(number), Some(aim)) = (self.contender, number, figure.aim())
+        else {
+            return Some(text.clone());
+        };
+        let aim = aim_for(aim, self.nodes);
+        let is_met = if *number <= aim { "met" } else { "**missed**" };
+        Some(format!("{text} (≤ {}: {is_met})", rounded(aim)))
     }
 }
 
@@ -115,14 +180,18 @@ mod tests {
 
     #[test]
     fn only_maia_has_limits_and_aims() {
-        for (library, row, missed) in [
-            ("maia", "| maia | 64 | 1.9 (≤ 6.0: met) |", 1),
-            ("foca", "| foca | 64 | 1.9 |", 0),
+        for (contender, text, missed) in [
+            (Contender::Maia, "1.9 (≤ 6.0: met)", 1),
+            (Contender::Foca, "1.9", 0),
         ] {
-            let mut results = Results::new(library, 64);
-            results.add_value(Some(1.9), HEAL);
+            let mut results = Results::new(contender, 64);
+            results.add_value(Figure::HealTime, 1.9);
             results.must(false, "a partition did not heal");
-            assert_eq!((&*results.row(), results.missed.len()), (row, missed));
+            let judged = results.judged_value(Figure::HealTime);
+            assert_eq!(
+                (judged.as_deref(), results.missed.len()),
+                (Some(text), missed)
+            );
         }
     }
 }
