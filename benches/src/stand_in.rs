@@ -1,5 +1,4 @@
-//! A stand-in for an agent server or a node. It waits for a configured time, then responds with 256 bytes of JSON or with a
-//! stream.
+//! A stand-in for an agent server, a model server or a node. It waits for a configured time, then responds with JSON or with a stream.
 
 use crate::random_time;
 use astromesh_core::http::{Body, BoxError, full};
@@ -15,16 +14,16 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::task::{Context, Poll, ready};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Interval, interval, sleep};
+use tokio::time::{Instant, Interval, interval_at, sleep};
 
-/// The length of a response body.
+/// The length of the response to a run.
 const ANSWER_BYTES: usize = 256;
 
 /// The behaviour of a stand-in.
@@ -142,6 +141,7 @@ impl StandInService {
             return Response::new(full("{}"));
         }
         let open = OpenResponse::new(&self.open);
+        let uri = request.uri().clone();
         let Ok(body) = request.into_body().collect().await else {
             return Response::new(full("the request ended early"));
         };
@@ -157,14 +157,13 @@ impl StandInService {
         let (body, kind) = if wants_stream {
             let events = EventStream {
                 left: self.behaviour.events,
-                clock: interval(self.behaviour.pause),
+                has_begun: false,
+                clock: interval_at(Instant::now() + self.behaviour.pause, self.behaviour.pause),
                 _open: open,
             };
             (Body::new(events), "text/event-stream")
         } else {
-            let filling = "a".repeat(ANSWER_BYTES - "{\"answer\":\"\"}".len());
-            let answer = format!("{{\"answer\":\"{filling}\"}}");
-            (full(answer), "application/json")
+            (full(whole_answer(uri.path())), "application/json")
         };
         let mut response = Response::new(body);
         let kind = HeaderValue::from_static(kind);
@@ -179,6 +178,26 @@ impl StandInService {
         }
         let mut rng = self.rng.lock().expect("no thread panics with the lock");
         random_time(&mut rng, takes)
+    }
+}
+
+/// The response to a request that wants no stream.
+fn whole_answer(path: &str) -> Bytes {
+    const CHAT: &str = r#"{"id":"chatcmpl-1","object":"chat.completion","created":1,"model":"m","choices":[{"index":0,"message":{"role":"assistant","content":"This is the answer of the model."},"finish_reason":"stop"}],"usage":{"prompt_tokens":40,"completion_tokens":8,"total_tokens":48}}"#;
+    /// 640 kB.
+    static EMBEDDINGS: LazyLock<Bytes> = LazyLock::new(|| {
+        let vector = vec!["-0.012345"; 64_000].join(",");
+        let usage = r#""usage":{"prompt_tokens":2,"total_tokens":2}"#;
+        format!(r#"{{"object":"list","data":[{{"index":0,"embedding":[{vector}]}}],{usage}}}"#)
+            .into()
+    });
+    match path {
+        "/v1/chat/completions" => CHAT.into(),
+        "/v1/embeddings" => EMBEDDINGS.clone(),
+        _ => {
+            let filling = "a".repeat(ANSWER_BYTES - "{\"answer\":\"\"}".len());
+            format!("{{\"answer\":\"{filling}\"}}").into()
+        }
     }
 }
 
@@ -202,6 +221,7 @@ impl Drop for OpenResponse {
 /// sent.
 struct EventStream {
     left: usize,
+    has_begun: bool,
     clock: Interval,
     _open: OpenResponse,
 }
@@ -217,7 +237,10 @@ impl hyper::body::Body for EventStream {
         if self.left == 0 {
             return Poll::Ready(None);
         }
-        ready!(self.clock.poll_tick(context));
+        // A timer would delay the first event by up to a millisecond.
+        if std::mem::replace(&mut self.has_begun, true) {
+            ready!(self.clock.poll_tick(context));
+        }
         self.left -= 1;
         // Without its end, an answer counts as broken off, and goes on at another server.
         let (reason, end) = match self.left {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -68,16 +68,18 @@ impl Gateway {
         if self == Self::Direct {
             return (nodes.to_vec(), None);
         }
-        let (address, process) = self.start_with(|port| self.settings(port, nodes));
+        let program = self.program().expect("it is installed");
+        let (address, process) = self.start_program(&program, |port| self.settings(port, nodes));
         (vec![address], Some(process))
     }
 
-    /// Starts the gateway with the `settings` for a port.
-    pub(crate) fn start_with(
+    /// Starts this `program` of the gateway with the `settings` for a port.
+    pub(crate) fn start_program(
         self,
+        program: &Path,
         settings: impl Fn(u16) -> String,
     ) -> (SocketAddr, GatewayProcess) {
-        let mut command = Command::new(self.program().expect("it is installed"));
+        let mut command = Command::new(program);
         let port = lab::free_port(&["127.0.0.1"]);
         let folder = TempDir::new().expect("a temporary folder");
         let file = folder.path().join("runtime.yaml");

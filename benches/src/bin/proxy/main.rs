@@ -1,41 +1,60 @@
-//! Compares the gateway with HAProxy, each in front of the same three stand-ins for nodes.
+//! Compares `astromeshd` with HAProxy, each in front of the same stand-ins: for requests to models, and for runs of agents.
 //!
-//! Run `cargo build --profile dist --bin proxy`, `recipes/build.sh`, which compiles the gateway as it is distributed, and then
-//! `target/dist/proxy`. It prints a Markdown table, which also names the programs that are not installed.
+//! It starts the `astromeshd` in its own folder, so run `cargo build --release --bins` first. It prints Markdown tables.
 #![expect(clippy::print_stdout, reason = "the program prints a table")]
 #![expect(clippy::print_stderr, reason = "progress is not part of the table")]
 
+mod chats;
 mod gateway;
 mod http_client;
 mod load_generator;
-mod streams;
 mod table;
 mod turns;
+mod workloads;
 
-use argh::FromArgs;
+use argh::{FromArgValue, FromArgs};
+use benches::machine;
 use benches::stand_in::{Behaviour, StandIn};
 use gateway::Gateway;
 use load_generator::{LoadGenerator, Measured};
+use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::Duration;
 
-/// Compare the gateway with HAProxy, in front of the same three stand-ins for nodes.
+/// Compare astromeshd with HAProxy, in front of the same stand-ins.
 #[derive(FromArgs)]
 struct Options {
-    /// number of turns with as many requests as possible, of 0.12 s for each gateway (40)
+    /// measure only `chats`, or only `runs` of agents
+    #[argh(option)]
+    only: Option<Part>,
+    /// chats: number of rounds (7)
+    #[argh(option, default = "7")]
+    chat_rounds: usize,
+    /// chats: another build of astromeshd, which is measured in the same rounds
+    #[argh(option)]
+    other: Option<PathBuf>,
+    /// runs: number of turns with as many requests as possible, of 0.12 s for each gateway (40)
     #[argh(option, default = "40")]
     turns: usize,
-    /// number of measurements at a constant rate (5)
+    /// runs: number of measurements at a constant rate (5)
     #[argh(option, default = "5")]
     rounds: usize,
-    /// duration of each of these, in seconds (4)
+    /// runs: duration of each of these, in seconds (4)
     #[argh(option, default = "4.0")]
     seconds: f64,
-    /// requests a second when latency is measured (2000)
+    /// runs: requests a second when latency is measured (2000)
     #[argh(option, default = "2_000")]
     rate: u32,
-    /// number of threads; can be repeated (1 and 2)
+    /// runs: number of threads; can be repeated (1 and 2)
     #[argh(option)]
     threads: Vec<usize>,
+}
+
+/// The requests that are measured.
+#[derive(Clone, Copy, PartialEq, Eq, FromArgValue)]
+enum Part {
+    Chats,
+    Runs,
 }
 
 /// The kind of load.
@@ -58,31 +77,53 @@ struct Sample {
     measured: Measured,
 }
 
-fn main() {
+fn main() -> ExitCode {
     let mut options: Options = argh::from_env();
     if options.threads.is_empty() {
         options.threads = vec![1, 2];
     }
-    let (gateways, missing) = gateways(&options.threads);
-    for name in &missing {
-        eprintln!("NOT MEASURED: {name} is not installed");
-    }
-    let quick = Behaviour {
-        pause: Duration::from_millis(5),
-        ..Behaviour::default()
+    let Some(astromeshd) = Gateway::Astromeshd { threads: 1 }.program() else {
+        eprintln!(
+            "astromeshd is not in the folder of this program: run `cargo build --release --bins`"
+        );
+        return ExitCode::FAILURE;
     };
-    let servers = [quick; 3].map(|behaviour| StandIn::start(0, behaviour));
-    let streams = streams::measure(&servers.each_ref().map(|it| it.address), options.rounds);
-    let samples = measure_all(&options, &gateways);
-    print!(
-        "{}",
-        table::markdown(&options, &gateways, &samples, &missing)
-    );
-    print!("\n{streams}");
+    let haproxy = Gateway::HaProxy {
+        threads: 1,
+        with_our_headers: false,
+    };
+    let Some(haproxy) = haproxy.program() else {
+        eprintln!("HAProxy is not in /usr/sbin or /usr/local/sbin: install the package haproxy");
+        return ExitCode::FAILURE;
+    };
+    if let Some(other) = options.other.as_ref().filter(|other| !other.is_file()) {
+        eprintln!("--other: there is no file {}", other.display());
+        return ExitCode::FAILURE;
+    }
+    println!("{}\n", machine::heading());
+    if options.only != Some(Part::Runs) {
+        let mut programs = vec![("", astromeshd.as_path())];
+        programs.extend(
+            options
+                .other
+                .as_deref()
+                .map(|other| (" of the other build", other)),
+        );
+        println!(
+            "{}",
+            chats::measure(&haproxy, &programs, options.chat_rounds)
+        );
+    }
+    if options.only != Some(Part::Chats) {
+        let gateways = gateways(&options.threads);
+        let samples = measure_all(&options, &gateways);
+        print!("{}", table::markdown(&options, &gateways, &samples));
+    }
+    ExitCode::SUCCESS
 }
 
-/// Returns the gateways to measure, and the names of those that are not installed.
-fn gateways(threads: &[usize]) -> (Vec<Gateway>, Vec<String>) {
+/// Returns the gateways whose runs of agents are measured.
+fn gateways(threads: &[usize]) -> Vec<Gateway> {
     let mut all = vec![Gateway::Direct];
     for &threads in threads {
         all.push(Gateway::Astromeshd { threads });
@@ -91,9 +132,7 @@ fn gateways(threads: &[usize]) -> (Vec<Gateway>, Vec<String>) {
             with_our_headers,
         }));
     }
-    let is_there = |one: &Gateway| *one == Gateway::Direct || one.program().is_some();
-    let (there, missing): (Vec<_>, Vec<_>) = all.into_iter().partition(is_there);
-    (there, missing.iter().map(ToString::to_string).collect())
+    all
 }
 
 /// Runs all measurements. Each round measures all gateways, so other work on the machine affects all of them alike.

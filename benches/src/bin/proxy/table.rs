@@ -3,15 +3,10 @@
 use super::gateway::Gateway;
 use super::load_generator::Measured;
 use super::{Options, Sample, Trial};
-use benches::{machine, quantile};
+use benches::quantile;
 
 /// Formats all results as Markdown.
-pub(crate) fn markdown(
-    options: &Options,
-    gateways: &[Gateway],
-    samples: &[Sample],
-    missing: &[String],
-) -> String {
+pub(crate) fn markdown(options: &Options, gateways: &[Gateway], samples: &[Sample]) -> String {
     let Options {
         turns,
         rounds,
@@ -20,10 +15,7 @@ pub(crate) fn markdown(
         ..
     } = options;
     let medians = Medians(samples);
-    let mut lines = vec![machine::heading(), String::new()];
-    for name in missing {
-        lines.push(format!("**Not measured: {name} is not installed.**\n"));
-    }
+    let mut lines = Vec::new();
     lines.push(format!(
         "| | max requests/s, 64 connections | CPU µs a request at this load | CPU µs a request at {rate}/s | added p50 µs at {rate}/s | added p99 µs | one node 10× slower: p99 ms | beside two clients that send 5 MiB: p99 ms | failed |\n\
          | --- | --- | --- | --- | --- | --- | --- | --- | --- |"
