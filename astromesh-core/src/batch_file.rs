@@ -90,8 +90,6 @@ pub struct BodyFields<'a> {
     #[serde(borrow)]
     stream: Option<&'a RawValue>,
     #[serde(borrow)]
-    background: Option<&'a RawValue>,
-    #[serde(borrow)]
     tools: Option<&'a RawValue>,
     mcp_servers: Option<IgnoredAny>,
 }
@@ -110,11 +108,6 @@ impl<'a> BodyFields<'a> {
     /// Whether the client wants a stream.
     pub fn is_stream(&self) -> bool {
         parse(self.stream) == Some(true)
-    }
-
-    /// Whether the client comes back for the answer.
-    pub fn is_background(&self) -> bool {
-        parse(self.background) == Some(true)
     }
 
     /// Whether the provider calls MCP servers, whose tools may have side effects.

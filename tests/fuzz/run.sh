@@ -18,7 +18,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 folder=tests/fuzz
 targets=("$@")
 if ((${#targets[@]} == 0)); then
-    targets=(decode merge operations settings address http_client event_stream form table)
+    targets=(decode merge operations settings address http_client event_stream form table model_request)
 fi
 
 cargo run --locked -q --example seeds

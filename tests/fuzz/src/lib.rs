@@ -12,6 +12,7 @@ pub mod event_stream;
 pub mod form;
 pub mod http_client;
 pub mod merge;
+pub mod model_request;
 pub mod operations;
 pub mod packets;
 pub mod seeds;
@@ -22,7 +23,7 @@ pub mod table;
 pub type Target = fn(&[u8]);
 
 /// All targets and their names.
-pub const TARGETS: [(&str, Target); 9] = [
+pub const TARGETS: [(&str, Target); 10] = [
     ("decode", decode::run),
     ("merge", merge::run),
     ("operations", operations::run),
@@ -32,4 +33,5 @@ pub const TARGETS: [(&str, Target); 9] = [
     ("event_stream", event_stream::run),
     ("form", form::run),
     ("table", table::run),
+    ("model_request", model_request::run),
 ];

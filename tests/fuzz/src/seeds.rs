@@ -36,6 +36,7 @@ pub fn for_target(name: &str) -> io::Result<Vec<Vec<u8>>> {
         "event_stream" => Ok(formats::event_streams()),
         "form" => Ok(formats::forms()),
         "table" => Ok(formats::tables()),
+        "model_request" => Ok(formats::model_requests()),
         other => Err(io::Error::other(format!("there is no target {other}"))),
     }
 }

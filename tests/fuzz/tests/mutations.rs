@@ -70,6 +70,11 @@ fn each_row_of_a_table_gets_its_answer() {
     run_mutations("table", 5_000);
 }
 
+#[test]
+fn requests_to_models_are_read_as_serde_json_reads_them() {
+    run_mutations("model_request", 40_000);
+}
+
 /// Runs the target `name` with its first inputs and with `count` mutations of them.
 fn run_mutations(name: &str, count: usize) {
     let (_, target) = fuzz::TARGETS

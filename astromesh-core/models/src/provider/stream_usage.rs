@@ -2,16 +2,18 @@
 //! not set. So the node sets it, and removes the event that the client did not ask for.
 
 use crate::continuity::events::with_changed_events;
-use crate::request::{ModelRequest, place_in};
+use crate::request::ModelRequest;
+use crate::request::json_reader::place_of_field;
 use astromesh_core::http::response::Response;
 use astromesh_core::model_api::ModelApi;
 use hyper::body::Bytes;
 use hyper::header::CONTENT_LENGTH;
-use memchr::memmem;
-use serde::{Deserialize, Deserializer};
+use memchr::memmem::Finder;
+use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 /// Marks a response whose last event the client did not ask for.
 #[derive(Clone, Copy, Debug)]
@@ -29,34 +31,25 @@ pub(crate) struct AskingForUsage {
 
 /// The same request with the option. `None` if the answer reports its tokens anyway.
 pub(crate) fn asking_for_usage(request: &ModelRequest) -> Option<AskingForUsage> {
-    #[derive(Deserialize)]
-    struct Options<'a> {
-        /// `None` if the field is absent, and not if it is `null`.
-        #[serde(borrow, default, deserialize_with = "present")]
-        stream_options: Option<&'a RawValue>,
-    }
-    fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>, D::Error> {
-        Deserialize::deserialize(field).map(Some)
-    }
     let has_option = matches!(
         request.api,
         ModelApi::ChatCompletions | ModelApi::Completions
     );
-    if !request.is_stream || !has_option {
+    if !request.is_stream || !has_option || request.form.is_some() {
         return None;
     }
-    let options: Options<'_> = serde_json::from_slice(&request.body).ok()?;
-    let (place, text) = match options.stream_options {
-        Some(options) => {
-            let fields: Option<Map<String, Value>> = serde_json::from_str(options.get()).ok()?;
-            let mut fields = fields.unwrap_or_default();
-            if fields.insert(OPTION.to_owned(), true.into()) == Some(true.into()) {
-                return Some(AskingForUsage {
-                    request: request.clone(),
-                    is_unwanted: false,
-                });
-            }
-            let place = place_in(&request.body, options);
+    let (place, text) = match request.includes_usage {
+        Some(true) => {
+            return Some(AskingForUsage {
+                request: request.clone(),
+                is_unwanted: false,
+            });
+        }
+        Some(false) => {
+            let place = place_of_field(&request.body, FIELD)?;
+            let fields = serde_json::from_slice::<Option<Map<_, _>>>(&request.body[place.clone()]);
+            let mut fields = fields.ok()?.unwrap_or_default();
+            fields.insert(OPTION.to_owned(), true.into());
             (place, Value::from(fields).to_string())
         }
         None => {
@@ -99,7 +92,8 @@ pub(crate) fn without_unwanted_usage(mut response: Response) -> Response {
 
 /// These whole events without the one that has only the number of tokens.
 fn without_usage(events: Bytes) -> Bytes {
-    if memmem::find(&events, b"\"usage\"").is_none() {
+    static USAGE: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"usage\""));
+    if USAGE.find(&events).is_none() {
         return events;
     }
     let (mut kept, mut event) = (Vec::with_capacity(events.len()), Vec::new());
@@ -133,6 +127,7 @@ fn is_usage(event: &[u8]) -> bool {
 mod tests {
     use super::*;
     use hyper::HeaderMap;
+    use memchr::memmem;
 
     #[test]
     fn only_the_option_changes_in_a_request() {

@@ -4,25 +4,21 @@
 //! and finds that server by what stands before the last answer. Names that clients give are not enough: a program uses one for
 //! several conversations at once, and many give none.
 
+use super::messages::{Message, Messages, chain};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::session_id::hash;
 use astromesh_router::RecentSessions;
-use hyper::header::HeaderMap;
+use hyper::header::{HeaderMap, HeaderName};
 use maia::NodeId;
 use maia::selector::Conversation;
-use serde::Deserialize;
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
-use std::borrow::Cow;
-use std::fmt;
 
 /// Headers by which clients name a conversation, such as opencode, Crush, Claude Code and Codex.
-const NAMES: [&str; 5] = [
-    "x-session-affinity",
-    "x-session-id",
-    "x-claude-code-session-id",
-    "session-id",
-    "session_id",
+static NAMES: [HeaderName; 5] = [
+    HeaderName::from_static("x-session-affinity"),
+    HeaderName::from_static("x-session-id"),
+    HeaderName::from_static("x-claude-code-session-id"),
+    HeaderName::from_static("session-id"),
+    HeaderName::from_static("session_id"),
 ];
 
 /// How many earlier answers are looked up. Other gateways may have had the last ones.
@@ -54,41 +50,6 @@ pub(crate) struct ConversationKeys {
     before: Vec<u64>,
 }
 
-/// A message, or another item of Responses, which has no role.
-#[derive(Deserialize)]
-struct Item<'a> {
-    #[serde(borrow, default)]
-    role: Option<Cow<'a, str>>,
-    #[serde(borrow, default, rename = "type")]
-    kind: Option<Cow<'a, str>>,
-    #[serde(borrow, default)]
-    content: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    output: Option<&'a RawValue>,
-}
-
-/// Who has said something.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Speaker {
-    System,
-    Model,
-    /// A user or a tool.
-    Other,
-}
-
-impl Item<'_> {
-    fn speaker(&self) -> Speaker {
-        match (self.role.as_deref(), self.kind.as_deref()) {
-            (Some("assistant" | "model"), _) => Speaker::Model,
-            (Some("system" | "developer"), _) => Speaker::System,
-            (Some(_), _) => Speaker::Other,
-            // Results of tools end like this; calls, thoughts and the like are of the model.
-            (None, Some(kind)) if kind.ends_with("_output") => Speaker::Other,
-            (None, _) => Speaker::Model,
-        }
-    }
-}
-
 impl ConversationKeys {
     /// Reads the messages of a request for `model`. `name` is one that the body gives to the conversation, and `stored` the id of an
     /// earlier response.
@@ -98,11 +59,11 @@ impl ConversationKeys {
         headers: &HeaderMap,
         name: Option<&str>,
         stored: Option<&str>,
-        messages: Option<&RawValue>,
+        messages: Option<&Messages<'_>>,
     ) -> Self {
         let mut names = NAMES
             .iter()
-            .filter_map(|name| headers.get(*name)?.to_str().ok());
+            .filter_map(|name| headers.get(name)?.to_str().ok());
         let name = names.next().or(name).filter(|name| !name.is_empty());
         let named = Self {
             name: name.map(str::to_owned),
@@ -117,7 +78,8 @@ impl ConversationKeys {
             said: hash(model, 0),
             ..named
         };
-        let first = messages.and_then(|messages| keys.add(messages));
+        let first = messages.and_then(|messages| messages.hash_of_first(keys.said));
+        keys.add(messages.map_or(&[], |messages| &messages.all));
         keys.affinity_key = match (&keys.stored, first, name) {
             (Some(id), ..) => Some(id.clone()),
             (None, None, None) => None,
@@ -134,28 +96,16 @@ impl ConversationKeys {
         self.has_messages.then_some(self.said)
     }
 
-    /// Adds the messages. Returns a hash of the first one of a user.
-    fn add(&mut self, messages: &RawValue) -> Option<u64> {
-        // Responses takes a text in place of a list.
-        let items = serde_json::from_str::<Vec<Item<'_>>>(messages.get());
-        let Ok(items) = items else {
-            self.said = text_hash(messages, self.said);
-            return Some(self.said);
-        };
-        let (mut first, mut last) = (None, Speaker::System);
-        for item in &items {
-            let speaker = item.speaker();
-            if speaker == Speaker::Model && last != Speaker::Model {
-                self.before.push(self.said);
+    fn add(&mut self, messages: &[Message]) {
+        let mut last = Message::System;
+        for &message in messages {
+            match message {
+                Message::Model if last != Message::Model => self.before.push(self.said),
+                Message::Other(hash) => self.said = chain(self.said, hash),
+                Message::Model | Message::System => {}
             }
-            last = speaker;
-            if speaker == Speaker::Other {
-                let parts = [item.content, item.output].into_iter().flatten();
-                self.said = parts.fold(self.said, |said, part| text_hash(part, said));
-                first.get_or_insert(self.said);
-            }
+            last = message;
         }
-        first
     }
 
     /// The rule that chooses a server. `last` says which one gave each answer.
@@ -193,77 +143,11 @@ impl ConversationKeys {
     }
 }
 
-/// Continues a hash with the texts in a message. Other fields do not count: clients move marks for caching, and leave out thoughts.
-fn text_hash(message: &RawValue, seed: u64) -> u64 {
-    let mut deserializer = serde_json::Deserializer::from_str(message.get());
-    let hash = TextHash(seed).deserialize(&mut deserializer);
-    hash.unwrap_or(seed)
-}
-
-struct TextHash(u64);
-
-impl<'de> DeserializeSeed<'de> for TextHash {
-    type Value = u64;
-
-    fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<u64, D::Error> {
-        value.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for TextHash {
-    type Value = u64;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a message")
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<u64, E> {
-        Ok(hash(text, self.0))
-    }
-
-    fn visit_bool<E>(self, _: bool) -> Result<u64, E> {
-        Ok(self.0)
-    }
-
-    fn visit_i64<E>(self, _: i64) -> Result<u64, E> {
-        Ok(self.0)
-    }
-
-    fn visit_u64<E>(self, _: u64) -> Result<u64, E> {
-        Ok(self.0)
-    }
-
-    fn visit_f64<E>(self, _: f64) -> Result<u64, E> {
-        Ok(self.0)
-    }
-
-    fn visit_unit<E>(self) -> Result<u64, E> {
-        Ok(self.0)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut parts: A) -> Result<u64, A::Error> {
-        while let Some(hash) = parts.next_element_seed(Self(self.0))? {
-            self.0 = hash;
-        }
-        Ok(self.0)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<u64, A::Error> {
-        while let Some(name) = fields.next_key::<Cow<'de, str>>()? {
-            if matches!(&*name, "text" | "content" | "output") {
-                self.0 = fields.next_value_seed(Self(self.0))?;
-            } else {
-                fields.next_value::<IgnoredAny>()?;
-            }
-        }
-        Ok(self.0)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hyper::header::{HeaderName, HeaderValue};
+    use crate::ModelRequest;
+    use hyper::header::HeaderValue;
     use serde_json::{Value, json};
 
     fn keys(api: ModelApi, name: Option<&'static str>, messages: &Value) -> ConversationKeys {
@@ -271,9 +155,14 @@ mod tests {
             let field = HeaderName::from_static("session-id");
             (field, HeaderValue::from_static(name))
         });
-        let messages = serde_json::value::to_raw_value(messages).expect("JSON");
-        let headers = header.into_iter().collect();
-        ConversationKeys::read(api, "m", &headers, None, None, Some(&messages))
+        let body = json!({"model": "m", "messages": messages}).to_string();
+        let request = ModelRequest::read(api, None, &header.into_iter().collect(), body.into());
+        request.expect("it names a model").conversation
+    }
+
+    /// The keys of a chat whose messages are written like this.
+    fn keys_of_text(messages: &str) -> ConversationKeys {
+        ModelRequest::chat(&format!(r#"{{"messages":{messages},"model":"m"}}"#)).conversation
     }
 
     fn user(text: &str) -> Value {
@@ -338,6 +227,35 @@ mod tests {
         let text = keys(ModelApi::Responses, None, &json!("a"));
         let next = keys(ModelApi::Responses, None, &json!([user("a"), call, result]));
         assert!(continues(&text, &next));
+    }
+
+    /// Gateways of two releases must send a conversation to the same node.
+    #[test]
+    fn the_affinity_key_is_the_same_in_every_release() {
+        let parts = json!([{"type": "text", "text": "é\n\"a\""}, {"type": "text", "text": "b"}]);
+        let system = json!({"role": "system", "content": "Be short."});
+        let messages = json!([system, {"role": "user", "content": parts}, user("c")]);
+        let keys = keys(ModelApi::ChatCompletions, None, &messages);
+        assert_eq!(keys.affinity_key.as_deref(), Some("0220482fc9184f1e"));
+    }
+
+    #[test]
+    fn escapes_and_the_order_of_fields_do_not_matter() {
+        let plain = r#"[{"role":"user","content":"é/😀\n"},{"role":"assistant","content":"a"},{"role":"user","content":"<b>"}]"#;
+        let escaped = r#"[ {"content":"\u00E9\/\ud83d\ude00\u000a", "r\u006fle":"us\u0065r"},
+            {"content":"another answer","role":"assistant"}, {"content":[{"text":"\u003cb\u003e"}],"role":"user"} ]"#;
+        assert_eq!(keys_of_text(plain), keys_of_text(escaped));
+        let other = keys_of_text(&plain.replace("<b>", "<c>"));
+        assert_ne!(keys_of_text(plain).said, other.said);
+    }
+
+    #[test]
+    fn half_of_a_surrogate_pair_does_not_hide_the_turns() {
+        let turn = r#"{"role":"user","content":"a"},{"role":"assistant","content":"\ude00"},{"role":"tool","content":"cut \ud83d"}"#;
+        let next = format!(r#"[{turn},{{"role":"assistant"}},{{"role":"user","content":"b"}}]"#);
+        let (last, next) = (keys_of_text(&format!("[{turn}]")), keys_of_text(&next));
+        assert!(continues(&last, &next) && last.said != next.said);
+        assert!(last.affinity_key.is_some() && last.affinity_key == next.affinity_key);
     }
 
     #[test]

@@ -3,12 +3,12 @@
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::ModelList;
-use astromesh_core::batch_file::BodyFields;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
+use astromesh_core::http::response::Response;
 use astromesh_core::model_api::ModelApi;
-use astromesh_models::{ApiFormat, ModelCall, ModelsRequest, Sender};
+use astromesh_models::{ApiFormat, ListRequest, ModelCall, ModelsRequest, Sender};
 use astromesh_router::RequestOrigin;
 use hyper::{Request, StatusCode};
 use std::sync::Arc;
@@ -48,37 +48,53 @@ pub(crate) async fn registry(call: Call<'_>) -> HandlerResult {
     Ok(copies.answer_registry(&call.name, call.request).await)
 }
 
-/// Reads a request of `sender`, and has a model or an agent respond.
+/// Reads a request of `sender`, and has a model or an agent respond. The rare cases are boxed: each request would need room for them.
 pub(crate) async fn serve(app: &Arc<App>, sender: Sender, request: Request<Body>) -> HandlerResult {
     let call = match app.models.read(sender, request).await? {
-        ModelsRequest::List(wanted) => {
-            let mut list = app.models.list(&wanted).await;
-            if wanted.is_for_people() && wanted.sender.may_run_agents {
-                add_agents(app, &mut list);
-            }
-            return Ok(wanted.response(&list));
-        }
-        ModelsRequest::Call(call) => *call,
+        ModelsRequest::List(wanted) => return Ok(Box::pin(list(app, &wanted)).await),
+        ModelsRequest::Call(call) => call,
     };
-    if call.request.api == ModelApi::Responses
-        && call.sender.origin == RequestOrigin::Client
-        && let Some(batches) = &app.batches
-        && BodyFields::of(&call.request.body).is_background()
+    if call.request.is_background
+        && let Some(response) = Box::pin(begin_in_background(app, &call)).await
     {
-        // A node that has just started may not have the lists of its model servers yet.
-        app.models.providers().refresh().await;
-        if call.is_known() {
-            let owner = ClientName::of_request(&call.head.headers);
-            let (is_local, body) = (call.sender.is_local, &call.request.body);
-            return Ok(batches.begin_response(owner, is_local, body).await);
-        }
-    }
-    if let Some(response) = app.copies.answer_stop(&call).await {
         return Ok(response);
     }
-    let Some(agent) = agent_of(&call) else {
-        return Ok(call.respond().await);
-    };
+    if call.request.api.is_ollama()
+        && let Some(response) = Box::pin(app.copies.answer_stop(&call)).await
+    {
+        return Ok(response);
+    }
+    match agent_of(&call) {
+        Some(agent) => Box::pin(chat_with_agent(app, agent, call)).await,
+        None => Ok(call.respond().await),
+    }
+}
+
+async fn list(app: &App, wanted: &ListRequest) -> Response {
+    let mut list = app.models.list(wanted).await;
+    if wanted.is_for_people() && wanted.sender.may_run_agents {
+        add_agents(app, &mut list);
+    }
+    wanted.response(&list)
+}
+
+/// Begins a response that the client comes back for. `None` if a model server is to get the request as it is.
+async fn begin_in_background(app: &App, call: &ModelCall) -> Option<Response> {
+    if call.request.api != ModelApi::Responses || call.sender.origin != RequestOrigin::Client {
+        return None;
+    }
+    let batches = app.batches.as_ref()?;
+    // A node that has just started may not have the lists of its model servers yet.
+    app.models.providers().refresh().await;
+    if !call.is_known() {
+        return None;
+    }
+    let owner = ClientName::of_request(&call.head.headers);
+    let (is_local, body) = (call.sender.is_local, &call.request.body);
+    Some(batches.begin_response(owner, is_local, body).await)
+}
+
+async fn chat_with_agent(app: &App, agent: String, call: Box<ModelCall>) -> HandlerResult {
     if !call.sender.may_run_agents {
         let model = &call.request.model;
         let message = format!("{model}: the token does not permit to run agents");
@@ -88,6 +104,7 @@ pub(crate) async fn serve(app: &Arc<App>, sender: Sender, request: Request<Body>
     }
     let (agents, keep_alive) = (Arc::clone(&app.agents), call.keep_alive);
     let run = async move {
+        let call = *call;
         let body = &call.request.body;
         agents
             .chat(call.sender.address.as_ref(), &agent, call.head, body)

@@ -1,4 +1,4 @@
-//! The first inputs for the parsers of responses, event streams, forms and tables.
+//! The first inputs for the parsers of responses, event streams, forms, requests to models and tables.
 
 use crate::http_client::{CLOSES, HEAD};
 
@@ -53,6 +53,19 @@ pub(super) fn forms() -> Vec<Vec<u8>> {
         b"\x01multipart/form-data; boundary=y\n--y\r\ncontent-disposition: form-data; name=\"stream\"\r\n\r\ntrue\r\n--y--",
     ];
     inputs.map(<[u8]>::to_vec).into()
+}
+
+pub(super) fn model_requests() -> Vec<Vec<u8>> {
+    let bodies = [
+        r#"{"messages":[{"role":"user","content":"é\n\"a\""},{"content":[{"type":"text","text":"\ud83d\ude00"}],"role":"tool"}],"model":"m","stream":true,"stream_options":{"include_usage":true}}"#,
+        r#"{"model":"\u006d","input":[{"type":"function_call_output","output":"cut \ud83d"}],"background":true,"tools":[{"type":"mcp"}]}"#,
+        r#" {"model" : "m", "prompt": [[1, 2], [3]], "n": 2, "temperature": -1.5e-3, "stop": null} "#,
+        r#"{"model":"m","input":["a","b"],"dimensions":8,"user":{"a":[false]}}"#,
+    ];
+    let inputs = (0..).zip(bodies);
+    inputs
+        .map(|(api, body)| [&[api], body.as_bytes()].concat())
+        .collect()
 }
 
 pub(super) fn tables() -> Vec<Vec<u8>> {

@@ -1,0 +1,70 @@
+//! Finds the end of a JSON string without stopping at each escape.
+//!
+//! Source code has a line break or a quote every few bytes. A parser branches at each of them, and the processor guesses most of these
+//! branches wrong. Here, whole blocks are checked without a branch, which the compiler turns into vector instructions.
+
+const BLOCK: usize = 32;
+
+/// Returns how many bytes there are before the quote that ends a string. `text` begins behind the opening quote.
+///
+/// `None` unless the string is plain: valid, and without `\u` and `\/`. Each text has at most one plain form, which serde_json writes.
+pub(super) fn plain_length(text: &[u8]) -> Option<usize> {
+    let mut place = 0;
+    loop {
+        while let Some(block) = text.get(place..)?.first_chunk()
+            && is_ordinary(block)
+        {
+            place += BLOCK + usize::from(block[BLOCK - 1] == b'\\');
+        }
+        let end = place + BLOCK;
+        while place < end {
+            place += match text.get(place..)? {
+                [b'"', ..] => return Some(place),
+                [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
+                [] | [b'\\' | ..b' ', ..] => return None,
+                _ => 1,
+            };
+        }
+    }
+}
+
+/// Whether a block has only text and the most common escapes, of which none is a backslash. It includes the first byte of the next one.
+fn is_ordinary(block: &[u8; BLOCK + 1]) -> bool {
+    let mut is_special = block[0] == b'"';
+    for place in 0..BLOCK {
+        let (byte, next) = (block[place], block[place + 1]);
+        let is_escape = byte == b'\\';
+        let is_common = (next == b'n') | (next == b't') | (next == b'r') | (next == b'"');
+        is_special |= (byte < b' ') | (is_escape & !is_common) | (!is_escape & (next == b'"'));
+    }
+    !is_special
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_pair_of_pieces_is_read_at_each_place_in_a_block() {
+        let plain = ["", "é", r"\n", r#"\""#, r"\\", r"\f", r"\\u", r#"\\\""#];
+        let others = [r"\u0041", r"\/", r"\x", "\n", "\0"];
+        let pieces = || plain.into_iter().chain(others);
+        for (one, other) in pieces().flat_map(|one| pieces().map(move |other| (one, other))) {
+            for (before, after) in (0..2 * BLOCK + 2).flat_map(|it| [(it, 0), (it, 1), (it, 40)]) {
+                let text = [
+                    "a".repeat(before),
+                    one.into(),
+                    other.into(),
+                    "n".repeat(after),
+                ]
+                .concat();
+                let is_plain = plain.contains(&one) && plain.contains(&other);
+                for rest in [String::new(), ",1".repeat(BLOCK)] {
+                    let found = plain_length(format!("{text}\"{rest}").as_bytes());
+                    assert_eq!(found, is_plain.then_some(text.len()), "{text:?}");
+                }
+                assert_eq!(plain_length(text.as_bytes()), None, "{text:?} has no end");
+            }
+        }
+    }
+}
