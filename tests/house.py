@@ -38,7 +38,7 @@ RULES = [
     ("no connection pauses", MODELS + "fit/verdict.rs", "pause(&everything, Cause::Unreachable, FAILURE)", "None"),
     ("two broken servers end a request", MODELS + "providers/no_answer.rs", "self.broken >= MAX_BROKEN", "false"),
     ("leaves a server that unloaded", MODELS + "providers.rs", "provider.wait_until_unloaded(wanted).await", "pending::<()>().await"),
-    ("leaves a server that is lost", MODELS + "providers.rs", "provider.wait_until_lost().await", "pending::<()>().await"),
+    ("leaves a server that is lost", MODELS + "providers.rs", "provider.wait_until_lost(Instant::now()).await", "pending::<()>().await"),
     ("the first provider's kind gets all", MODELS + "providers.rs",
      "first.is_some_and(|first| first.uses_tls() != provider.uses_tls())", "false"),
     ("a load counts as 3 or 4 requests", MODELS + "providers.rs", "(fit.warm_up, fit.swap)", "(0, fit.swap)"),

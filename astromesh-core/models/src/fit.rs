@@ -9,6 +9,7 @@ use crate::fit::history::{PauseState, covers};
 use crate::fit::names::NameMatch;
 use crate::request::Wanted;
 use astromesh_core::api::{ModelServer, NodeServers};
+use std::cmp::Ordering;
 
 /// Loading a model takes as long as a request. If another one has to leave the memory, somebody will wait for that one, too.
 const LOADING: u32 = 1;
@@ -105,13 +106,17 @@ fn listed_pause(server: &ModelServer, listed: &str, wanted: &Wanted) -> PauseSta
 impl NodeFit {
     /// The fit of a node whose servers fit so well. `None` if there are none.
     pub(crate) fn of(servers: impl Iterator<Item = ServerFit>) -> Option<Self> {
-        let servers: Vec<_> = servers.collect();
-        let best = *servers.iter().min()?;
-        let as_good = servers.iter();
-        let as_good = as_good.filter(|it| (it.name, it.pause) == (best.name, best.pause));
-        Some(Self {
-            best,
-            servers: as_good.count() as u32,
+        let nodes = servers.map(|best| Self { best, servers: 1 });
+        nodes.reduce(|one, other| {
+            let rank = |node: &Self| (node.best.name, node.best.pause);
+            match rank(&one).cmp(&rank(&other)) {
+                Ordering::Less => one,
+                Ordering::Greater => other,
+                Ordering::Equal => Self {
+                    best: one.best.min(other.best),
+                    servers: one.servers + other.servers,
+                },
+            }
         })
     }
 

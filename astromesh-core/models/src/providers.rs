@@ -99,9 +99,7 @@ impl Providers {
         known: impl Fn() -> BTreeSet<String> + Send,
     ) -> Result<Response, Response> {
         let wanted = request.wanted();
-        self.refresh_lists(&wanted).await;
-        // The first lists may have arrived only now.
-        let listed = self.fit(&wanted).map(|fit| fit.best.name);
+        let listed = self.refresh_lists(&wanted).await;
         let worst = listed.map_or(worst, |name| name.min(worst));
         let mut obstacles = Obstacles::new(headers);
         let candidates = self.servers.candidates(request);
@@ -172,40 +170,44 @@ impl Providers {
         Err(obstacles.into_response(request, known))
     }
 
-    /// Requests the lists of providers that could answer. Waits for them only if no provider is known to have the model.
-    async fn refresh_lists(&self, wanted: &Wanted) {
+    /// Requests the lists of providers that could answer, and returns how well they list the model. Waits for them only if no provider is
+    /// known to have it.
+    async fn refresh_lists(&self, wanted: &Wanted) -> Option<NameMatch> {
         let allowed = self.providers.iter();
         let allowed = allowed.filter(|provider| {
             let only = wanted.provider.as_deref();
             only.is_none_or(|only| only == provider.name())
         });
-        let mut allowed: Vec<_> = allowed.cloned().collect();
-        let name = self.fit(wanted).map(|fit| fit.best.name);
+        let best_name = || self.fit(wanted).map(|fit| fit.best.name);
+        let name = best_name();
         let max_age = match name {
             Some(NameMatch::Listed | NameMatch::Variant) => TTL,
             Some(NameMatch::Unlisted) | None => RETRY_INTERVAL,
         };
-        if allowed.len() > 1 {
+        if allowed.clone().count() > 1 {
             self.refresh_loaded_models();
         }
-        if allowed.iter().any(|provider| provider.is_stale(max_age)) {
-            let is_any_new = || allowed.iter().any(|provider| provider.is_new());
-            // An idle server may have got the model since its last list, and llama.cpp answers for any name with its own.
-            let can_say = || allowed.iter().any(|provider| provider.answers_lists());
-            let is_missing = match name {
-                Some(NameMatch::Listed | NameMatch::Variant) => false,
-                Some(NameMatch::Unlisted) => is_any_new() || can_say(),
-                None => true,
-            };
-            if name.is_some() && is_missing {
-                allowed.retain(|provider| provider.is_new() || provider.answers_lists());
-            }
-            let refreshing = refresh(allowed, self.client.clone(), max_age, is_missing);
-            match is_missing {
-                true => refreshing.await,
-                false => drop(tokio::spawn(refreshing)),
-            }
+        if !allowed.clone().any(|provider| provider.is_stale(max_age)) {
+            return name;
         }
+        let mut allowed: Vec<_> = allowed.cloned().collect();
+        let is_any_new = || allowed.iter().any(|provider| provider.is_new());
+        // An idle server may have got the model since its last list, and llama.cpp answers for any name with its own.
+        let can_say = || allowed.iter().any(|provider| provider.answers_lists());
+        let is_missing = match name {
+            Some(NameMatch::Listed | NameMatch::Variant) => false,
+            Some(NameMatch::Unlisted) => is_any_new() || can_say(),
+            None => true,
+        };
+        if name.is_some() && is_missing {
+            allowed.retain(|provider| provider.is_new() || provider.answers_lists());
+        }
+        let refreshing = refresh(allowed, self.client.clone(), max_age, is_missing);
+        match is_missing {
+            true => refreshing.await,
+            false => drop(tokio::spawn(refreshing)),
+        }
+        best_name()
     }
 
     /// Whether the server may get the request, and how soon it can answer.
@@ -276,7 +278,7 @@ impl Providers {
         worst: NameMatch,
     ) {
         loop {
-            provider.wait_until_lost().await;
+            provider.wait_until_lost(Instant::now()).await;
             let mut ready = self.ready(wanted, worst);
             if ready.any(|(other, _)| !Arc::ptr_eq(other, provider)) {
                 return;

@@ -16,9 +16,10 @@ use astromesh_core::model_api::ModelApi;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use items::Items;
-use memchr::memmem;
+use memchr::memmem::{self, Finder};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 /// Received events are read when there are so many bytes, or when the answer breaks off.
 const MAX_UNREAD_BYTES: usize = 64 * 1_024;
@@ -34,6 +35,10 @@ const REPEATED_CHARS: usize = 40;
 
 /// If the text is shorter, a repetition of it may be meant.
 const MIN_REPEATED_CHARS: usize = 10;
+
+// Each event is searched for these. Preparing a search takes longer than searching an event.
+static ABORT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"abort\""));
+static ERROR: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"error\""));
 
 /// An answer, as far as the client has it.
 #[derive(Debug)]
@@ -229,7 +234,7 @@ impl SentAnswer {
 
     /// Where the event begins with which vLLM ends each answer when it is stopped. (`v1/engine/core.py`) OpenAI has no such reason.
     fn stop(&self, events: &[u8]) -> Option<usize> {
-        let found = memmem::find(events, b"\"abort\"")?;
+        let found = ABORT.find(events)?;
         let start = self.framing.end(&events[..found]);
         let event = self.framing.read(&events[start..]).into_iter().next()?;
         let mut choices = event["choices"].as_array()?.iter();
@@ -300,7 +305,7 @@ impl SentAnswer {
 
     /// Whether events say that the server has failed. A request that is too long would fail everywhere.
     fn is_failure(&self, events: &[u8]) -> bool {
-        if memmem::find(events, b"\"error\"").is_none() {
+        if ERROR.find(events).is_none() {
             return false;
         }
         let events = self.framing.read(self.framing.last(events));

@@ -24,10 +24,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 
 /// After such a time in a queue, there is less time left for the answer.
 const LONG_WAIT: Duration = Duration::from_millis(100);
+
+/// Shorter pauses in an answer are not watched. Watching the pause after each token would cost more than forwarding the token.
+const SHORT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a request must have been open before a failed health check ends it.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -239,7 +242,7 @@ impl Provider {
                 }
                 return Ok(AnswerBody::around(response, client, open, in_flight, slot));
             }
-            Ok(response) => self.read_error(client, response).await,
+            Ok(response) => self.read_error(client, response).boxed().await,
             Err((ending, reason)) => (ending, Response::default(), reason),
         };
         let verdict = Verdict::of(&ending, request, is_listed, now.elapsed());
@@ -323,9 +326,9 @@ impl Provider {
         }
     }
 
-    /// Waits until the server does not answer health checks any more, which it did until now. Its system may keep connections open.
-    pub(crate) async fn wait_until_lost(&self) {
-        let start = Instant::now();
+    /// Waits until the server, which has been silent since `start`, does not answer health checks any more. Its system may keep
+    /// connections open.
+    pub(crate) async fn wait_until_lost(&self, start: Instant) {
         loop {
             self.lost.notified().await;
             if start.elapsed() >= SILENCE {
@@ -357,8 +360,12 @@ struct AnswerBody {
     limit: Duration,
     /// The address of this machine that the connection uses.
     local: LocalAddress,
-    /// Ends with the reason when the server is given up during the present pause.
-    pause: Option<BoxFuture<'static, String>>,
+    /// When the present pause began.
+    paused: Option<Instant>,
+    /// Rings when the present pause is no longer short, or earlier. Most answers arrive in one piece and need none.
+    alarm: Option<Pin<Box<Sleep>>>,
+    /// Ends with the reason when the server is given up during a long pause.
+    long_pause: Option<BoxFuture<'static, String>>,
     /// Ends with the reason when this node stops to run models.
     halted: BoxFuture<'static, String>,
     _in_flight: RequestGuard,
@@ -384,7 +391,9 @@ impl AnswerBody {
                 open: Some(open),
                 limit: client.idle_timeout,
                 local: local.unwrap_or_default(),
-                pause: None,
+                paused: None,
+                alarm: None,
+                long_pause: None,
                 halted: Box::pin(async move { halt.begun().await }),
                 _in_flight: in_flight,
                 _slot: slot,
@@ -393,22 +402,23 @@ impl AnswerBody {
     }
 }
 
-/// Waits during a pause of an answer until its server is given up, and returns why.
+/// Waits during the pause of an answer that began at `start` until its server is given up, and returns why.
 async fn give_up(
     provider: Arc<Provider>,
     api: ModelApi,
     limit: Duration,
     local: LocalAddress,
+    start: Instant,
 ) -> String {
     let lost = async {
         match provider.can_continue(api) {
-            true => provider.wait_until_lost().await,
+            true => provider.wait_until_lost(start).await,
             false => provider.wait_until_stopped().await,
         }
     };
     tokio::select! {
         biased;
-        reason = overdue(limit, &local) => {
+        reason = overdue(limit, &local, start) => {
             let uri = provider.uri("/v1", None);
             let server = uri.authority().map_or("", |server| server.as_str());
             log::warn!("a response of {server} was cut off: {reason}");
@@ -419,8 +429,8 @@ async fn give_up(
 }
 
 /// Waits until a pause has lasted too long, or this machine has lost the address that the connection uses. Returns which.
-async fn overdue(limit: Duration, local: &LocalAddress) -> String {
-    let (start, mut left) = (Instant::now(), limit);
+async fn overdue(limit: Duration, local: &LocalAddress, start: Instant) -> String {
+    let mut left = limit.saturating_sub(start.elapsed());
     while !left.is_zero() {
         sleep(left.min(CHECK_INTERVAL)).await;
         if local.is_lost() {
@@ -429,6 +439,22 @@ async fn overdue(limit: Duration, local: &LocalAddress) -> String {
         left = limit.saturating_sub(start.elapsed());
     }
     format!("no data for {limit:?} (spec.limits.inference_idle_timeout)")
+}
+
+/// Ready from `due` on, which never becomes earlier. The alarm is set again only after it has rung.
+fn poll_until(
+    alarm: &mut Option<Pin<Box<Sleep>>>,
+    due: Instant,
+    context: &mut Context<'_>,
+) -> Poll<()> {
+    let alarm = alarm.get_or_insert_with(|| Box::pin(sleep_until(due)));
+    loop {
+        ready!(alarm.as_mut().poll(context));
+        if alarm.deadline() >= due {
+            return Poll::Ready(());
+        }
+        alarm.as_mut().reset(due);
+    }
 }
 
 impl hyper::body::Body for AnswerBody {
@@ -452,15 +478,24 @@ impl hyper::body::Body for AnswerBody {
                     (this.body, this.open) = (empty(), None);
                     return Poll::Ready(Some(Err(reason.into())));
                 }
-                let pause = this.pause.get_or_insert_with(|| {
+                let start = *this.paused.get_or_insert_with(Instant::now);
+                let due = start + SHORT_PAUSE.min(this.limit);
+                ready!(poll_until(&mut this.alarm, due, context));
+                let pause = this.long_pause.get_or_insert_with(|| {
                     let (provider, api) = (Arc::clone(&open.provider), open.wanted.api);
-                    Box::pin(give_up(provider, api, this.limit, this.local.clone()))
+                    Box::pin(give_up(
+                        provider,
+                        api,
+                        this.limit,
+                        this.local.clone(),
+                        start,
+                    ))
                 });
                 let reason = ready!(pause.as_mut().poll(context));
                 Some(Err(reason.into()))
             }
         };
-        this.pause = None;
+        (this.paused, this.long_pause) = (None, None);
         match frame {
             Some(Err(_)) => open.broke_off(),
             _ => open.answered(),
@@ -480,6 +515,17 @@ impl hyper::body::Body for AnswerBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::future::poll_fn;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_alarm_of_an_earlier_pause_does_not_end_a_later_one() {
+        let (mut alarm, start) = (None, Instant::now());
+        let first = poll_fn(|context| poll_until(&mut alarm, start + SHORT_PAUSE, context));
+        assert!(timeout(SHORT_PAUSE / 2, first).await.is_err());
+        let due = Instant::now() + SHORT_PAUSE;
+        poll_fn(|context| poll_until(&mut alarm, due, context)).await;
+        assert_eq!(Instant::now(), due);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_sign_has_to_last() {

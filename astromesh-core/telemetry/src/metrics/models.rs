@@ -146,9 +146,15 @@ impl ObservedAnswer {
         let free = SEARCHED_BYTES - self.first.len();
         self.first.extend_from_slice(&data[..data.len().min(free)]);
         let new = &data[data.len().saturating_sub(SEARCHED_BYTES)..];
-        let kept = self.last.len().min(SEARCHED_BYTES - new.len());
-        self.last.drain(..self.last.len() - kept);
+        // Moving the kept bytes for each token would cost more than the room for twice as many.
+        if new.len() == SEARCHED_BYTES || self.last.len() + new.len() > 2 * SEARCHED_BYTES {
+            self.keep_last(SEARCHED_BYTES - new.len());
+        }
         self.last.extend_from_slice(new);
+    }
+
+    fn keep_last(&mut self, bytes: usize) {
+        self.last.drain(..self.last.len().saturating_sub(bytes));
     }
 
     /// Adds to the span which model has answered, and why the answer ended.
@@ -187,18 +193,20 @@ impl ObservedAnswer {
 
 impl Drop for ObservedAnswer {
     fn drop(&mut self) {
-        let (first, last) = (
-            ReportedTokens::find(&self.first),
-            ReportedTokens::find(&self.last),
-        );
+        self.keep_last(SEARCHED_BYTES);
+        let last = ReportedTokens::find(&self.last);
+        let first = match self.first == self.last {
+            true => last,
+            false => ReportedTokens::find(&self.first),
+        };
         let input = first.input().max(last.input());
         let mut output = first.output().max(last.output());
         // Anthropic's first event has a number too, which only `message_delta` makes final.
         let has = |part: &[u8], kind: &str| places(part, kind.as_bytes()).next().is_some();
         let is_early =
-            has(&self.first, "\"message_start\"") && !has(&self.last, "\"message_delta\"");
+            || has(&self.first, "\"message_start\"") && !has(&self.last, "\"message_delta\"");
         if let Some(estimate) = &self.estimate
-            && (output.is_none() || is_early)
+            && (output.is_none() || is_early())
         {
             output = output.max(estimate.total(&self.last));
         }
@@ -232,9 +240,11 @@ mod tests {
         };
         for n in 0..1_000_u32 {
             body.read(&[n as u8; 100]);
+            assert!(body.last.len() <= 2 * SEARCHED_BYTES);
         }
         body.read(&[7; 3 * SEARCHED_BYTES]);
         body.read(br#"{"usage":{"completion_tokens":4}}"#);
+        body.keep_last(SEARCHED_BYTES);
         assert_eq!(
             (body.first.len(), body.last.len()),
             (SEARCHED_BYTES, SEARCHED_BYTES)
