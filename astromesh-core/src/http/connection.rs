@@ -15,10 +15,10 @@ use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// The longest header of a response, and the longest line between the chunks of a body.
 const MAX_HEADER_BYTES: usize = 64 * 1_024;
@@ -34,6 +34,9 @@ const ADDED_FIELDS: usize = 12;
 
 /// The most bytes that are read at once.
 const READ_BYTES: usize = 16 * 1_024;
+
+/// The same within a long body whose length is known.
+const LONG_READ_BYTES: usize = 64 * 1_024;
 
 /// The longest part of a body that is copied in order to send it together with the header.
 const COPIED_BYTES: usize = 4 * 1_024;
@@ -229,6 +232,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
 
     /// Reads more into `received`. Returns `false` at the end of the stream.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, HttpError>> {
+        if matches!(self.rest, BodyRest::Length(left) if left > READ_BYTES as u64)
+            && self.received.is_empty()
+        {
+            return self.poll_receive_much(context);
+        }
+        // On the stack, so that a short part takes no more memory than it needs.
         let mut room = [const { MaybeUninit::uninit() }; READ_BYTES];
         let mut room = ReadBuf::uninit(&mut room);
         let read = Pin::new(&mut self.stream).poll_read(context, &mut room);
@@ -239,6 +248,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
             [&self.received, room.filled()].concat().into()
         };
         Poll::Ready(Ok(!room.filled().is_empty()))
+    }
+
+    /// The same with fewer system calls, and without a copy.
+    fn poll_receive_much(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, HttpError>> {
+        let mut room = Vec::with_capacity(LONG_READ_BYTES);
+        let read = pin!(self.stream.read_buf(&mut room)).poll(context);
+        if ready!(read).map_err(HttpError::Broken)? < READ_BYTES {
+            room.shrink_to_fit();
+        }
+        self.received = room.into();
+        Poll::Ready(Ok(!self.received.is_empty()))
     }
 
     /// Takes the header of the response, if all of it has been received.
@@ -558,7 +578,7 @@ mod tests {
     use hyper::body::Frame;
     use proptest::prelude::*;
     use std::sync::Arc;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+    use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 
     /// What the client makes of a response: its status and body, and whether the connection can be used again.
     type Outcome = Result<(u16, String, bool), String>;
