@@ -6,6 +6,7 @@ use super::body::{Body, BoxError};
 use super::connect::{self, ConnectError, HttpConnection, Reach, ServerConnector};
 use super::connection::{self, HttpError};
 use super::local_address::{CHECK_INTERVAL, LocalAddress, is_lost};
+use futures_util::future::BoxFuture;
 use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
@@ -20,7 +21,7 @@ use std::fmt;
 use std::io;
 use std::net::IpAddr;
 use std::ops::{Deref, DerefMut};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -186,7 +187,7 @@ impl Pool {
             return Err(ConnectError::forbidden(address(&server)));
         }
         let connected = {
-            let mut connecting = pin!(self.0.connect(&server));
+            let mut connecting = self.0.connect(&server);
             loop {
                 if let Ok(connected) = timeout(IDLE_CHECK_INTERVAL, &mut connecting).await {
                     break connected;
@@ -280,7 +281,12 @@ impl PoolInner {
         self.idle.get_or_default().lock()
     }
 
-    async fn connect(&self, server: &ServerKey) -> Result<Connection, BoxError> {
+    /// In a box, name resolution and TLS are compiled once, and not in each package that sends requests.
+    fn connect<'a>(&'a self, server: &'a ServerKey) -> BoxFuture<'a, Result<Connection, BoxError>> {
+        Box::pin(self.open(server))
+    }
+
+    async fn open(&self, server: &ServerKey) -> Result<Connection, BoxError> {
         let uri: Uri = format!("{}/", address(server)).parse()?;
         let stream = self.connector.clone().call(uri).await?;
         let local = connect::tcp(&stream).local_addr();

@@ -65,7 +65,7 @@ async fn ask(daemon: &Daemon, client: &str, method: Method, path: &str, body: Bo
     let client = ClientAddr::new(address(client), address("10.0.0.1:8000"));
     let request = Request::builder().method(method).uri(path);
     let request = request.header("host", "x").body(body);
-    let response = daemon.app.handle(&client, request.expect("it is valid"));
+    let response = Arc::clone(&daemon.app).handle(&client, request.expect("it is valid"));
     let body = read_bounded(response.await.into_body(), 1_000_000).await;
     String::from_utf8(body.expect("it is short").to_vec()).expect("it is text")
 }
