@@ -59,11 +59,18 @@ start_node() {
     nodes+=($!)
 }
 
-# send PATH BODY: sends 4 × 2000 requests through the gateway.
+# start_model_server PORT: starts a node outside of the mesh, whose built-in model stands in for a model server.
+start_model_server() {
+    ASTROMESH_ROLE=full "$programs/astromeshd" --host 127.0.0.1 --port "$1" 2>"$scratch/server.log" &
+    nodes+=($!)
+    curl -sSf -o /dev/null --retry 20 --retry-connrefused --retry-delay 1 "http://127.0.0.1:$1/readyz" 2>/dev/null
+}
+
+# send COUNT PATH BODY: sends 4 × COUNT requests through the gateway.
 send() {
     local clients=()
     for _ in {1..4}; do
-        curl -sSf -o /dev/null -H 'content-type: application/json' -d "$2" "$gateway$1?[1-2000]" &
+        curl -sSf -H 'content-type: application/json' -d "$3" "$gateway$2?[1-$1]" >/dev/null &
         clients+=($!)
     done
     for client in "${clients[@]}"; do
@@ -71,18 +78,25 @@ send() {
     done
 }
 
-# Runs a mesh like that of the guide. The programs write their profiles to $LLVM_PROFILE_FILE when they end.
+# Runs a mesh like that of the guide. The programs write their profiles to $LLVM_PROFILE_FILE when they end. Code that does not run here
+# is optimized for size, so there are requests of each common kind.
 run_mesh() {
-    local port gateway
+    local port gateway server text turns question='{"role":"user","content":"hello"}'
+    export LLVM_PROFILE_FILE=$scratch/%m.profraw
+    server=$(free_port)
+    start_model_server "$server" || { cat "$scratch"/*.log; return 1; }
     port=$(free_port)
     gateway=http://127.0.0.1:$port
-    export LLVM_PROFILE_FILE=$scratch/%m.profraw
     start_node gateway "$port"
     start_node worker "$(free_port)"
-    start_node inference "$(free_port)"
+    OPENAI_API_KEY='' OPENAI_BASE_URL=http://127.0.0.1:$server/v1 start_node inference "$(free_port)"
     "$programs/astromeshctl" mesh status --wait 3 --url "$gateway" || { cat "$scratch"/*.log; return 1; }
-    send /v1/agents/echo/run '{"query":"hello, mesh"}'
-    send /v1/chat/completions '{"model":"echo","messages":[{"role":"user","content":"hello"}]}'
+    send 2000 /v1/agents/echo/run '{"query":"hello, mesh"}'
+    send 2000 /v1/chat/completions '{"model":"echo","messages":['"$question"']}'
+    text=$(printf 'a \\"word\\"\\n%.0s' {1..100})
+    send 100 /v1/chat/completions '{"model":"echo","stream":true,"messages":[{"role":"user","content":"'"$text"'"}]}'
+    turns=$(for _ in {1..20}; do printf '{"role":"%s","content":"%s"},' user "$text" assistant "$text"; done)
+    send 100 /v1/chat/completions '{"model":"echo","messages":['"$turns$question"']}'
     stop_nodes
 }
 
