@@ -95,6 +95,18 @@ async fn request_duration_includes_a_failed_first_attempt() {
     assert!(took >= 0.2, "{took}");
 }
 
+/// Alerts find a restart by a change of this value.
+#[tokio::test]
+async fn the_start_time_is_the_same_in_each_scrape() {
+    let node = start_node("node", "services: {agents: false}").await;
+    let start_time = async || Scraped::of(&node).await.sum("start_time_seconds", &[]);
+    let first = start_time().await;
+    assert!(first > 1e9, "{first}");
+    for _ in 0..20 {
+        assert_eq!(start_time().await, first);
+    }
+}
+
 #[tokio::test]
 async fn metrics_count_requests_members_and_mesh_events() {
     count_requests_and_events(|_| ()).await;

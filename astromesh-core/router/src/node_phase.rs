@@ -2,7 +2,7 @@
 
 use crate::Router;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::time::{sleep, timeout};
 
 /// Whether this node accepts requests.
@@ -27,6 +27,7 @@ const NOTICE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Lifecycle {
     start: Instant,
+    start_time: SystemTime,
     phase: AtomicU8,
     /// When the node was told to stop, plus 1; 0 if it was not.
     stopped_millis: AtomicU64,
@@ -41,6 +42,7 @@ impl Default for Lifecycle {
     fn default() -> Self {
         Self {
             start: Instant::now(),
+            start_time: SystemTime::now(),
             phase: AtomicU8::new(Phase::Running as u8),
             stopped_millis: AtomicU64::new(0),
             last_forwarded_millis: AtomicU64::new(0),
@@ -80,6 +82,11 @@ impl Lifecycle {
     pub(crate) fn rejects_nodes(&self) -> bool {
         let stopped = self.stopped_millis.load(Ordering::Relaxed);
         stopped > 0 && self.uptime() > Duration::from_millis(stopped) + NOTICE
+    }
+
+    /// Returns what the clock of the system showed when the node started.
+    pub fn start_time(&self) -> SystemTime {
+        self.start_time
     }
 
     /// Returns how long the node has been running.

@@ -13,7 +13,7 @@ use astromesh_telemetry::metrics::Reading;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 /// Models with series of their own, at most.
 const MAX_MODELS: usize = 128;
@@ -58,9 +58,7 @@ fn node(metrics: &mut Reading<'_>, app: &App) {
         "name",
         app.name(),
     );
-    let started = SystemTime::now()
-        .checked_sub(app.router.lifecycle.uptime())
-        .and_then(|started| started.duration_since(UNIX_EPOCH).ok());
+    let started = app.router.lifecycle.start_time().duration_since(UNIX_EPOCH);
     metrics.gauge(
         "start_time_seconds",
         "Start time of this node, in unix seconds",
