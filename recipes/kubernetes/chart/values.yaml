@@ -62,6 +62,7 @@ ingress:
   paths:
     - /api
     - /mcp
+    - /rerank
     - /v1/agents
     - /v1/audio
     - /v1/batches
@@ -76,6 +77,7 @@ ingress:
     - /v1/rerank
     - /v1/responses
     - /v1/runs
+    - /v2/rerank
 
 # For the Prometheus Operator. Add the namespace of Prometheus to networkPolicy.namespaces.
 podMonitor:
