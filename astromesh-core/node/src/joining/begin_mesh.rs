@@ -1,5 +1,5 @@
 //! `POST /v1/mesh/begin`: a running node that nobody has configured gets a mesh, as `--invite` and `--join` make one. It starts again as a
-//! member, also if it is a service or in a container.
+//! member, also if it is a service. A container counts as configured, by the file that its entrypoint writes.
 
 use crate::Daemon;
 use crate::api::call::{Call, HandlerResult, conflict};
