@@ -30,6 +30,12 @@ stop_nodes() {
 }
 trap 'stop_nodes; rm -rf "$scratch"' EXIT
 
+# Many packages contain the same generic functions. lld keeps one of each; GNU's linker does not know the option.
+merge_copies='-Clink-arg=-Wl,--icf=all'
+if rustc "$merge_copies" -o "$scratch/probe" - <<<'fn main() {}' 2>/dev/null; then
+    flags+=" $merge_copies"
+fi
+
 # The target is named because the flags would otherwise also apply to build scripts and macros.
 compile() {
     RUSTFLAGS="$flags $1" cargo build --locked --profile dist --target "$host" "${packages[@]}"
