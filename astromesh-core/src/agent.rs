@@ -93,6 +93,7 @@ pub struct Llm {
 
 /// How an agent uses its model and its tools. `spec.defaults.orchestration` of the node replaces what is unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct Orchestration {
     /// react: the model calls tools until it answers; plan_and_execute: it writes a plan first. react by default.
@@ -108,12 +109,13 @@ pub struct Orchestration {
 
 /// The order of model and tool calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Pattern {
     /// The model calls tools and gets their results, until it answers.
     #[default]
     React,
-    /// The model first writes a plan without tools, then continues as with [`Pattern::React`].
+    /// The model first writes a plan without tools, then continues as with `react`.
     PlanAndExecute,
 }
 
@@ -141,8 +143,9 @@ impl Orchestration {
 
 /// The `spec` of an agent file.
 #[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
-struct AgentSpec {
+pub(crate) struct AgentSpec {
     identity: IdentitySection,
     model: Option<ModelSection>,
     prompts: Prompts,
@@ -157,22 +160,26 @@ struct AgentSpec {
 }
 
 #[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 struct IdentitySection {
     // For people and their tools.
     #[serde(rename = "display_name")]
+    #[cfg_attr(feature = "schema", schemars(with = "Value"))]
     _display_name: IgnoredAny,
     /// What the agent is for. MCP clients and chat programs show it to their models. None by default.
     description: Option<String>,
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct ModelSection {
     primary: Primary,
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Primary {
     /// The name of a provider on any inference node. `echo` repeats the question.
@@ -180,6 +187,7 @@ struct Primary {
     /// The name of the model there.
     model: Option<String>,
     // Without effect: the inference nodes set the URL of a provider.
+    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
     endpoint: Option<HttpUrl>,
     /// Added to each request to the model. None by default.
     #[serde(default)]
@@ -187,6 +195,7 @@ struct Primary {
 }
 
 #[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 struct Prompts {
     /// The system prompt. None by default.
@@ -194,9 +203,11 @@ struct Prompts {
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct HttpSection {
     /// Gets each run as a POST.
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     url: HttpUrl,
     /// A path that must answer GET with 2xx. By default `url` is requested, and any status but 502, 503 and 504 is healthy.
     health: Option<String>,

@@ -81,6 +81,7 @@ pub const EXPLAIN_HEADER: HeaderName = HeaderName::from_static("x-astromesh-expl
 
 /// Why a node was chosen for an attempt at a request.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChoiceReason {
     /// The name of the node.
     pub node: String,
@@ -92,6 +93,7 @@ pub struct ChoiceReason {
 
 /// A node that can run a request, at the moment of the choice.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CandidateStatus {
     /// Its name.
     pub name: String,
@@ -104,13 +106,48 @@ pub struct CandidateStatus {
 
 /// The body of every error response.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Trouble {
     /// The cause, and what to do about it.
     pub detail: String,
 }
 
+/// An error for clients of any API. Those of model APIs only show `error.message`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct CommonError {
+    /// The cause, and what to do about it.
+    pub detail: String,
+    /// The same for clients of OpenAI and Anthropic.
+    pub error: ErrorMessage,
+}
+
+/// The part of an error that clients of OpenAI and Anthropic show.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ErrorMessage {
+    /// The same text as `detail`.
+    pub message: String,
+}
+
+/// The response to a call that has nothing to report but its success.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct Done {
+    /// `ok`
+    pub status: String,
+}
+
+impl Default for Done {
+    fn default() -> Self {
+        let status = "ok".to_owned();
+        Self { status }
+    }
+}
+
 /// `GET /v1/health`
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HealthReport {
     /// `healthy`
     pub status: String,
@@ -122,6 +159,7 @@ pub struct HealthReport {
 
 /// `GET /readyz`
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Readiness {
     /// Whether the node accepts traffic. True if all conditions are.
     pub ready: bool,
@@ -133,6 +171,7 @@ pub struct Readiness {
 
 /// One condition of readiness.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Condition {
     /// `mesh` or `traffic`.
     pub name: String,
@@ -144,6 +183,7 @@ pub struct Condition {
 
 /// `GET /v1/system/status`: the state of a node, and of the mesh as this node sees it.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SystemStatus {
     /// The node that responds.
     pub node: NodeStatus,
@@ -163,6 +203,7 @@ pub struct SystemStatus {
 
 /// A list of prompts that is not finished.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BatchStatus {
     /// Who has handed it in.
     pub client: String,
@@ -192,6 +233,7 @@ impl fmt::Display for BatchStatus {
 
 /// A model provider.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ProviderStatus {
     /// Its name in the settings of the node.
     pub name: String,
@@ -216,6 +258,7 @@ pub struct ProviderStatus {
 
 /// The node that responds.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeStatus {
     /// Its name.
     pub name: String,
@@ -262,6 +305,7 @@ pub struct NodeStatus {
 
 /// A client whose token is signed with a key that is being replaced.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OutdatedToken {
     /// The name of the client.
     pub client: String,
@@ -273,6 +317,8 @@ pub struct OutdatedToken {
 
 /// An agent that a node has but cannot run now, or whose file it does not use.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "Problem"))]
 pub struct Withheld {
     /// The name of the agent.
     pub name: String,
@@ -282,6 +328,7 @@ pub struct Withheld {
 
 /// The sessions whose history a node keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SessionStatus {
     /// The number of sessions.
     pub kept: usize,
@@ -294,6 +341,7 @@ pub struct SessionStatus {
 
 /// The requests of the node that responds.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RequestStatus {
     /// Requests that this node is running.
     pub active: u32,
@@ -309,6 +357,7 @@ pub struct RequestStatus {
 
 /// The mesh as the responding node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MeshStatus {
     /// The name of the mesh, or several with commas between. Empty if an older release responds.
     #[serde(default)]
@@ -368,6 +417,7 @@ pub struct MeshStatus {
 
 /// The replication of batches on one node. Files and background requests count as batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BatchReplicas {
     /// How many batches no other member has.
     pub only_here: u64,
@@ -379,6 +429,7 @@ pub struct BatchReplicas {
 
 /// Answers whose model server broke off, and which another one finished.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ContinuedAnswers {
     /// The node and the name of the server that broke off, as `worker-1/ollama`.
     pub from: String,
@@ -392,6 +443,7 @@ pub struct ContinuedAnswers {
 
 /// Answers whose model server broke off, and which no other one finished.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LostAnswers {
     /// The node and the name of the server that broke off, as `worker-1/ollama`.
     pub from: String,
@@ -405,6 +457,7 @@ pub struct LostAnswers {
 
 /// Settings under `spec.mesh`, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MeshTimes {
     /// The time between two gossip rounds.
     pub gossip_interval: f64,
@@ -416,6 +469,7 @@ pub struct MeshTimes {
 
 /// A node that left or died.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DepartedNode {
     /// Its id.
     pub node_id: String,
@@ -440,6 +494,7 @@ pub struct DepartedNode {
 
 /// Why a node is drained.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DrainStatus {
     /// The reason of the operator; empty if there is none.
     pub reason: String,
@@ -449,6 +504,7 @@ pub struct DrainStatus {
 
 /// A node that tried to join and cannot be reached.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UnreachableNode {
     /// Its name.
     pub name: String,
@@ -460,6 +516,7 @@ pub struct UnreachableNode {
 
 /// The leader.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaderStatus {
     /// Its id.
     pub node_id: String,
@@ -471,6 +528,7 @@ pub struct LeaderStatus {
 
 /// One seed.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SeedStatus {
     /// The seed as in the settings.
     pub url: String,
@@ -485,6 +543,7 @@ pub struct SeedStatus {
 
 /// A member of the mesh.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberStatus {
     /// Its id.
     pub node_id: String,
@@ -550,6 +609,7 @@ pub struct MemberStatus {
 
 /// Whether a node forwards requests to a member.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RoutingStatus {
     /// `healthy` or `ejected`. An ejected member only gets a few requests that test whether it is healthy again.
     pub state: String,
@@ -574,13 +634,15 @@ pub struct RoutingStatus {
 ///
 /// Fields without a value are absent.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MeshEvent {
     /// The number of the event since the daemon started. A `reset` has the id of the event before it.
     pub id: u64,
     /// The time of the event, in unix seconds.
     pub at: f64,
     /// `joined`, `suspect`, `alive` (again), `dead`, `left`, `forgotten`, `replaced`, `conflict`, `leader`, `refuted`,
-    /// `joined_through`, `seed_failed`, `myself`, `ejected`, `readmitted`, or `reset`. Later versions may add types.
+    /// `joined_through`, `seed_failed`, `myself`, `ejected`, `readmitted`, `drained`, `undrained`, `asleep`, `awake`, or `reset`. Later
+    /// versions may add types.
     #[serde(rename = "type")]
     pub kind: String,
     /// A description for people. It continues after `name`: `ana` + `joined, at …`.
@@ -616,6 +678,7 @@ pub struct MeshEvent {
 
 /// `GET /v1/mesh/history`
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct History {
     /// The events, the oldest first.
     pub events: Vec<MeshEvent>,
@@ -625,6 +688,7 @@ pub struct History {
 
 /// `POST /v1/mesh/forget`: removes a dead member from the member list of this node. For administrators.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ForgetRequest {
     /// The id of the dead member.
@@ -633,6 +697,7 @@ pub struct ForgetRequest {
 
 /// The response to [`ForgetRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Forgotten {
     /// The id of the removed member.
     pub node_id: String,
@@ -642,6 +707,7 @@ pub struct Forgotten {
 
 /// `POST /v1/mesh/drain`, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
     /// The id of the node, or `self`.
@@ -656,8 +722,9 @@ pub struct DrainRequest {
     pub now: bool,
 }
 
-/// Its answer.
+/// The response to [`DrainRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Drained {
     /// The name of the node.
     pub name: String,
@@ -669,14 +736,16 @@ pub struct Drained {
 
 /// `POST /v1/mesh/code`, for administrators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct JoinCodeRequest {
     /// For machines with release 0.1.2.
     pub old: bool,
 }
 
-/// Its answer: other machines can join with this code.
+/// The response to [`JoinCodeRequest`]: other machines can join with this code.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct JoinCode {
     /// The code, for `astromeshd --join`.
     pub code: String,
@@ -688,6 +757,7 @@ pub struct JoinCode {
 
 /// `POST /v1/mesh/spake2`, for machines that have a code. Both sides derive a temporary key from the code and the two messages.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Spake2Request {
     /// The first letter of the code. A node may have several codes.
     pub code: String,
@@ -695,8 +765,9 @@ pub struct Spake2Request {
     pub message: String,
 }
 
-/// Its answer.
+/// The response to [`Spake2Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Spake2Answer {
     /// The message of the node, in hexadecimal digits.
     pub message: String,
@@ -704,13 +775,15 @@ pub struct Spake2Answer {
 
 /// `POST /v1/mesh/invitation`, for machines that have a code.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct JoinRequest {
     /// The name of the new node.
     pub node: String,
 }
 
-/// Its answer. It contains the key of the mesh.
+/// The response to [`JoinRequest`]. It contains the key of the mesh.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct JoinAnswer {
     /// The name of the node that answers.
     pub node: String,
@@ -731,6 +804,7 @@ impl fmt::Debug for JoinAnswer {
 
 /// `POST /v1/mesh/begin`, for programs on the machine of a node that nobody has configured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BeginRequest {
     /// The code of the mesh that the node is to join. Without one, it makes a mesh.
@@ -738,8 +812,9 @@ pub struct BeginRequest {
     pub code: Option<String>,
 }
 
-/// Its answer. It contains the key of the mesh. The node then starts again.
+/// The response to [`BeginRequest`]. It contains the key of the mesh. The node then starts again.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BeginAnswer {
     /// The name of the node that gave the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -757,6 +832,7 @@ impl fmt::Debug for BeginAnswer {
 
 /// `POST /v1/system/log-level`, for administrators, and its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LogLevel {
     /// As for `--log-level`.
@@ -768,6 +844,7 @@ pub struct LogLevel {
 
 /// A static peer.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PeerStatus {
     /// Its name in the settings of the node.
     pub name: String,
@@ -779,6 +856,7 @@ pub struct PeerStatus {
 
 /// `GET /v1/agents`
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AgentList {
     /// The agents of all nodes, sorted by name.
     pub agents: Vec<AgentStatus>,
@@ -795,6 +873,7 @@ pub struct AgentList {
 
 /// An agent that a node has but cannot run now.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UnavailableAgent {
     /// The name of the agent.
     pub name: String,
@@ -806,6 +885,7 @@ pub struct UnavailableAgent {
 
 /// `GET /v1/agents/{name}`, and one item of `GET /v1/agents`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AgentStatus {
     /// Its name.
     pub name: String,
@@ -825,6 +905,8 @@ pub struct AgentStatus {
 
 /// A node that hosts an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "AgentHost"))]
 pub struct Carrier {
     /// Its id. Empty for a static peer.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -842,14 +924,17 @@ pub struct Carrier {
 
 /// `POST /v1/agents/{name}/run`
 #[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RunRequest {
     /// The question or task for the agent.
+    #[cfg_attr(feature = "schema", schemars(with = "crate::schema::Query"))]
     pub query: String,
     /// The session that this run continues. A new one if it is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_id: Option<String>,
     /// More information for the agent, as any JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<Value>"))]
     pub context: Option<Box<serde_json::value::RawValue>>,
     /// Whether the response is a stream of server-sent events.
     #[serde(default)]
@@ -858,6 +943,7 @@ pub struct RunRequest {
 
 /// The response to `POST /v1/channels/{name}` if the answer is sent to a callback.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Accepted {
     /// The id of the message. The callback gets it with the answer.
     pub message_id: String,
@@ -865,6 +951,7 @@ pub struct Accepted {
 
 /// The request to the callback of a channel.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChannelAnswer {
     /// The name of the channel.
     pub channel: String,
@@ -876,12 +963,13 @@ pub struct ChannelAnswer {
     pub reply_to: Option<Value>,
     /// The HTTP status of the run: 200 or an error.
     pub status: u16,
-    /// The response of the agent, or [`Trouble`].
+    /// The response of the agent, or an error with `detail`.
     pub body: Value,
 }
 
 /// The response to [`RunRequest`]. A program that embeds `maia` and answers runs itself need only send `answer`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RunAnswer {
     /// The answer of the agent.
     pub answer: String,
@@ -902,8 +990,34 @@ pub struct RunAnswer {
     pub node: String,
 }
 
+/// A background run. Once it is `completed`, the object also has the fields of the agent's response, such as `answer`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RunState {
+    /// The id for `/v1/runs/{id}`.
+    pub id: String,
+    /// `in_progress`, `completed`, `failed` or `cancelled`.
+    pub status: String,
+    /// Why it has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+/// The response to the deletion of a background run, a background response, a batch or a file.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct Deleted {
+    /// Its id.
+    pub id: String,
+    /// `run`, `response`, `batch` or `file`.
+    pub object: String,
+    /// Always `true`.
+    pub deleted: bool,
+}
+
 /// The tokens that a run used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Usage {
     /// Tokens of the input.
     pub prompt_tokens: u64,
@@ -915,6 +1029,7 @@ pub struct Usage {
 
 /// `GET /v1/models`, in a format that the clients of both OpenAI and Anthropic accept.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelList {
     /// `list`
     pub object: String,
@@ -942,6 +1057,7 @@ pub struct ModelList {
 
 /// `GET /v1/models/{id}`, and one item of [`ModelList`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Model {
     /// The name of the model in requests.
     pub id: String,

@@ -33,6 +33,7 @@ const MAX_USER_CHARS: usize = 40;
 
 /// The name of a client. Clones share the text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct ClientName(Arc<str>);
 

@@ -19,11 +19,18 @@ use std::time::Duration;
 
 /// The content of every file: `apiVersion`, `kind`, `metadata` and a `spec` that depends on the kind.
 #[derive(Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, bound = "S: Default + DeserializeOwned")]
+#[cfg_attr(
+    feature = "schema",
+    schemars(bound = "S: Default + schemars::JsonSchema")
+)]
 pub(crate) struct FileContent<S> {
     #[serde(rename = "apiVersion")]
+    #[cfg_attr(feature = "schema", schemars(with = "serde_json::Value"))]
     _api_version: IgnoredAny,
     #[serde(rename = "kind")]
+    #[cfg_attr(feature = "schema", schemars(with = "serde_json::Value"))]
     _kind: IgnoredAny,
     #[serde(default)]
     pub(crate) metadata: FileMetadata,
@@ -33,14 +40,18 @@ pub(crate) struct FileContent<S> {
 
 /// Only the name has a meaning here. The other keys are for people and their tools.
 #[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct FileMetadata {
     pub(crate) name: Option<String>,
     #[serde(rename = "version")]
+    #[cfg_attr(feature = "schema", schemars(with = "serde_json::Value"))]
     _version: IgnoredAny,
     #[serde(rename = "namespace")]
+    #[cfg_attr(feature = "schema", schemars(with = "serde_json::Value"))]
     _namespace: IgnoredAny,
     #[serde(rename = "labels")]
+    #[cfg_attr(feature = "schema", schemars(with = "serde_json::Value"))]
     _labels: IgnoredAny,
 }
 

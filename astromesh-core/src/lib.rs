@@ -6,6 +6,8 @@ pub mod agent;
 pub mod allowed_hosts;
 mod config_file;
 pub mod error;
+#[cfg(feature = "schema")]
+pub mod schema;
 pub mod settings;
 pub mod suggest;
 pub mod text_file;

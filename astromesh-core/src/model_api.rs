@@ -4,6 +4,7 @@ use serde::Deserialize;
 
 /// An API for requests to models.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ModelApi {
     /// OpenAI's Chat Completions.

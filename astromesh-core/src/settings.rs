@@ -126,14 +126,17 @@ pub struct Settings {
 
 /// The listener, and the clients that may use it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct Api {
     /// The address to listen on: one of this machine, or all.
     #[serde(deserialize_with = "listen_address")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub host: IpAddr,
     /// The port for clients and other nodes.
     // Tests set 0 for a free port; files cannot.
     #[serde(deserialize_with = "port")]
+    #[cfg_attr(feature = "schema", schemars(with = "NonZeroU16"))]
     pub port: u16,
     /// Threads that serve connections, 1 to 256. By default one for each processor, at most 4. The mesh has a thread of its own.
     pub threads: usize,
@@ -178,6 +181,7 @@ impl Default for Api {
 
 /// A service of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Service {
     /// Answers clients. Without it, the node only answers health checks and other nodes.
@@ -229,13 +233,16 @@ pub type Services = BTreeSet<Service>;
 
 /// Another node in `spec.peers`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct StaticPeer {
     /// Its name in messages.
     #[serde(deserialize_with = "text")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub name: Name,
     /// Its address.
     #[serde(deserialize_with = "node_url")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub url: Url,
     /// What it is used for: `agents`, `inference`, or all by default.
     #[serde(default = "all_services")]
@@ -255,15 +262,18 @@ fn all_services() -> Services {
 
 /// What the owner of a machine permits when the mesh puts models there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ModelSettings {
     /// How much disk space all models of this machine may take when astromeshctl pull adds one. None by default: then a person has to
     /// choose the machine. Changes need no restart.
+    #[cfg_attr(feature = "schema", schemars(with = "Option<crate::schema::Size>"))]
     pub disk: Option<ByteSize>,
 }
 
 /// Defaults for agents.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct Defaults {
     /// For agents whose files do not set these keys. None by default.
@@ -306,6 +316,7 @@ pub struct MeshSettings {
 
 /// `spec.mesh`. [`Config`] has the defaults.
 #[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 struct MeshSection {
     /// Whether the node joins a mesh. Off by default.
@@ -313,6 +324,7 @@ struct MeshSection {
     /// Nodes with different names reject each other. To rename a running mesh, restart its nodes with both names ("default,prod"),
     /// and then with the new one.
     #[serde(deserialize_with = "text")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     name: MeshNames,
     /// The name that people see. The host name by default.
     node_name: String,
@@ -320,6 +332,7 @@ struct MeshSection {
     bind: Option<String>,
     /// The address at which other nodes call this one. By default the node finds it out.
     #[serde(deserialize_with = "optional_node_url")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
     advertise: Option<Url>,
     /// Any nodes of the mesh, through which this one joins: http://host:port, or srv://name for SRV records. None by default.
     seeds: Vec<String>,
@@ -376,6 +389,7 @@ pub struct Log {
 
 /// The format of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Text for people.
@@ -387,6 +401,7 @@ pub enum LogFormat {
 
 /// `spec.log`
 #[derive(Debug, Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 struct LogSection {
     /// error, warn, info, debug, trace or off; target=level; or several with commas between. SIGHUP reads it again.
@@ -399,8 +414,9 @@ struct LogSection {
 
 /// The `spec` of `runtime.yaml`.
 #[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
-struct RuntimeSpec {
+pub(crate) struct RuntimeSpec {
     api: Api,
     services: BTreeMap<Service, bool>,
     peers: Vec<StaticPeer>,

@@ -28,11 +28,13 @@ const COUNTER_BITS: u32 = 32;
 /// Names what can be deleted as a whole: the data of a client, or a session. It is a hash, so that a tombstone does not keep the name of a
 /// person.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct DataId(String);
 
 /// The tombstones that a node has, each with its number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Tombstones(BTreeMap<DataId, u64>);
 

@@ -7,6 +7,7 @@ use crate::head::{Head, Kind, PublicId};
 use crate::json_text::{RawObject, on_one_line, raw};
 use crate::rejection::{Rejection, of_disk, reject};
 use crate::store::read_result;
+use astromesh_core::api::RunState;
 use astromesh_core::batch_file::BodyFields;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{Response, error_response};
@@ -152,13 +153,11 @@ impl Batches {
                 "tool_choice": "auto",
                 "tools": [],
             }),
-            _ => {
-                let mut run = json!({ "id": public_id, "status": status });
-                if let Some(detail) = error {
-                    run["detail"] = detail.into();
-                }
-                run
-            }
+            _ => json!(RunState {
+                id: public_id.clone(),
+                status: status.to_owned(),
+                detail: error.map(str::to_owned),
+            }),
         };
         let object = |status: &str, error: Option<&str>| raw(&object(status, error));
         match end {

@@ -6,6 +6,7 @@ pub(crate) mod call;
 mod gossip;
 mod handler;
 mod models;
+mod openapi;
 mod request_count;
 mod request_span;
-mod routes;
+pub(crate) mod routes;

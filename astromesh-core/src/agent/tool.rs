@@ -52,6 +52,7 @@ pub enum ToolKind {
 
 /// An item of `spec.tools`.
 #[derive(Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct ToolSection {
     /// datetime_now, http_request, or a name of your own: 1 to 64 letters, digits, _ or -.
@@ -62,11 +63,13 @@ pub(super) struct ToolSection {
     /// The description of your tool for the model. By default its name.
     description: Option<String>,
     /// Gets the arguments as a JSON POST. The model gets the response.
+    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
     url: Option<HttpUrl>,
     /// The arguments as a JSON schema. By default any.
     parameters: Option<Map<String, Value>>,
     /// The hosts that http_request may call: api.example.com, "*.example.com", 10.1.2.3, 10.0.0.0/8, "[::1]", or "*" for every public
     /// address; with :port, if it is not 80 or 443. Other addresses, such as private ones, must be listed as addresses.
+    #[cfg_attr(feature = "schema", schemars(with = "Option<Vec<String>>"))]
     allow: Option<AllowList>,
     /// Header fields for an MCP server, each with the variable that contains its value. None by default.
     headers_env: Option<BTreeMap<String, String>>,
@@ -76,6 +79,7 @@ pub(super) struct ToolSection {
 }
 
 #[derive(Clone, Copy, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 enum ToolType {
     Mcp,

@@ -9,6 +9,7 @@ use std::fmt;
 
 /// `POST /api/pull`. The fields after `stream` are unknown to Ollama.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PullRequest {
     /// The model.
@@ -35,6 +36,7 @@ pub struct PullRequest {
 
 /// A line of the answer to [`PullRequest`]. The last one has the status `success`, or an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PullProgress {
     /// What happens.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The body of `POST /v1/mesh/deletion`. Between nodes, it also has tombstones, and may have nothing else.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeletionRequest {
     /// What is deleted now.
     #[serde(flatten)]
@@ -17,6 +18,7 @@ pub struct DeletionRequest {
 
 /// What is deleted on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum DataToDelete {
     /// The sessions, the logs of runs and the usage of a client, by its name in the usage.
@@ -40,8 +42,9 @@ impl DataToDelete {
     }
 }
 
-/// The answer: what was deleted.
+/// The response to a deletion: what each node has deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeletionReceipt {
     /// All nodes, sorted by name. If another node asks, only the responding one.
     pub nodes: Vec<NodeDeletion>,
@@ -52,6 +55,7 @@ pub struct DeletionReceipt {
 
 /// What was deleted on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeDeletion {
     /// Its name.
     pub node: String,

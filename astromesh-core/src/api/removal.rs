@@ -5,6 +5,7 @@ use std::fmt;
 
 /// `POST /v1/mesh/remove`, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RemovalRequest {
     /// The name or the id of the node on the machine.
@@ -16,8 +17,9 @@ pub struct RemovalRequest {
     pub anyway: bool,
 }
 
-/// Its answer.
+/// The response to [`RemovalRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Removal {
     /// The name of the removed node.
     pub name: String,
@@ -31,6 +33,7 @@ pub struct Removal {
 
 /// A machine that is to stay in the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RemainingMachine {
     /// The name of its node.
     pub name: String,
@@ -43,6 +46,7 @@ pub struct RemainingMachine {
 
 /// `POST /v1/mesh/key`, between members: a node gets other keys. Without any, it only says whether it can take them.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KeyChange {
     /// The keys from now on.

@@ -8,6 +8,7 @@ use std::fmt;
 
 /// `GET /v1/mesh/servers`: the servers of all nodes. If another node asks, only those of the responding one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServerList {
     /// The nodes, sorted by name.
     pub nodes: Vec<NodeServers>,
@@ -15,6 +16,7 @@ pub struct ServerList {
 
 /// `POST /v1/mesh/lists`: what a node asks another one about third ones. The answer is a [`ServerList`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WantedLists {
     /// The number of the servers that each node publishes, by the id of the node.
     pub numbers: BTreeMap<String, String>,
@@ -22,6 +24,7 @@ pub struct WantedLists {
 
 /// The servers of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeServers {
     /// The id of the node. Empty for a static peer.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -44,6 +47,7 @@ pub struct NodeServers {
 
 /// An agent of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AgentServer {
     /// Its name.
     pub name: String,
@@ -72,6 +76,7 @@ pub struct AgentServer {
 
 /// A model server of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelServer {
     /// The name of the provider in the settings of the node.
     pub name: String,
@@ -133,6 +138,7 @@ pub struct ModelServer {
 
 /// The disk space for models on a node that can manage its model server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelStorage {
     /// What its models take, with the one that is being pulled.
     pub used_bytes: u64,
@@ -154,6 +160,7 @@ impl ModelStorage {
 
 /// Requests of a kind. An absent field means all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PauseScope {
     /// The API by which they come.
     #[serde(default, skip_serializing_if = "Option::is_none")]

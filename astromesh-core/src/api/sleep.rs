@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// `POST /v1/mesh/sleep`, for administrators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SleepRequest {
     /// Whether the machine of the node is about to sleep; `false`: it is awake again.
@@ -15,6 +16,7 @@ pub struct SleepRequest {
 
 /// `POST /v1/mesh/wake`, for administrators and between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct WakeRequest {
     /// The name of the machine that is to wake up.
@@ -30,6 +32,7 @@ pub struct WakeRequest {
 
 /// The answer of a node that was told whether its machine sleeps, or that has woken another one.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SleepAnswer {
     /// The name of the node.
     pub name: String,

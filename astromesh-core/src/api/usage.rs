@@ -10,6 +10,7 @@ const MAX_NAMED: usize = 5;
 /// `GET /v1/mesh/usage?days=7`: what each client has used, today and on the days before. If another node asks, only on the responding
 /// one.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UsageList {
     /// The nodes with model servers, sorted by name.
     pub nodes: Vec<NodeUsage>,
@@ -17,6 +18,7 @@ pub struct UsageList {
 
 /// What clients have used on one node.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeUsage {
     /// Its name.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -34,6 +36,7 @@ pub struct NodeUsage {
 
 /// What one client has used of one model on one day.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UsageRow {
     /// The day in the time zone of the node, as `2026-12-31`.
     pub day: String,

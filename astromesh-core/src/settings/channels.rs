@@ -19,6 +19,7 @@ pub type ChannelSettings = BTreeMap<Label, Channel>;
 
 /// One channel.
 #[derive(Clone, Debug, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Channel {
     /// slack, github or whatsapp. By default any program that signs its messages can use the channel.
@@ -26,6 +27,7 @@ pub struct Channel {
     pub service: Option<ChatService>,
     /// The agent that answers the messages.
     #[serde(deserialize_with = "text")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub agent: Label,
     /// The key of the signatures, from `secret_env` or `secret_file`.
     #[serde(skip)]
@@ -76,6 +78,7 @@ fn context() -> String {
 
 /// A chat service whose messages, signatures and checks this node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ChatService {
     /// The Events API of Slack.
@@ -88,6 +91,7 @@ pub enum ChatService {
 
 /// The part of a message that is signed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Signed {
     /// The timestamp, a dot and the body. A recorded message cannot be sent again later.
@@ -102,13 +106,16 @@ pub enum Signed {
 
 /// Where answers are sent.
 #[derive(Clone, Debug, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CallbackSettings {
     /// An http or https URL.
     #[serde(deserialize_with = "deserialize_url")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub url: Uri,
     /// The private addresses that its host may have. None by default.
     #[serde(default)]
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>"))]
     pub allow: AllowList,
 }
 

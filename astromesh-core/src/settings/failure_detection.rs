@@ -5,17 +5,19 @@ use serde::Deserialize;
 
 /// `spec.mesh.failure_detector`: the rule that says when a silent member is dead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum FailureDetectorKind {
-    /// [`maia::failure_detector::FixedTimeouts`]
+    /// Each silent member gets the whole `dead_timeout`: `FixedTimeouts` of the library.
     #[default]
     Fixed,
-    /// [`maia::failure_detector::FastFail`]
+    /// A member whose port refuses connections is dead sooner: `FastFail` of the library.
     FastFail,
 }
 
 /// `spec.mesh.preset`: the defaults of the timeouts.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Preset {
     #[default]

@@ -25,6 +25,7 @@ pub struct MeshKey {
 
 /// What a node with a key does with nodes that have none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum PlainNodes {
     /// They cannot join.

@@ -21,6 +21,7 @@ macro_rules! limits {
     ) => {
         /// Limits on the memory, time and concurrency of requests from clients and other nodes.
         #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
         #[serde(default, deny_unknown_fields)]
         pub struct HttpLimits {
             $($(#[doc = $doc])+ #[doc = concat!("\n\nDefault: `", stringify!($default), "`.")]

@@ -24,6 +24,7 @@ pub struct SessionStoreSettings {
 }
 
 #[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct MemorySection {
     /// A Redis or Valkey server for the history of sessions: redis://USER@HOST:PORT/DATABASE, or rediss:// for TLS. None by default.

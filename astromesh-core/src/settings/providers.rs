@@ -100,6 +100,7 @@ impl PartialEq for ProviderSettings {
 
 /// The API of a provider.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ProviderKind {
     /// OpenAI's API. The base URL ends in `/v1`.
@@ -212,6 +213,7 @@ impl ProviderKind {
 
 /// A provider in `runtime.yaml`.
 #[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct ProviderSection {
     /// Its name in messages and in agent files.
@@ -241,6 +243,7 @@ pub(super) struct ProviderSection {
 
 /// An item of `models`.
 #[derive(Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(untagged, expecting = "expected the name of a model, or ALIAS: NAME")]
 enum ModelEntry {
     Name(String),

@@ -3,7 +3,7 @@
 use crate::api::call::{Call, HandlerResult, conflict};
 use crate::app::App;
 use crate::joining::leave_and_join::{self, DRAIN_TIMEOUT};
-use astromesh_core::api::KeyChange;
+use astromesh_core::api::{Done, KeyChange};
 use astromesh_core::http::response::json;
 use astromesh_mesh::OwnFolder;
 use hyper::StatusCode;
@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn change_keys(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     apply(app, &call.read_from_administrator().await?).map_err(conflict)?;
-    Ok(json(StatusCode::OK, &serde_json::json!({ "status": "ok" })))
+    Ok(json(StatusCode::OK, &Done::default()))
 }
 
 fn apply(app: &App, change: &KeyChange) -> Result<(), String> {

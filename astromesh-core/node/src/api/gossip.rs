@@ -4,6 +4,7 @@
 use crate::api::call::{Call, HandlerResult, refuse_proxied};
 use crate::app::App;
 use crate::joining::leave_and_join;
+use astromesh_core::api::Done;
 use astromesh_core::http::body_limit::Longest;
 use astromesh_core::http::response::{
     Response, json, mesh_off, not_found, unavailable, wrong_method,
@@ -102,7 +103,7 @@ async fn enabled(
     let answer = match endpoint {
         Endpoint::Leave if is_own && is_administrator => {
             let left = leave_and_join::leave_for_good(app).await;
-            left.map(|()| json(StatusCode::OK, &serde_json::json!({ "status": "ok" })))
+            left.map(|()| json(StatusCode::OK, &Done::default()))
         }
         Endpoint::Join if is_own && is_administrator => {
             leave_and_join::rejoin(app, asked).await.map(written)

@@ -2,7 +2,7 @@
 
 use crate::administration::{deletion, key_change, maintenance, remove_machine};
 use crate::api::call::{Call, HandlerResult};
-use crate::api::{agents, batches, gossip, models};
+use crate::api::{agents, batches, gossip, models, openapi};
 use crate::app::App;
 use crate::joining::{begin_mesh, invitation};
 use crate::power::sleep;
@@ -39,6 +39,40 @@ pub(crate) struct Route {
     handler: Handler,
 }
 
+/// What the table says about a route. The description of the API is generated from this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RouteSummary {
+    /// The path, with its placeholders.
+    pub path: &'static str,
+    /// The methods, as the header `Allow` lists them. A handler may accept fewer for some paths.
+    pub methods: &'static str,
+    /// The service without which the path does not exist for clients.
+    pub service: Option<Service>,
+    /// What callers need if the mesh has a key.
+    pub access: Access,
+}
+
+impl RouteSummary {
+    /// Returns all routes of a node.
+    pub fn all() -> impl Iterator<Item = Self> {
+        ROUTES.iter().map(Self::of)
+    }
+
+    /// Returns the route of a request to `path`.
+    pub fn find(path: &str) -> Option<Self> {
+        Route::find(path).map(Self::of)
+    }
+
+    fn of(route: &Route) -> Self {
+        Self {
+            path: route.path,
+            methods: route.methods,
+            service: route.service,
+            access: route.access,
+        }
+    }
+}
+
 /// What is special about the requests of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -68,8 +102,8 @@ macro_rules! to {
     };
 }
 
-/// The first route that matches counts.
-static ROUTES: [Route; 71] = {
+/// The first route that matches counts. Each route needs a description in `tests/reference/operations.rs`.
+static ROUTES: [Route; 72] = {
     const READ: &str = "GET, HEAD";
     const FILES: &str = "GET, HEAD, DELETE, POST";
     const RUN: Access = Access::Client(Scope::Run);
@@ -131,6 +165,8 @@ static ROUTES: [Route; 71] = {
         keyed(astromesh_batches::PATH, to!(batches::receive_from_member)),
         agents("/v1/channels/{name}", "GET, POST", to!(agents::channel)).of(Kind::Channel),
         state("/", to!(page::show)).with(Service::Api),
+        // Code generators and API browsers fetch it without a token, and it is the same on every node.
+        anyone("/openapi.json", READ, to!(openapi::describe)).with(Service::Api),
         anyone("/healthz", READ, to!(health::health)),
         anyone("/readyz", READ, to!(health::ready)),
         anyone("/v1/health", READ, to!(health::health)),
