@@ -38,6 +38,12 @@ while to_visit:
     new = set(dependencies(to_visit.pop())) - found
     found |= new
     to_visit += new
+# `cargo metadata` also has the optional dependencies that only tests turn on, such as schemars.
+command = ["cargo", "tree", "--locked", "-p", "astromeshd", "--features", "ctl", "--edges", "normal", "--prefix", "none"]
+command += [f"--target={system}" for system in SYSTEMS]
+tree = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
+found = {id for id in found if (packages[id]["name"], f"v{packages[id]['version']}") in linked}
 used = sorted((packages[id] for id in found if packages[id]["source"]), key=lambda package: (package["name"], package["version"]))
 
 texts = {}
