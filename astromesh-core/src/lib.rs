@@ -7,7 +7,9 @@ pub mod allowed_hosts;
 mod config_file;
 pub mod error;
 #[cfg(feature = "schema")]
-pub mod schema;
+pub mod file_schemas;
+#[cfg(feature = "schema")]
+mod schema;
 pub mod settings;
 pub mod suggest;
 pub mod text_file;

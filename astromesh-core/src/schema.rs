@@ -1,22 +1,7 @@
-//! JSON Schemas of the configuration files, and the types that stand in schemas for values which have their own parsers.
-//!
-//! Only tests compile this module. They write the schemas to `docs/`.
+//! Types that stand in JSON Schemas for values which have their own parsers. Only tests compile this module.
 
-use crate::agent::AgentSpec;
-use crate::config_file::FileContent;
-use crate::settings::RuntimeSpec;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use std::borrow::Cow;
-
-/// The schema of `runtime.yaml`, as its types derive it.
-pub fn runtime_file(generator: SchemaGenerator) -> Schema {
-    generator.into_root_schema_for::<FileContent<RuntimeSpec>>()
-}
-
-/// The schema of an agent file, as its types derive it.
-pub fn agent_file(generator: SchemaGenerator) -> Schema {
-    generator.into_root_schema_for::<FileContent<AgentSpec>>()
-}
 
 /// An amount of disk space.
 pub(crate) struct Size;
