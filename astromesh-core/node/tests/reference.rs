@@ -1,6 +1,6 @@
 //! Generates the reference of the HTTP API and the schemas of the configuration files, and fails if the files in `docs/` differ.
 //!
-//! `UPDATE_DOCS=1 cargo test reference` writes the files. The paths, methods and scopes come from the table of routes, and the schemas
+//! `UPDATE_DOCS=1 cargo test reference` writes the files. The scopes and services come from the table of routes, and the schemas
 //! from the types. `operations` and `headers` add what only a person can say.
 
 mod bodies;

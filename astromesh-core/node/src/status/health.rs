@@ -172,7 +172,7 @@ pub(crate) async fn status(call: Call<'_>) -> HandlerResult {
     let providers = app
         .models
         .providers_for(call.client.is_local(call.headers()));
-    let is_recent = call.request.uri().query() == Some("recent");
+    let is_recent = wants_recent(call.request.uri().query());
     app.router.request_servers(match is_recent {
         true => Need::Load,
         false => Need::Routing,
@@ -185,6 +185,12 @@ pub(crate) async fn status(call: Call<'_>) -> HandlerResult {
     }
     status.batches = batches::running(app).await;
     Ok(json(StatusCode::OK, &status))
+}
+
+/// Generated clients cannot send a parameter without a value, so `recent=true` counts too.
+fn wants_recent(query: Option<&str>) -> bool {
+    let mut parameters = query.unwrap_or_default().split('&');
+    parameters.any(|parameter| matches!(parameter, "recent" | "recent=" | "recent=true"))
 }
 
 /// This node with the model servers that the client may use, and the mesh as it sees it.

@@ -29,7 +29,7 @@ pub(super) fn status() -> Group {
             .returns::<Readiness>("The node accepts requests.")
             .responds(503, "The node is joining, is draining or has left.", &[(JSON, written::<Readiness>)]),
         operation("GET /v1/system/status", "get_status", "Get the state of the node and the members of the mesh")
-            .about("With the query `?recent`, without a value, the members also have `recent_requests` and `queued_requests`.")
+            .in_query("recent", "Whether the members also have `recent_requests` and `queued_requests`. `?recent` without a value means `true`.", json!({"type": "boolean"}))
             .returns::<SystemStatus>("The node, and the mesh as it sees it."),
         operation("GET /v1/mesh/servers", "list_servers", "List the agents and model servers of each node")
             .returns::<ServerList>("The servers, with their health and their requests in flight."),

@@ -6,6 +6,7 @@ use crate::reference::operation::{
 };
 use crate::reference::schemas::{SchemaOf, read, written};
 use astromesh_core::api::{Deleted, Model, ModelList, PullProgress, PullRequest};
+use astromesh_core::batch_file::ENDPOINTS;
 use serde_json::json;
 
 const OPENAI: Api = Api {
@@ -266,6 +267,28 @@ pub(super) fn ollama() -> Group {
     }
 }
 
+/// The node accepts fewer purposes than OpenAI.
+const UPLOAD: SchemaOf = |_| {
+    let properties = json!({
+        "file": {"type": "string", "format": "binary"},
+        "purpose": {"type": "string", "enum": ["batch"]},
+        "expires_after[seconds]": {"type": "integer", "minimum": 0},
+    });
+    json!({"type": "object", "properties": properties, "required": ["file", "purpose"]})
+};
+
+/// The node has its own list of endpoints.
+const NEW_BATCH: SchemaOf = |_| {
+    let expiry =
+        json!({"type": "object", "properties": {"seconds": {"type": "integer", "minimum": 0}}});
+    let properties = json!({
+        "input_file_id": {"type": "string"},
+        "endpoint": {"type": "string", "enum": ENDPOINTS},
+        "output_expires_after": expiry,
+    });
+    json!({"type": "object", "properties": properties, "required": ["input_file_id", "endpoint"]})
+};
+
 fn stored(operation: Operation) -> Operation {
     let operation = operation
         .follows(OPENAI)
@@ -301,10 +324,7 @@ fn deleting(operation: Operation) -> Operation {
 
 pub(super) fn batches() -> Group {
     let operations = vec![
-        stored(operation("POST /v1/files", "upload_file", "Upload the input file of a batch")).takes_as(FORM, |_| {
-            let file = json!({"type": "string", "format": "binary"});
-            json!({"type": "object", "properties": {"file": file, "purpose": {"type": "string"}}, "required": ["file"]})
-        }),
+        stored(operation("POST /v1/files", "upload_file", "Upload the input file of a batch")).takes_as(FORM, UPLOAD),
         paged(operation("GET /v1/files", "list_files", "List the files of the client"))
             .in_query("purpose", "Lists only the files with this purpose.", json!({"type": "string"})),
         stored(operation("GET /v1/files/{id}", "get_file", "Describe a file")),
@@ -313,7 +333,7 @@ pub(super) fn batches() -> Group {
         deleting(operation("DELETE /v1/files/{id}", "delete_file", "Delete a file")),
         stored(operation("POST /v1/batches", "create_batch", "Start a batch"))
             .see("BATCHES.md#openais-batch-api")
-            .takes_as(JSON, OBJECT)
+            .takes_as(JSON, NEW_BATCH)
             .example(json!({"input_file_id": "file-1", "endpoint": "/v1/chat/completions", "completion_window": "24h"})),
         paged(operation("GET /v1/batches", "list_batches", "List the batches of the client")),
         stored(operation("GET /v1/batches/{id}", "get_batch", "Get the state of a batch")),
