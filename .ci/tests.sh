@@ -48,6 +48,21 @@ part_faults() {
     step 'fault injection' cargo run --locked --release -q --bin faults -- --slice
 }
 
+part_openapi() {
+    if ! pip_tool openapi-spec-validator==0.9.0 || ! pip_tool check-jsonschema==0.40.0 \
+        || ! pip_tool openapi-python-client==0.29.1 || ! pip_tool schemathesis==4.32.5; then
+        not_run 'the OpenAPI document and the schemas: their tools cannot be installed from PyPI'
+        return
+    fi
+    apt_tools ip:iproute2 unshare:util-linux || true # the test reports it
+    step 'the document is valid OpenAPI' openapi-spec-validator docs/openapi.json
+    step 'configuration files match their schemas' tests/openapi/config_files.sh
+    # With a test among the targets, the programs share their compiled dependencies with `cargo test`.
+    step 'compilation of the programs' cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromesh-node
+    step 'Schemathesis and a generated client' optional 'nodes against their OpenAPI document: this needs a network namespace and iproute2' \
+        tests/openapi/run
+}
+
 part_clients() {
     apt_tools ip:iproute2 || true # the test reports it
     step 'compilation of the programs' cargo test --locked --workspace --no-run
