@@ -4,3 +4,4 @@
 mod node;
 mod queries;
 mod reference;
+mod uploads;

@@ -36,6 +36,10 @@ impl Node {
         }
     }
 
+    pub(crate) fn url(&self) -> String {
+        self.daemon.url().to_string()
+    }
+
     pub(crate) async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Answer {
         let body = body.map(Value::to_string).unwrap_or_default();
         self.send_as(method, path, "application/json", body).await
@@ -58,15 +62,19 @@ impl Node {
 
     /// Uploads the input file of a batch, and returns its id.
     pub(crate) async fn upload(&self) -> String {
+        id(&self.upload_for(3_600).await)
+    }
+
+    /// Uploads such a file that expires after `seconds`.
+    pub(crate) async fn upload_for(&self, seconds: u64) -> Answer {
         let chat = json!({"model": "echo", "messages": [{"role": "user", "content": "hello"}]});
         let line = json!({"custom_id": "1", "method": "POST", "url": "/v1/chat/completions", "body": chat});
         let part = "--b\r\ncontent-disposition: form-data; name=";
         let form = format!(
-            "{part}\"purpose\"\r\n\r\nbatch\r\n{part}\"file\"; filename=\"a.jsonl\"\r\n\r\n{line}\n\r\n--b--\r\n"
+            "{part}\"purpose\"\r\n\r\nbatch\r\n{part}\"expires_after[seconds]\"\r\n\r\n{seconds}\r\n{part}\"file\"; filename=\"a.jsonl\"\r\n\r\n{line}\n\r\n--b--\r\n"
         );
-        id(&self
-            .send_as("POST", "/v1/files", "multipart/form-data; boundary=b", form)
-            .await)
+        self.send_as("POST", "/v1/files", "multipart/form-data; boundary=b", form)
+            .await
     }
 
     pub(crate) async fn stop(self) {

@@ -1,0 +1,37 @@
+//! Uploads in a mesh, where the response waits for a replica of the file.
+
+use crate::node::Node;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// No machine takes a replica of an expired file, so the wait for one must end.
+#[tokio::test]
+async fn a_file_that_expires_before_it_has_a_replica_is_rejected() {
+    let first = Node::start(&[("ASTROMESH_NODE_NAME", "first")]).await;
+    let second = [
+        ("ASTROMESH_NODE_NAME", "second"),
+        ("ASTROMESH_SEEDS", &first.url()),
+    ];
+    let second = Node::start(&second).await;
+    // As long as the first node knows no other machine, it waits for none.
+    let rejection = async {
+        loop {
+            match first.upload_for(0).await {
+                answer if answer.status == 200 => sleep(Duration::from_millis(100)).await,
+                answer => break answer,
+            }
+        }
+    };
+    let answer = timeout(Duration::from_secs(30), rejection)
+        .await
+        .expect("the upload gets a response");
+    assert_eq!(answer.status, 400);
+    assert!(
+        answer.detail().contains("expires_after"),
+        "{}",
+        answer.detail()
+    );
+    first.upload().await;
+    second.stop().await;
+    first.stop().await;
+}
