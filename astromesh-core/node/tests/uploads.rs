@@ -1,6 +1,7 @@
-//! Uploads in a mesh, where the response waits for a replica of the file.
+//! Files for batches that expire or are deleted.
 
 use crate::node::Node;
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -34,4 +35,16 @@ async fn a_file_that_expires_before_it_has_a_replica_is_rejected() {
     first.upload().await;
     second.stop().await;
     first.stop().await;
+}
+
+#[tokio::test]
+async fn a_batch_of_a_deleted_file_gets_404() {
+    let node = Node::start(&[]).await;
+    let file = node.upload().await;
+    let path = format!("/v1/files/{file}");
+    assert_eq!(node.send("DELETE", &path, None).await.status, 200);
+    let batch = json!({"input_file_id": file, "endpoint": "/v1/chat/completions"});
+    let answer = node.send("POST", "/v1/batches", Some(&batch)).await;
+    assert_eq!(answer.status, 404, "{}", answer.detail());
+    node.stop().await;
 }
