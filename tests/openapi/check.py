@@ -22,12 +22,14 @@ REACHED = ["run_agent", "call_mcp", "create_chat_completion", "create_message", 
 CHECKS = ["no_server_error", *(check.__name__ for check in fixed_requests.CONFORMANCE)]
 
 
-def send_random_requests(url, *options):
-    command = ["schemathesis", "run", f"{url}/openapi.json", "--no-color", "--warnings=off", "--continue-on-failure", *options]
+def send_random_requests(url, token=None):
+    command = ["schemathesis", "run", f"{url}/openapi.json", "--no-color", "--warnings=off", "--continue-on-failure"]
+    command += [f"--header=Authorization: Bearer {token}"] if token else []
     command += [f"--seed={SEED}", f"--max-examples={EXAMPLES}", "--generation-database=none", "--suppress-health-check=all"]
     command += ["--phases=examples,coverage,fuzzing", f"--checks={','.join(CHECKS)}", "--request-timeout=60"]
     command += [f"--exclude-operation-id={operation}" for operation in NOT_RANDOM]
-    variables = os.environ | {"SCHEMATHESIS_HOOKS": str(pathlib.Path(__file__).with_name("hooks.py"))}
+    variables = os.environ | {"SCHEMATHESIS_HOOKS": "hooks", "PYTHONPATH": str(pathlib.Path(__file__).parent)}
+    variables |= {"NODE_URL": url, "NODE_TOKEN": token or "none"}
     subprocess.run(command, cwd=HOME, env=variables, check=True, timeout=1200)
     statuses = collections.Counter(tuple(line.split()) for line in (HOME / "statuses").read_text().splitlines())
     (HOME / "statuses").unlink()
@@ -55,7 +57,7 @@ def try_mesh_with_key():
         models = {"echo", "agent/helper"}
         wait_for("the worker", lambda: models <= {model["id"] for model in get(f"{url}/v1/models", token)["data"]})
         run_generated_client(url, token)
-        send_random_requests(url, f"--header=Authorization: Bearer {token}")
+        send_random_requests(url, token)
 
 
 def try_node_without_key():

@@ -9,7 +9,7 @@ import urllib.request
 
 import jsonschema_rs
 import schemathesis
-from nodes import CHANNEL_SECRET, wait_for
+from nodes import BATCH_FILE, CHANNEL_SECRET, wait_for
 from schemathesis.specs.openapi import checks
 
 CONFORMANCE = [
@@ -18,8 +18,6 @@ CONFORMANCE = [
     checks.response_headers_conformance,
     checks.response_schema_conformance,
 ]
-CHAT = {"model": "echo", "messages": [{"role": "user", "content": "hello"}]}
-BATCH_FILE = json.dumps({"custom_id": "1", "method": "POST", "url": "/v1/chat/completions", "body": CHAT}).encode()
 
 
 class Node:

@@ -1,10 +1,13 @@
 """What Schemathesis needs to know about a node: which 5xx responses are no fault, and how requests get past the first check."""
 
+import os
 import pathlib
 import re
 import zlib
 
+import requests
 import schemathesis
+from nodes import BATCH_FILE, CHAT
 
 # The description names only the fields that a node adds to the APIs of others. Random fields get these names, so that the node reads them.
 FIELDS_OF_OTHERS = {
@@ -21,6 +24,13 @@ def chance(value, count):
     return zlib.crc32(ascii(value).encode()) % count
 
 
+def upload():
+    """Uploads a valid input file of a batch, and returns its id."""
+    url, headers = os.environ["NODE_URL"], {"Authorization": f"Bearer {os.environ['NODE_TOKEN']}"}
+    response = requests.post(f"{url}/v1/files", headers=headers, data={"purpose": "batch"}, files={"file": BATCH_FILE}, timeout=60)
+    return response.json()["id"]
+
+
 @schemathesis.hook
 def before_call(context, case, kwargs):
     """Random names would only get 404, so most requests name an agent, a model or a file that exists."""
@@ -29,8 +39,10 @@ def before_call(context, case, kwargs):
     path, body = case.operation.path, case.body
     if path.startswith("/v1/agents/") and chance(case.path_parameters, 4):
         case.path_parameters["name"] = ["helper", "echo"][chance(body, 2)]
-    if path == "/v1/batches" and isinstance(body, dict) and uploaded_files:
-        case.body = body | {"input_file_id": uploaded_files[-1]}
+    if path == "/v1/batches" and isinstance(body, dict):
+        # A file of a generated request has random content, and may have expired or be deleted.
+        file = uploaded_files[-1] if uploaded_files and chance(body, 2) else upload()
+        case.body = body | {"input_file_id": file}
         return
     definition = case.operation.definition.raw
     if "externalDocs" not in definition or not isinstance(body, dict) or not chance(body, 4):
@@ -41,7 +53,7 @@ def before_call(context, case, kwargs):
         case.body = definition["requestBody"]["content"]["application/json"]["example"] | random
     elif case.media_type == "application/json":
         model = ["echo", "agent/helper"][chance(random, 2)]
-        case.body = body | {"model": model, "messages": [{"role": "user", "content": "hello"}]} | random
+        case.body = body | CHAT | {"model": model} | random
 
 
 @schemathesis.hook

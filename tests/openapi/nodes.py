@@ -11,6 +11,8 @@ import urllib.request
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PROGRAMS = ROOT / "target/debug"
 CHANNEL_SECRET = "only-for-this-test"
+CHAT = {"model": "echo", "messages": [{"role": "user", "content": "hello"}]}
+BATCH_FILE = json.dumps({"custom_id": "1", "method": "POST", "url": "/v1/chat/completions", "body": CHAT}).encode()
 AGENT = {
     "apiVersion": "astromesh/v1",
     "kind": "Agent",
