@@ -11,9 +11,9 @@ trap 'rm -r "$project"' EXIT
 
 {
     printf '[package]\nname = "embedder"\nedition = "2024"\n\n'
-    sed -n '/^```toml$/,/^```$/{/^```/d;s/"tokio"\]/"tls"]/;p}' maia/README.md
+    sed -n '/^```toml$/,/^```$/{/^```/d;s/"tokio"\]/"tls"]/;p}' maia/README.md |
+        sed -E "/^astromesh-maia /s#(path|version) = \"[^\"]*\"#path = \"$package\"#"
     printf 'serde_json = "1"\n' # with the feature `tls`, for the agent
-    printf '\n[patch.crates-io]\nastromesh-maia = { path = "%s" }\n' "$package"
 } >"$project/Cargo.toml"
 mkdir -p "$project/src/bin"
 cp examples/{service,schedule,agent,own_rules,without_network}.rs "$project/src/bin"
