@@ -19,8 +19,8 @@ page_part() {
     docker network create --label "test=$mark" "$page_network" >/dev/null
     local each
     for each in the_quick_start_works the_generated_file_is_shown the_commands_work an_update_fails_no_request \
-        scaling_gives_four_workers down_removes_the_mesh a_client_needs_a_token_with_a_key prometheus_gets_a_token \
-        a_custom_configuration_starts_a_full_node \
+        scaling_gives_four_workers down_removes_the_mesh an_update_of_the_gateways_fails_no_request \
+        a_client_needs_a_token_with_a_key prometheus_gets_a_token a_custom_configuration_starts_a_full_node \
         nodes_join_through_published_ports static_peers_share_requests a_lonely_node_shows_the_listed_symptoms \
         every_command_block_is_tested; do
         run_test "page $each" "$each"
@@ -92,6 +92,35 @@ scaling_gives_four_workers() {
 down_removes_the_mesh() {
     expect_of_block 'yml down'
     equal "$(docker ps --all --quiet --filter "label=com.docker.compose.project=$project")" '' 'containers left'
+}
+
+# balance_requests_while FILE ADDRESS...: as send_requests_while, but each request goes to the first address that is ready.
+balance_requests_while() {
+    local address
+    while [ -e "$1" ]; do
+        for address in "${@:2}"; do
+            if curl -sf -m 2 -o /dev/null "http://$address/readyz"; then break; fi
+        done
+        curl -s -m 30 -o /dev/null -w '%{http_code}\n' "http://$address/v1/agents/echo/run" -d '{"query":"hello"}' || true
+        sleep 0.05
+    done
+}
+
+an_update_of_the_gateways_fails_no_request() {
+    local load second files=(-p "$project" -f "$page_folder/recipes/mesh-3node.yml")
+    second=127.0.0.1:$(free_port)
+    block yaml gateway-2: | sed "s#127\.0\.0\.1:8001#$second#" >"$page_folder/recipes/pairs.yml"
+    # shellcheck disable=SC2064 # `files` is gone when the test ends
+    trap "rm -f $page_folder/updating; ${compose_program[*]} ${files[*]} -f $page_folder/recipes/pairs.yml down --volumes" EXIT
+    ASTROMESH_PUBLISH=$published "${compose_program[@]}" "${files[@]}" up -d --scale worker=1
+    expect_of_block 'up -d gateway-2' '6 nodes: 6 alive'
+    touch "$page_folder/updating"
+    balance_requests_while "$page_folder/updating" "$published" "$second" >"$page_folder/statuses" &
+    load=$!
+    expect_of_block 'recreate gateway-2' '6 alive'
+    rm "$page_folder/updating"
+    wait "$load"
+    equal "$(sort -u "$page_folder/statuses")" 200 'statuses during the update'
 }
 
 a_client_needs_a_token_with_a_key() {
