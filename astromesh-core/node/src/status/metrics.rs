@@ -129,7 +129,7 @@ fn requests(metrics: &mut Reading<'_>, app: &App) {
     let this = (app.name().to_owned(), 0.0);
     metrics.gauges(
         "nodes_ejected",
-        "1 for each node that gets no requests, or none for one of its agents or models, because it failed or was too slow; 0 for this one",
+        "1 for each node that this node avoids, as a whole or for one of its agents or models, because it failed or was too slow; 0 for this one",
         "node",
         [this].into_iter().chain(ejected.map(|node| (node, 1.0))),
     );
