@@ -37,7 +37,7 @@ impl<'a> Messages<'a> {
             reader.array(|reader| messages.read_one(reader))?;
         } else {
             let content = Part::read(reader)?;
-            messages.add_other(reader, [Some(content), None])?;
+            messages.add_other(reader, &[Some(content)])?;
         }
         Ok(messages)
     }
@@ -69,10 +69,10 @@ impl<'a> Messages<'a> {
             Ok(())
         })?;
         match role {
-            Some(Message::Other(_)) => self.add_other(reader, parts)?,
+            Some(Message::Other(_)) => self.add_other(reader, &parts)?,
             Some(message) => self.all.push(message),
             // Items of Responses have no role. Calls, thoughts and the like are of the model.
-            None if is_result => self.add_other(reader, parts)?,
+            None if is_result => self.add_other(reader, &parts)?,
             None => self.all.push(Message::Model),
         }
         Ok(())
@@ -81,7 +81,7 @@ impl<'a> Messages<'a> {
     fn add_other(
         &mut self,
         reader: &JsonReader<'a>,
-        parts: [Option<Part>; 2],
+        parts: &[Option<Part>],
     ) -> Result<(), InvalidJson> {
         let parts = parts.iter().flatten();
         if self.first.is_none() {
