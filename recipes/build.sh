@@ -110,7 +110,8 @@ if profdata=$(find_profdata); then
     compile '-C profile-generate'
     run_mesh
     "$profdata" merge -o "$target/dist.profdata" "$scratch"/*.profraw
-    compile "-C profile-use=$target/dist.profdata"
+    # With LLVM's default of 3000, single functions on the way of a request grow to 70 kB.
+    compile "-C profile-use=$target/dist.profdata -C llvm-args=-hot-callsite-threshold=1000"
 else
     echo 'build.sh: llvm-profdata is not installed, so the programs are compiled without a profile' >&2
     compile ''
