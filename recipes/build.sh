@@ -110,8 +110,10 @@ if profdata=$(find_profdata); then
     compile '-C profile-generate'
     run_mesh
     "$profdata" merge -o "$target/dist.profdata" "$scratch"/*.profraw
-    # With LLVM's default of 3000, single functions on the way of a request grow to 70 kB.
-    compile "-C profile-use=$target/dist.profdata -C llvm-args=-hot-callsite-threshold=1000"
+    # With LLVM's default threshold of 3000, single functions on the way of a request grow to 70 kB. Only functions that a panic can pass
+    # through need unwind tables. The linker's level 2 stores strings with the same end once.
+    smaller='-C llvm-args=-hot-callsite-threshold=1000 -C force-unwind-tables=no -C link-arg=-Wl,-O2'
+    compile "-C profile-use=$target/dist.profdata $smaller"
 else
     echo 'build.sh: llvm-profdata is not installed, so the programs are compiled without a profile' >&2
     compile ''
