@@ -19,3 +19,11 @@ pub fn quantile<T: Copy + PartialOrd>(values: &[T], share: f64) -> Option<T> {
 pub fn random_time(rng: &mut maia::Rng, mean: Duration) -> Duration {
     mean.mul_f64(-(1.0 - rng.fraction()).ln())
 }
+
+/// Formats a number with commas between thousands.
+pub fn grouped(number: u64) -> String {
+    match number / 1_000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), number % 1_000),
+    }
+}

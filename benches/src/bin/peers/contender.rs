@@ -2,7 +2,7 @@
 
 use crate::foca_mesh::{self, FocaMesh};
 use crate::maia_mesh::{self, MaiaMesh};
-use crate::measurements::SimulatedMesh;
+use crate::simulated_mesh::{Settings, SimulatedMesh};
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
@@ -14,9 +14,6 @@ pub(crate) enum Contender {
     Foca,
     FocaSameBudget,
 }
-
-/// The names of settings in their library, with their values.
-pub(crate) type Settings = Vec<(&'static str, String)>;
 
 /// The contenders of each library.
 pub(crate) const LIBRARIES: [[Contender; 2]; 2] = [

@@ -1,8 +1,7 @@
 //! Nodes of foca in a simulated network that follows the rules of `maia::sim`. They use foca's codec.
 
-use crate::contender::Settings;
-use crate::measurements::{SimulatedMesh, StatusReport};
-use crate::results::grouped;
+use crate::simulated_mesh::{Settings, SimulatedMesh, StatusReport};
+use benches::grouped;
 use foca::{
     Config, Foca, NoCustomBroadcast, Notification, PeriodicParams, PostcardCodec, Runtime, Timer,
 };

@@ -1,8 +1,7 @@
 //! Nodes of `maia` in `maia::sim`.
 
-use crate::contender::Settings;
-use crate::measurements::{SimulatedMesh, StatusReport};
-use crate::results::grouped;
+use crate::simulated_mesh::{Settings, SimulatedMesh, StatusReport};
+use benches::grouped;
 use maia::message::Sender;
 use maia::node::{Input, Node, Output};
 use maia::sim::{Process, Sim, WALL_AT_START};

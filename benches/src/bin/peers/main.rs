@@ -10,6 +10,7 @@ mod foca_mesh;
 mod maia_mesh;
 mod measurements;
 mod results;
+mod simulated_mesh;
 mod tables;
 
 use argh::FromArgs;

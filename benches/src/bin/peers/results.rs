@@ -1,6 +1,7 @@
 //! The figures of one mesh, with the aims for `maia` and the limits that must hold.
 
 use crate::contender::Contender;
+use benches::grouped;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -86,14 +87,6 @@ fn aim_for(aim: Aim, nodes: usize) -> f64 {
             from * (to / from).powf(way)
         }
         _ => last.1,
-    }
-}
-
-/// Formats a number with commas between thousands.
-pub(crate) fn grouped(number: u64) -> String {
-    match number / 1_000 {
-        0 => number.to_string(),
-        thousands => format!("{},{:03}", grouped(thousands), number % 1_000),
     }
 }
 

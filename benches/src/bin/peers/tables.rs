@@ -1,7 +1,8 @@
 //! The Markdown tables that the program prints.
 
 use crate::contender::{Contender, LIBRARIES};
-use crate::results::{Figure, Results, grouped};
+use crate::results::{Figure, Results};
+use benches::grouped;
 
 /// The rows of the comparison.
 const COMPARED: [Figure; 6] = [
