@@ -110,10 +110,15 @@ if profdata=$(find_profdata); then
     compile '-C profile-generate'
     run_mesh
     "$profdata" merge -o "$target/dist.profdata" "$scratch"/*.profraw
-    # With LLVM's default threshold of 3000, single functions on the way of a request grow to 70 kB. Only functions that a panic can pass
-    # through need unwind tables. The linker's level 2 stores strings with the same end once.
-    smaller='-C llvm-args=-hot-callsite-threshold=1000 -C force-unwind-tables=no -C link-arg=-Wl,-O2'
-    compile "-C profile-use=$target/dist.profdata $smaller"
+    # The image has a limit. With LLVM's defaults, single functions on the way of a request grow to 70 kB, and calls that never ran are
+    # still inlined. The messages of panics need not name the folder of the dependencies.
+    smaller=(
+        -Cllvm-args=-hot-callsite-threshold=500 -Cllvm-args=-inline-cold-callsite-threshold=0 -Cllvm-args=-inlinecold-threshold=0
+    )
+    for registry in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*; do
+        [[ $registry == *' '* ]] || smaller+=("--remap-path-prefix=$registry/=")
+    done
+    compile "-C profile-use=$target/dist.profdata ${smaller[*]}"
 else
     echo 'build.sh: llvm-profdata is not installed, so the programs are compiled without a profile' >&2
     compile ''
