@@ -146,15 +146,9 @@ impl ObservedAnswer {
         let free = SEARCHED_BYTES - self.first.len();
         self.first.extend_from_slice(&data[..data.len().min(free)]);
         let new = &data[data.len().saturating_sub(SEARCHED_BYTES)..];
-        // Moving the kept bytes for each token would cost more than the room for twice as many.
-        if new.len() == SEARCHED_BYTES || self.last.len() + new.len() > 2 * SEARCHED_BYTES {
-            self.keep_last(SEARCHED_BYTES - new.len());
-        }
+        let kept = self.last.len().min(SEARCHED_BYTES - new.len());
+        self.last.drain(..self.last.len() - kept);
         self.last.extend_from_slice(new);
-    }
-
-    fn keep_last(&mut self, bytes: usize) {
-        self.last.drain(..self.last.len().saturating_sub(bytes));
     }
 
     /// Adds to the span which model has answered, and why the answer ended.
@@ -193,7 +187,6 @@ impl ObservedAnswer {
 
 impl Drop for ObservedAnswer {
     fn drop(&mut self) {
-        self.keep_last(SEARCHED_BYTES);
         let last = ReportedTokens::find(&self.last);
         let first = match self.first == self.last {
             true => last,
@@ -240,11 +233,9 @@ mod tests {
         };
         for n in 0..1_000_u32 {
             body.read(&[n as u8; 100]);
-            assert!(body.last.len() <= 2 * SEARCHED_BYTES);
         }
         body.read(&[7; 3 * SEARCHED_BYTES]);
         body.read(br#"{"usage":{"completion_tokens":4}}"#);
-        body.keep_last(SEARCHED_BYTES);
         assert_eq!(
             (body.first.len(), body.last.len()),
             (SEARCHED_BYTES, SEARCHED_BYTES)
