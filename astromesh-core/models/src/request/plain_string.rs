@@ -28,7 +28,7 @@ pub(super) fn plain_length(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// Whether a block has only text and the most common escapes, of which none is a backslash. It includes the first byte of the next one.
+/// Whether a block has only text and the escapes `\n`, `\t`, `\r` and `\"`. Its last byte is the first byte of the next block.
 fn is_ordinary(block: &[u8; BLOCK + 1]) -> bool {
     let mut is_special = block[0] == b'"';
     for place in 0..BLOCK {
