@@ -135,7 +135,7 @@ fn requests(metrics: &mut Reading<'_>, app: &App) {
     );
     metrics.counters(
         "requests_ended",
-        "Finished requests to agents and models by outcome",
+        "Finished requests to agents and models, failovers of streams, callbacks of channels and rejected gossip, by outcome",
         "outcome",
         outcomes(app),
     );
