@@ -8,7 +8,8 @@
 #   docker compose -f recipes/mesh-3node.yml down
 #
 # The first worker is the service worker-main, because Compose does not allow a container name (astromesh-worker) for a service
-# that is scaled. The service worker is for additional workers: --scale worker=3 gives four in total.
+# that is scaled. The service worker is for additional workers: --scale worker=3 gives four in total. Repeat --scale in every later
+# up, because a plain up -d removes the additional workers.
 #
 # The nodes can start in any order. Only the port of the gateway is published. Their batches and sessions are in volumes: down keeps
 # them, and down --volumes deletes them.
