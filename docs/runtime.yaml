@@ -3,6 +3,7 @@
 #
 # A time is a number of seconds (2, 0.2) or has a unit: 200ms, 30s, 5m, 2h, 1d. A name in brackets is the variable that sets the key.
 # `astromeshd --check` checks a file, and `astromeshd --print` prints the configuration that flags, variables and file make together.
+# runtime.schema.json is the JSON Schema of this file. API.md, section "Schemas for editors", shows how to use it.
 apiVersion: astromesh/v1
 kind: RuntimeConfig
 metadata:
@@ -213,8 +214,9 @@ spec:
 
   # Messages name the limit that was reached, and /v1/system/status counts them by name.
   limits:
-    # Time for the requests in flight during a shutdown. For longer answers, raise it, and also the time after which
-    # systemd, Docker or Kubernetes kills the node. [ASTROMESH_STOP_TIMEOUT]
+    # Time for a whole graceful shutdown. Up to 5 s of it are reserved for leaving the mesh, and the rest is for the
+    # requests in flight. For longer answers, raise it, and also the time after which systemd, Docker or Kubernetes
+    # kills the node. [ASTROMESH_STOP_TIMEOUT]
     stop_timeout: 60s
     # During a shutdown, the node accepts requests for this time if a load balancer has asked for /readyz within the
     # last minute. Set it to twice the interval of these checks.

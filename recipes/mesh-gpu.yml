@@ -17,7 +17,7 @@ x-node: &node
   image: ${ASTROMESH_IMAGE:-astromesh:latest}
   build: {context: .., dockerfile: recipes/container/Dockerfile}
   restart: unless-stopped
-  # A node takes up to ASTROMESH_STOP_TIMEOUT (60 s) to finish its requests. The default of Docker is 10 s.
+  # A node takes up to ASTROMESH_STOP_TIMEOUT (60 s) to finish its requests and stop. The default of Docker is 10 s.
   stop_grace_period: 70s
   # More than a node needs with the default limits. Other programs of the machine keep the rest.
   mem_limit: 1g

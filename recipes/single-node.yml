@@ -34,7 +34,7 @@ services:
       - astromesh:/run/astromesh
       # - ./agents:/etc/astromesh/agents:ro
     restart: unless-stopped
-    # A node takes up to ASTROMESH_STOP_TIMEOUT (60 s) to finish its requests. The default of Docker is 10 s.
+    # A node takes up to ASTROMESH_STOP_TIMEOUT (60 s) to finish its requests and stop. The default of Docker is 10 s.
     stop_grace_period: 70s
     # More than a node needs with the default limits. Other programs of the machine keep the rest.
     mem_limit: 1g

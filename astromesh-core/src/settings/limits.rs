@@ -117,8 +117,8 @@ limits! {
     idle_timeout: Duration = 90 * SECOND;
     /// Time that an unused session is kept, also if nodes are off meanwhile. The default is longer than a weekend.
     session_timeout: Duration = 72 * HOUR;
-    /// Time for the requests in flight during a shutdown. For longer answers, raise it, and also the time after which systemd, Docker or
-    /// Kubernetes kills the node.
+    /// Time for a whole graceful shutdown. Up to 5 s of it are reserved for leaving the mesh, and the rest is for the requests in flight.
+    /// For longer answers, raise it, and also the time after which systemd, Docker or Kubernetes kills the node.
     stop_timeout: Duration = 60 * SECOND;
     /// During a shutdown, the node accepts requests for this time if a load balancer has asked for /readyz within the last minute. Set
     /// it to twice the interval of these checks.
