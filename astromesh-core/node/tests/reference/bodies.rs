@@ -115,7 +115,7 @@ pub(super) struct Subject {
     node_id: String,
 }
 
-/// The member list, in the format of release 0.40.
+/// The member list, in the format of the daemon that preceded Maia (release 0.40).
 #[derive(Deserialize, Serialize, JsonSchema)]
 pub(super) struct MeshState {
     /// The verified members that are alive, suspect or dead.

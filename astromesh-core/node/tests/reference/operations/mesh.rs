@@ -33,7 +33,7 @@ pub(super) fn status() -> Group {
             .returns::<SystemStatus>("The node, and the mesh as it sees it."),
         operation("GET /v1/mesh/servers", "list_servers", "List the agents and model servers of each node")
             .returns::<ServerList>("The servers, with their health and their requests in flight."),
-        operation("GET /v1/mesh/state", "get_mesh_state", "List the members in the format of release 0.40")
+        operation("GET /v1/mesh/state", "get_mesh_state", "List the members in the format of the daemon that preceded Maia (release 0.40)")
             .see("ASTROMESH_MAIA.md#record")
             .returns::<MeshState>("The records of the members.")
             .error("503", NO_MESH),
@@ -207,7 +207,7 @@ pub(super) fn administration() -> Group {
     Group {
         tag: "administration",
         title: "Administration",
-        description: "These calls need the mesh key, which `astromeshctl` uses. In a mesh without a key, a node accepts them only from its own machine.",
+        description: "These calls need the mesh key, which `astromeshctl` uses. In a mesh without a key, a node accepts them only from its own machine. The exceptions are the forms of `join` and `leave` that other nodes send.",
         operations,
     }
 }
