@@ -123,7 +123,7 @@ storage:
   # The StorageClass of the claims. By default that of the cluster.
   className: ""
 
-# The time for the requests in flight when a pod stops. A pod without requests stops after about 6 s.
+# The time for the graceful shutdown of a pod, nearly all of it for the requests in flight. A pod without requests stops after about 6 s.
 stopTimeoutSeconds: 600
 
 # How a Deployment replaces its pods. If there is no free GPU for one more pod, set maxSurge: 0 and maxUnavailable: 1.
