@@ -35,8 +35,8 @@ const ADDED_FIELDS: usize = 12;
 /// The most bytes that are read at once.
 const READ_BYTES: usize = 16 * 1_024;
 
-/// The same within a long body whose length is known.
-const LONG_READ_BYTES: usize = 64 * 1_024;
+/// The same within a long body whose length is known. More would save system calls, but each slow client holds this much memory.
+const LONG_READ_BYTES: usize = 128 * 1_024;
 
 /// The longest part of a body that is copied in order to send it together with the header.
 const COPIED_BYTES: usize = 4 * 1_024;
