@@ -19,7 +19,8 @@ page_part() {
     docker network create --label "test=$mark" "$page_network" >/dev/null
     local each
     for each in the_quick_start_works the_generated_file_is_shown the_commands_work an_update_fails_no_request \
-        scaling_gives_four_workers down_removes_the_mesh an_update_of_the_gateways_fails_no_request \
+        scaling_gives_four_workers added_workers_are_replaced_one_at_a_time down_removes_the_mesh \
+        an_update_of_the_gateways_fails_no_request \
         a_client_needs_a_token_with_a_key prometheus_gets_a_token a_custom_configuration_starts_a_full_node \
         nodes_join_through_published_ports static_peers_share_requests a_lonely_node_shows_the_listed_symptoms \
         every_command_block_is_tested; do
@@ -85,8 +86,26 @@ an_update_fails_no_request() {
 }
 
 scaling_gives_four_workers() {
-    expect_of_block 'worker=3' '6 nodes: 6 alive'
+    expect_of_block 'up -d --scale worker=3' '6 nodes: 6 alive'
     equal "$(ctl "$gateway" mesh nodes | grep -c 'api,agents,')" 4 'number of workers'
+}
+
+added_workers() {
+    docker ps --quiet --filter "label=com.docker.compose.project=$project" --filter label=com.docker.compose.service=worker | sort
+}
+
+added_workers_are_replaced_one_at_a_time() {
+    local load before
+    before=$(added_workers)
+    touch "$page_folder/updating"
+    send_requests_while "$page_folder/updating" >"$page_folder/statuses" &
+    load=$!
+    trap 'rm -f "$page_folder/updating"' EXIT
+    expect_of_block 'for old in' '6 alive'
+    rm "$page_folder/updating"
+    wait "$load"
+    equal "$(sort -u "$page_folder/statuses")" 200 'statuses during the update'
+    equal "$(added_workers | grep -cvxF "$before")" 3 'number of new containers'
 }
 
 down_removes_the_mesh() {
