@@ -74,7 +74,7 @@ pub(super) fn document() -> String {
     format!("{{\n {}\n}}\n", parts.join(",\n "))
 }
 
-/// Writes each response and each field on one line. The daemon contains the file, and full indentation makes it half as large again.
+/// Writes each response and each field on one line. Full indentation would make the file half as large again.
 fn indented(value: &Value, depth: usize) -> String {
     const DEEPEST: usize = 4;
     let Some(object) = value.as_object().filter(|_| depth <= DEEPEST) else {
