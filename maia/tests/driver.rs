@@ -150,7 +150,10 @@ fn two_nodes_join_exchange_load_and_leave() {
 
     block_on(bob.leave());
     eventually("ana removes bob", || status(&ana, "bob").is_none());
-    assert!(reported.try_iter().any(|line| line == "ana: bob left"));
+    // The view changes before the event is reported.
+    eventually("ana reports that bob left", || {
+        reported.try_iter().any(|line| line == "ana: bob left")
+    });
     network.lock().expect("no panic").clear();
 }
 
