@@ -4,7 +4,7 @@ use crate::mock::{KEY, Mock, Step, answer, answer_with, openai, settings};
 use crate::support;
 use crate::support::model_servers::ModelServer;
 use crate::support::{
-    PATIENCE, QUICK, eventually, get, kill_and_wait, post, post_with, wait_for_members,
+    PATIENCE, QUICK, STEADY, eventually, get, kill_and_wait, post, post_with, wait_for_members,
 };
 use astromesh_core::api::{self, ServerList};
 use astromesh_core::http::Answer;
@@ -17,9 +17,6 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
 const CHAT: &str = "/v1/chat/completions";
-
-/// Mesh settings with short intervals, and with timeouts that a busy machine does not reach. A suspect member would change the routing.
-const STEADY: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 120, dead_timeout: 240, stable_after: 1";
 
 /// Starts a node with these providers, in a mesh that suspects no member.
 async fn member(name: &str, seeds: &[&Daemon], providers: &[String]) -> Daemon {

@@ -2,7 +2,7 @@
 
 use crate::mock::{KEY, Mock, Step, answer, openai};
 use crate::support::{
-    PATIENCE, QUICK, eventually, folder_with_agent, get, member, post, settings_with,
+    PATIENCE, QUICK, eventually, folder_with_agent, get, post, settings_with, steady_member,
     wait_for_members,
 };
 use astromesh_core::api::{ServerList, SystemStatus};
@@ -254,14 +254,14 @@ async fn lists_asked_for(nodes: &[Daemon]) -> [usize; 2] {
 #[tokio::test]
 async fn a_new_node_gets_the_lists_of_many_members_from_a_few() {
     const MEMBERS: usize = 12;
-    let mut nodes = vec![member("node-0", &[], "").await];
+    let mut nodes = vec![steady_member("node-0", &[], "").await];
     for n in 1..MEMBERS {
-        nodes.push(member(&format!("node-{n}"), &[&nodes[0]], "").await);
+        nodes.push(steady_member(&format!("node-{n}"), &[&nodes[0]], "").await);
     }
     wait_for_members(&nodes.iter().collect::<Vec<_>>()).await;
     let before = lists_asked_for_until_all_are_known(&nodes, &nodes).await;
 
-    let new = [member("new", &[&nodes[0]], "").await];
+    let new = [steady_member("new", &[&nodes[0]], "").await];
     let deadline = Instant::now() + PATIENCE;
     while lists_asked_for(&nodes).await[1] == before[1] {
         assert!(Instant::now() < deadline, "it asks nobody for all lists");

@@ -158,7 +158,8 @@ async fn only_the_sessions_of_a_killed_node_move() {
 async fn a_large_request_is_routed_by_its_session_header() {
     let (workers, gateway) = mesh().await;
     let (node, _) = run(&gateway, Some("mine")).await;
-    let body = json!({"query": "x".repeat(2_000_000), "session_id": "mine"}).to_string();
+    // Spaces, because all nodes share the thread of the test: while one echoes a long query, the others miss their health checks.
+    let body = json!({"query": "hi", "session_id": "mine"}).to_string() + &" ".repeat(2_000_000);
     let mut headers = hyper::HeaderMap::new();
     headers.insert("x-astromesh-session", "mine".parse().unwrap());
     for _ in 0..5 {

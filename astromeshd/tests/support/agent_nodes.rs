@@ -1,7 +1,7 @@
 //! Nodes whose agents have servers of their own.
 
 use super::mock_server::MockServer;
-use super::{QUICK, eventually, member, settings_in, write_agent};
+use super::{STEADY, eventually, settings_in, steady_member, write_agent};
 use astromeshd::Daemon;
 use tempfile::TempDir;
 
@@ -23,7 +23,7 @@ impl Worker {
             write_agent(folder.path(), agent, spec);
         }
         let mesh =
-            |seed: &Daemon| format!("mesh: {{enabled: true, {QUICK}, seeds: [{}]}}", seed.url());
+            |seed: &Daemon| format!("mesh: {{enabled: true, {STEADY}, seeds: [{}]}}", seed.url());
         let settings = settings_in(&folder, name, &gateway.map(mesh).unwrap_or_default());
         Self {
             daemon: Daemon::start(settings).await.unwrap(),
@@ -34,7 +34,7 @@ impl Worker {
 
 /// A member without agents.
 pub(crate) async fn gateway() -> Daemon {
-    member("gateway", &[], "agents: false, inference: false").await
+    steady_member("gateway", &[], "agents: false, inference: false").await
 }
 
 /// The `spec` of an agent at this path of `server`. `more` has further keys of `http`.

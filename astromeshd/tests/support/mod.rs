@@ -28,6 +28,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Mesh settings with timeouts that are ten times shorter than the defaults.
 pub(crate) const QUICK: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 1.5, dead_timeout: 3, stable_after: 1";
 
+/// Mesh settings with short intervals, and with timeouts that a busy machine does not reach. A suspect member would change the routing.
+pub(crate) const STEADY: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 120, dead_timeout: 240, stable_after: 1";
+
 /// Settings from a `runtime.yaml` with `spec`, on a free port of 127.0.0.1.
 pub(crate) fn settings(name: &str, spec: &str) -> Settings {
     settings_in(&TempDir::new().unwrap(), name, spec)
@@ -97,9 +100,18 @@ pub(crate) async fn start_node(name: &str, spec: &str) -> Daemon {
 
 /// A mesh node with the settings in `QUICK`.
 pub(crate) async fn member(name: &str, seeds: &[&Daemon], services: &str) -> Daemon {
+    member_with(QUICK, name, seeds, services).await
+}
+
+/// A mesh node with the settings in `STEADY`.
+pub(crate) async fn steady_member(name: &str, seeds: &[&Daemon], services: &str) -> Daemon {
+    member_with(STEADY, name, seeds, services).await
+}
+
+async fn member_with(timing: &str, name: &str, seeds: &[&Daemon], services: &str) -> Daemon {
     let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
     let mesh = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: [{}]}}",
+        "mesh: {{enabled: true, {timing}, seeds: [{}]}}",
         seeds.join(", ")
     );
     start_node(name, &format!("{mesh}\nservices: {{{services}}}")).await
