@@ -1,5 +1,6 @@
 //! Tests the program `astromeshd`: flags, exit codes, signals and logs.
 
+use crate::support::child_process::ChildProcess;
 use crate::support::{client, post_with};
 use astromesh_core::api::UsageList;
 use hyper::{HeaderMap, Method};
@@ -41,12 +42,11 @@ fn config(text: &str) -> (TempDir, String) {
 const VALID: &str = "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {name: test}\nspec: {api: {host: 127.0.0.1}}\n";
 
 /// Starts the program. Returns it with the log line that contains its listen address.
-fn start_on(port: &str) -> (Child, String, TempDir) {
+fn start_on(port: &str) -> (ChildProcess, String, TempDir) {
     let (folder, path) = config(VALID);
-    let mut child = astromeshd(&["--config", &path, "--port", port])
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut child = ChildProcess::spawn(
+        astromeshd(&["--config", &path, "--port", port]).stderr(Stdio::piped()),
+    );
     let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
     let line = log
         .find_map(|line| line.ok().filter(|line| line.contains(" listens on ")))
@@ -74,15 +74,15 @@ fn lines_for_the_journal_begin_with_their_priority() {
     let theirs = File::from(OwnedFd::from(theirs));
     let stream = theirs.metadata().unwrap();
     let (_folder, path) = config(VALID);
-    let mut child = astromeshd(&["--config", &path, "--port", &free_port()])
-        .env(
-            "JOURNAL_STREAM",
-            format!("{}:{}", stream.dev(), stream.ino()),
-        )
-        .env("ASTROMESH_SEEDS", "http://127.0.0.1:1")
-        .stderr(theirs)
-        .spawn()
-        .unwrap();
+    let mut child = ChildProcess::spawn(
+        astromeshd(&["--config", &path, "--port", &free_port()])
+            .env(
+                "JOURNAL_STREAM",
+                format!("{}:{}", stream.dev(), stream.ino()),
+            )
+            .env("ASTROMESH_SEEDS", "http://127.0.0.1:1")
+            .stderr(theirs),
+    );
     let mut lines = BufReader::new(ours).lines().map(Result::unwrap);
     for (level, priority) in [(" WARN ", "<4>"), (" INFO ", "<6>")] {
         let line = lines.find(|line| line.contains(level)).unwrap();
@@ -244,11 +244,11 @@ fn without_a_file_the_node_runs_the_agents_in_the_working_folder() {
     let start = || {
         let port = free_port();
         let mut command = astromeshd(&["--host", "127.0.0.1", "--port", &port]);
-        let (child, lines) = log_of(command.current_dir(&folder));
+        let (mut child, lines) = log_of(command.current_dir(&folder));
         let is_start = |line: &String| !line.contains(" listens on ");
         let log: Vec<String> = lines.take_while(is_start).collect();
         signal(&child, "-TERM");
-        child.wait_with_output().unwrap();
+        child.wait().unwrap();
         log
     };
     let source = format!(
@@ -310,8 +310,8 @@ fn a_signal_stops_the_program_with_exit_code_0() {
 }
 
 /// Starts the program, and returns it with the lines of its log.
-fn log_of(command: &mut Command) -> (Child, impl Iterator<Item = String> + use<>) {
-    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+fn log_of(command: &mut Command) -> (ChildProcess, impl Iterator<Item = String> + use<>) {
+    let mut child = ChildProcess::spawn(command.stderr(Stdio::piped()));
     let lines = BufReader::new(child.stderr.take().unwrap()).lines();
     (child, lines.map(Result::unwrap))
 }
@@ -439,10 +439,13 @@ fn changes_of_the_file_that_need_a_restart_are_logged_once() {
 #[test]
 fn a_graceful_shutdown_in_a_mesh_logs_no_warning() {
     let ports = [free_port(), free_port()];
+    // Without a writable folder, a node warns while it starts, which may be after it has joined.
+    let home = TempDir::new().unwrap();
     let start = |name: &str, port: &str, seeds: &str| {
         let arguments = ["--host", "127.0.0.1", "--port", port];
         log_of(
             astromeshd(&arguments)
+                .env("HOME", home.path())
                 .env("ASTROMESH_ROLE", "worker")
                 .env("ASTROMESH_MESH_ENABLED", "true")
                 .env("ASTROMESH_NODE_NAME", name)
@@ -570,12 +573,12 @@ fn the_json_log_names_the_node_and_the_trace() {
     // With this setting, requests are logged at every log level.
     let (_folder, path) = config(&VALID.replace("spec: {", "spec: {log: {requests: true}, "));
     let port = free_port();
-    let mut child = astromeshd(&["--config", &path, "--port", &port])
-        .env("ASTROMESH_LOG_FORMAT", "json")
-        .env("ASTROMESH_NODE_NAME", "ana")
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut child = ChildProcess::spawn(
+        astromeshd(&["--config", &path, "--port", &port])
+            .env("ASTROMESH_LOG_FORMAT", "json")
+            .env("ASTROMESH_NODE_NAME", "ana")
+            .stderr(Stdio::piped()),
+    );
     let mut lines = BufReader::new(child.stderr.take().unwrap())
         .lines()
         .map(|line| {
@@ -617,10 +620,8 @@ fn the_program_keeps_running_if_the_log_cannot_be_written() {
     let (_folder, path) = config(VALID);
     let port = free_port();
     let full = File::options().write(true).open("/dev/full").unwrap();
-    let mut child = astromeshd(&["--config", &path, "--port", &port])
-        .stderr(full)
-        .spawn()
-        .unwrap();
+    let mut child =
+        ChildProcess::spawn(astromeshd(&["--config", &path, "--port", &port]).stderr(full));
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
     while std::net::TcpStream::connect(format!("127.0.0.1:{port}")).is_err() {
         assert!(child.try_wait().unwrap().is_none(), "the node has exited");
@@ -683,12 +684,12 @@ fn the_service_manager_is_notified_of_start_watchdog_and_stop() {
             .to_owned()
     };
     let port = free_port();
-    let mut child = astromeshd(&["--config", &path, "--port", &port])
-        .env("NOTIFY_SOCKET", &socket_path)
-        .env("WATCHDOG_USEC", "100000")
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut child = ChildProcess::spawn(
+        astromeshd(&["--config", &path, "--port", &port])
+            .env("NOTIFY_SOCKET", &socket_path)
+            .env("WATCHDOG_USEC", "100000")
+            .stderr(Stdio::null()),
+    );
     let ready = format!("READY=1\nSTATUS=listens on 127.0.0.1:{port}");
     assert_eq!(receive(), ready);
     std::net::TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();

@@ -1,5 +1,6 @@
 //! Tests traces: one request is one trace on all nodes, and no request fails because of the collector.
 
+use crate::support::child_process::ChildProcess;
 use crate::support::collector::{Span, collector, spans};
 use crate::support::mock_server::{MockServer, call_response, reply_json, text_response};
 use crate::support::{
@@ -434,16 +435,16 @@ async fn standard_variables_set_headers_service_and_sampling() {
         let free = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = free.local_addr().unwrap();
         drop(free);
-        let mut process = Command::new(env!("CARGO_BIN_EXE_astromeshd"))
-            .args(["--port", &address.port().to_string(), "--config"])
-            .arg(&path)
-            .env_clear()
-            .env("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url(""))
-            .env("OTEL_EXPORTER_OTLP_HEADERS", "x-api-key=secret")
-            .env("OTEL_SERVICE_NAME", "shop")
-            .env("OTEL_TRACES_SAMPLER", sampler)
-            .spawn()
-            .unwrap();
+        let mut process = ChildProcess::spawn(
+            Command::new(env!("CARGO_BIN_EXE_astromeshd"))
+                .args(["--port", &address.port().to_string(), "--config"])
+                .arg(&path)
+                .env_clear()
+                .env("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url(""))
+                .env("OTEL_EXPORTER_OTLP_HEADERS", "x-api-key=secret")
+                .env("OTEL_SERVICE_NAME", "shop")
+                .env("OTEL_TRACES_SAMPLER", sampler),
+        );
         let is_listening = || TcpStream::connect(address).is_ok();
         eventually("the node listens", is_listening).await;
         let url = Url::new(&format!("http://{address}")).unwrap();

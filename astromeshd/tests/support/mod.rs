@@ -4,6 +4,7 @@ pub(crate) mod agent_nodes;
 pub(crate) mod backend;
 #[cfg(unix)]
 pub(crate) mod browser;
+pub(crate) mod child_process;
 pub(crate) mod collector;
 pub(crate) mod dns;
 pub(crate) mod mock_server;
