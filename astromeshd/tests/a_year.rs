@@ -245,6 +245,8 @@ impl Year {
                 *self.model.valid_keys.lock().unwrap() = vec![key];
             }
             Event::OtherAuthority => {
+                // A node reads the authorities at most once a second, and one may have just started.
+                sleep(Duration::from_secs(1)).await;
                 let (authority, acceptor) = authority(&self.model.address);
                 self.replace("authorities", &authority);
                 *self.model.certificate.lock().unwrap() = acceptor;
