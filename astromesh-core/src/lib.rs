@@ -32,5 +32,6 @@ pub mod session_owner;
 pub mod spreadsheet;
 pub mod sse;
 pub mod text;
+pub mod token_counts;
 pub mod tombstones;
 mod yaml_depth;

@@ -4,9 +4,9 @@ use crate::MAX_ANSWER_BYTES;
 use crate::error::RunError;
 use crate::event_stream::EventSender;
 use crate::history_message::remove_empty_fields;
-use astromesh_core::api::Usage;
 use astromesh_core::http::{Body, chain, read_bounded};
 use astromesh_core::sse::Parser;
+use astromesh_core::token_counts::TokenCounts;
 use http_body_util::BodyExt;
 use serde::{Deserialize, Serialize};
 use serde_json::map::Entry;
@@ -22,7 +22,7 @@ pub(crate) struct Completion {
     pub(crate) calls: Vec<ToolCall>,
     /// Why the answer ends, in the words of the server.
     pub(crate) finish_reason: Option<String>,
-    pub(crate) usage: Usage,
+    pub(crate) usage: TokenCounts,
     /// The model's name for itself.
     pub(crate) model: Option<String>,
 }
@@ -64,8 +64,11 @@ impl Completion {
         if let Some(model) = json["model"].as_str() {
             self.model.get_or_insert_with(|| model.to_owned());
         }
-        if json["usage"].is_object() {
-            self.usage = parse_usage(&json["usage"]);
+        // Groq and Moonshot have places of their own in a stream.
+        for path in ["/x_groq/usage", "/choices/0/usage", "/usage"] {
+            if let Some(usage) = json.pointer(path) {
+                self.usage.update(TokenCounts::read(usage));
+            }
         }
         if let Some(reason) = json["choices"][0]["finish_reason"].as_str() {
             self.finish_reason = Some(reason.to_owned());
@@ -276,15 +279,5 @@ pub(crate) fn parse_text(content: Option<&Value>) -> String {
                 .collect()
         }
         _ => String::new(),
-    }
-}
-
-fn parse_usage(usage: &Value) -> Usage {
-    let count = |name: &str| usage[name].as_u64().unwrap_or_default();
-    let (prompt_tokens, completion_tokens) = (count("prompt_tokens"), count("completion_tokens"));
-    Usage {
-        prompt_tokens,
-        completion_tokens,
-        total_tokens: count("total_tokens").max(prompt_tokens.saturating_add(completion_tokens)),
     }
 }

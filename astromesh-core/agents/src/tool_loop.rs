@@ -235,7 +235,7 @@ impl<'a> ToolLoop<'a> {
     async fn complete(&mut self, tool_use: ToolUse) -> Result<Completion, RunError> {
         let began = Instant::now();
         let completion = self.request_completion(tool_use).await?;
-        let (sum, usage) = (self.progress.usage, completion.usage);
+        let (sum, usage) = (self.progress.usage, Usage::from(completion.usage));
         self.progress.usage = Usage {
             prompt_tokens: sum.prompt_tokens.saturating_add(usage.prompt_tokens),
             completion_tokens: sum

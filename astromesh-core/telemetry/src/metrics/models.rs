@@ -24,7 +24,7 @@ const MAX_MODELS: usize = 128;
 /// The same for clients. Each has its own token.
 const MAX_CLIENTS: usize = 256;
 
-/// Bytes at the start and at the end of a response that are searched for token counts.
+/// Bytes at the start and at the end of a response that are searched for the name of the model and the finish reason.
 const SEARCHED_BYTES: usize = 4 * 1_024;
 
 /// Metrics of the models that this node serves.
@@ -86,6 +86,7 @@ impl ModelMetrics {
             model: model.to_owned(),
             start: is_stream.then_some(start),
             estimate: is_stream.then(EstimatedTokens::default),
+            reported: ReportedTokens::new(is_stream),
             first: Vec::new(),
             last: Vec::new(),
             model_use,
@@ -126,6 +127,7 @@ struct ObservedAnswer {
     start: Option<Instant>,
     /// `None` if the answer is no stream.
     estimate: Option<EstimatedTokens>,
+    reported: ReportedTokens,
     first: Vec<u8>,
     last: Vec<u8>,
     model_use: ModelUse,
@@ -143,6 +145,7 @@ impl ObservedAnswer {
         if let Some(estimate) = &mut self.estimate {
             estimate.add(data);
         }
+        self.reported.add(data);
         let free = SEARCHED_BYTES - self.first.len();
         self.first.extend_from_slice(&data[..data.len().min(free)]);
         let new = &data[data.len().saturating_sub(SEARCHED_BYTES)..];
@@ -187,13 +190,8 @@ impl ObservedAnswer {
 
 impl Drop for ObservedAnswer {
     fn drop(&mut self) {
-        let last = ReportedTokens::find(&self.last);
-        let first = match self.first == self.last {
-            true => last,
-            false => ReportedTokens::find(&self.first),
-        };
-        let input = first.input().max(last.input());
-        let mut output = first.output().max(last.output());
+        let reported = self.reported.counts();
+        let (input, mut output) = (reported.input(), reported.output());
         // Anthropic's first event has a number too, which only `message_delta` makes final.
         let has = |part: &[u8], kind: &str| places(part, kind.as_bytes()).next().is_some();
         let is_early =
@@ -226,6 +224,7 @@ mod tests {
             model: "m".to_owned(),
             start: None,
             estimate: None,
+            reported: ReportedTokens::new(false),
             first: Vec::new(),
             last: Vec::new(),
             model_use: usage.begin("webui/ana".into(), "m"),

@@ -1,69 +1,132 @@
-//! What a model server reports beside its answer: the tokens, mostly at the end of a response, and texts such as the name of the model.
+//! What a model server reports beside its answer: the tokens, and texts such as the name of the model.
 
+use astromesh_core::token_counts::TokenCounts;
+use memchr::memmem::Finder;
 use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::LazyLock;
 
-/// Token counts in the format of OpenAI, Anthropic or Ollama.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
+/// The fields with token counts. Ollama has no object around its two.
+const KEYS: [&str; 3] = ["\"usage\"", "\"eval_count\"", "\"prompt_eval_count\""];
+
+/// A longer value of such a field is not read.
+const MAX_VALUE_BYTES: usize = 4 * 1_024;
+
+/// A long part of a response is searched in pieces of this length, so that it is never copied as a whole.
+const PIECE_BYTES: usize = 16 * 1_024;
+
+/// Finds the token counts in a response while it is forwarded.
+///
+/// They can be anywhere: a stream of Messages has them in its first and its last events, and vLLM writes the probabilities of the prompt
+/// after them. What the model has written may look alike in the arguments of a tool, but comes before the server's report.
+#[derive(Debug)]
 pub(super) struct ReportedTokens {
-    #[serde(alias = "input_tokens", alias = "prompt_eval_count")]
-    prompt_tokens: Option<u64>,
-    #[serde(alias = "output_tokens", alias = "eval_count")]
-    completion_tokens: Option<u64>,
-    /// The only one that rerankers report.
-    total_tokens: Option<u64>,
-    /// Anthropic counts the tokens in its cache beside the others, and the conventions of OpenTelemetry with them.
-    cache_creation_input_tokens: Option<u64>,
-    cache_read_input_tokens: Option<u64>,
+    is_stream: bool,
+    /// The end of what has arrived, from where a field may begin whose rest is missing.
+    unread: Vec<u8>,
+    counts: TokenCounts,
+    /// Whether the counts are from Ollama's fields.
+    is_ollama: bool,
+}
+
+/// What follows a key.
+enum Field {
+    /// Its value, and the number of bytes up to the end of that.
+    Whole(Value, usize),
+    /// The rest of the value has not arrived.
+    Incomplete,
+    /// No value: the key was a text.
+    Invalid,
 }
 
 impl ReportedTokens {
-    /// All tokens of the prompt.
-    pub(super) fn input(&self) -> Option<u64> {
-        let output = self.completion_tokens.unwrap_or_default();
-        let others = || Some(self.total_tokens?.saturating_sub(output));
-        let cached = [
-            self.cache_creation_input_tokens,
-            self.cache_read_input_tokens,
-        ];
-        let cached = cached.into_iter().flatten().fold(0, u64::saturating_add);
-        Some(self.prompt_tokens.or_else(others)?.saturating_add(cached))
+    pub(super) fn new(is_stream: bool) -> Self {
+        Self {
+            is_stream,
+            unread: Vec::new(),
+            counts: TokenCounts::default(),
+            is_ollama: false,
+        }
     }
 
-    /// All tokens of the answer.
-    pub(super) fn output(&self) -> Option<u64> {
-        self.completion_tokens
+    /// The counts that the server has reported so far.
+    pub(super) fn counts(&self) -> TokenCounts {
+        self.counts
     }
 
-    /// The last token counts in a part of a response. What the model has written comes before them, and may look alike in the arguments
-    /// of a tool.
-    pub(super) fn find(text: &[u8]) -> Self {
-        let places = (0..text.len()).rev();
-        let mut places = places.filter(|place| text[*place] == b'"');
-        let found = places.find_map(|place| {
-            let (before, text) = text.split_at(place);
-            if let Some(usage) = text.strip_prefix(b"\"usage\":") {
-                return value::<Self>(usage);
+    /// Searches the next part of the response.
+    pub(super) fn add(&mut self, part: &[u8]) {
+        let mut unread = std::mem::take(&mut self.unread);
+        for piece in part.chunks(PIECE_BYTES) {
+            unread.extend_from_slice(piece);
+            let read_bytes = self.search(&unread);
+            unread.drain(..read_bytes);
+        }
+        self.unread = unread;
+    }
+
+    /// Records the whole fields in `text`. Returns how many of its bytes are not needed again.
+    fn search(&mut self, text: &[u8]) -> usize {
+        static FINDERS: LazyLock<[Finder<'_>; 3]> = LazyLock::new(|| KEYS.map(Finder::new));
+        let mut places = Vec::new();
+        for (key, finder) in KEYS.into_iter().zip(&*FINDERS) {
+            places.extend(finder.find_iter(text).map(|place| (place, key)));
+        }
+        places.sort_unstable();
+        let mut read_bytes = 0;
+        for (place, key) in places {
+            if place < read_bytes {
+                continue;
             }
-            let completion_tokens = number(text, b"\"eval_count\":");
-            let prompt_tokens = number(text, b"\"prompt_eval_count\":");
-            let is_ollama = completion_tokens.is_some() || prompt_tokens.is_some();
-            is_ollama.then(|| Self {
-                completion_tokens,
-                // Ollama omits it if the whole prompt was in its cache.
-                prompt_tokens: prompt_tokens.or_else(|| {
-                    let mut places = (0..before.len()).rev();
-                    places.find_map(|place| number(&before[place..], b"\"prompt_eval_count\":"))
-                }),
-                ..Self::default()
-            })
-        });
-        found.unwrap_or_default()
+            let start = place + key.len();
+            let rest = &text[start..text.len().min(start + MAX_VALUE_BYTES)];
+            read_bytes = match field(rest) {
+                Field::Whole(value, bytes) => {
+                    self.record(key.trim_matches('"'), &value);
+                    start + bytes
+                }
+                Field::Incomplete if rest.len() < MAX_VALUE_BYTES => return place,
+                Field::Incomplete => start + rest.len(),
+                Field::Invalid => start,
+            };
+        }
+        let longest_key = KEYS[2].len();
+        read_bytes.max(text.len().saturating_sub(longest_key))
+    }
+
+    fn record(&mut self, name: &str, value: &Value) {
+        let is_ollama = name != "usage";
+        let counts = match is_ollama {
+            true => TokenCounts::read(&json!({ name: value })),
+            false => TokenCounts::read(value),
+        };
+        if counts.is_empty() {
+            return;
+        }
+        // A whole answer has one report, and no answer has both kinds.
+        match is_ollama == self.is_ollama && (is_ollama || self.is_stream) {
+            true => self.counts.update(counts),
+            false => (self.counts, self.is_ollama) = (counts, is_ollama),
+        }
     }
 }
 
-/// The number after `key`, if the text begins with it.
-fn number(text: &[u8], key: &[u8]) -> Option<u64> {
-    value(text.strip_prefix(key)?)
+/// Reads the colon and the value after a key.
+fn field(text: &[u8]) -> Field {
+    let rest = match text.trim_ascii_start() {
+        [] => return Field::Incomplete,
+        [b':', rest @ ..] => rest,
+        _ => return Field::Invalid,
+    };
+    let mut values = serde_json::Deserializer::from_slice(rest).into_iter::<Value>();
+    match values.next() {
+        // A number at the very end may have more digits.
+        Some(Ok(value)) if !value.is_number() || values.byte_offset() < rest.len() => {
+            Field::Whole(value, text.len() - rest.len() + values.byte_offset())
+        }
+        Some(Err(error)) if !error.is_eof() => Field::Invalid,
+        _ => Field::Incomplete,
+    }
 }
 
 /// The texts of all fields with one of these names in a part of a response. What the model has written is within texts itself, where each
@@ -145,11 +208,43 @@ mod tests {
                 None,
                 None,
             ),
+            (
+                r#"{"a":"usage","usage" : {"prompt_tokens" : 12.0},"tools":{"usage":{"type":"string"}}}"#,
+                Some(12),
+                None,
+            ),
+            (
+                r#"{"message":{"usage":{"input_tokens":90,"output_tokens":1}}} {"usage":{"output_tokens":5}}"#,
+                Some(90),
+                Some(5),
+            ),
             (r#"{"usage":{"prompt_tokens":"#, None, None),
             ("", None, None),
         ] {
-            let found = ReportedTokens::find(text.as_bytes());
-            assert_eq!((found.input(), found.output()), (input, output), "{text}");
+            for part_bytes in 1..=text.len().max(1) {
+                let found = find(true, text, part_bytes);
+                assert_eq!(found, (input, output), "{part_bytes}: {text}");
+            }
         }
+    }
+
+    #[test]
+    fn token_counts_are_found_in_the_middle_of_a_long_answer() {
+        let (long, usage) = ("7,".repeat(20_000), r#"{"prompt_tokens":5}"#);
+        let written = r#"{"usage":{"completion_tokens":9}}"#;
+        let text =
+            format!(r#"{{"a":{{"usage":[{long}7]}},"b":{written},"usage":{usage},"c":[{long}7]}}"#);
+        for part_bytes in [100, 4_096, usize::MAX] {
+            assert_eq!(find(false, &text, part_bytes), (Some(5), None));
+        }
+    }
+
+    fn find(is_stream: bool, text: &str, part_bytes: usize) -> (Option<u64>, Option<u64>) {
+        let mut tokens = ReportedTokens::new(is_stream);
+        for part in text.as_bytes().chunks(part_bytes) {
+            tokens.add(part);
+            assert!(tokens.unread.len() < 2 * MAX_VALUE_BYTES);
+        }
+        (tokens.counts().input(), tokens.counts().output())
     }
 }

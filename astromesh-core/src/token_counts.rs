@@ -1,0 +1,137 @@
+//! The object `usage` in a response, under the names of all APIs.
+
+use crate::api::Usage;
+use serde_json::Value;
+
+/// The tokens that a server reports for one request.
+///
+/// Servers use the names of Chat Completions, those of Responses and Messages, or Ollama's. Some write two pairs of names, and repeat
+/// the numbers or fill the second pair with zeros.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TokenCounts {
+    /// `prompt_tokens`, which includes the cached tokens.
+    prompt: Option<u64>,
+    /// `input_tokens`. Anthropic counts the next two beside it.
+    input: Option<u64>,
+    cache_creation: Option<u64>,
+    cache_read: Option<u64>,
+    output: Option<u64>,
+    /// The only count that rerankers report.
+    total: Option<u64>,
+}
+
+impl TokenCounts {
+    /// Reads an object with token counts. Fields that are no counts are ignored, and other JSON has no counts.
+    pub fn read(usage: &Value) -> Self {
+        let count = |names: &[&str]| names.iter().filter_map(|name| number(&usage[name])).max();
+        Self {
+            prompt: count(&["prompt_tokens", "prompt_eval_count"]),
+            input: count(&["input_tokens"]),
+            cache_creation: count(&["cache_creation_input_tokens"]),
+            cache_read: count(&["cache_read_input_tokens"]),
+            output: count(&["completion_tokens", "output_tokens", "eval_count"]),
+            total: count(&["total_tokens"]),
+        }
+    }
+
+    /// Whether the server has reported nothing.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Adds a later report of the same stream. It replaces the counts that it has, but servers write 0 for those that they do not repeat.
+    pub fn update(&mut self, later: Self) {
+        let latest = |earlier: Option<u64>, later| match later {
+            None | Some(0) => earlier.or(later),
+            _ => later,
+        };
+        *self = Self {
+            prompt: latest(self.prompt, later.prompt),
+            input: latest(self.input, later.input),
+            cache_creation: latest(self.cache_creation, later.cache_creation),
+            cache_read: latest(self.cache_read, later.cache_read),
+            output: latest(self.output, later.output),
+            total: latest(self.total, later.total),
+        };
+    }
+
+    /// All tokens of the prompt, with those in the server's cache.
+    pub fn input(&self) -> Option<u64> {
+        let parts = [self.input, self.cache_creation, self.cache_read];
+        let sum = parts.into_iter().flatten().reduce(u64::saturating_add);
+        let rest = || Some(self.total?.saturating_sub(self.output.unwrap_or_default()));
+        self.prompt.max(sum).or_else(rest)
+    }
+
+    /// All tokens of the answer.
+    pub fn output(&self) -> Option<u64> {
+        self.output
+    }
+}
+
+impl From<TokenCounts> for Usage {
+    fn from(counts: TokenCounts) -> Self {
+        let prompt_tokens = counts.input().unwrap_or_default();
+        let completion_tokens = counts.output().unwrap_or_default();
+        let sum = prompt_tokens.saturating_add(completion_tokens);
+        Self {
+            prompt_tokens,
+            completion_tokens,
+            total_tokens: counts.total.unwrap_or_default().max(sum),
+        }
+    }
+}
+
+/// A count. Some languages write every number with a fraction, as in `12.0`.
+fn number(value: &Value) -> Option<u64> {
+    let rounded = || Some(value.as_f64().filter(|number| *number >= 0.0)?.round() as u64);
+    value.as_u64().or_else(rounded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn counts(usage: &Value) -> (Option<u64>, Option<u64>) {
+        let counts = TokenCounts::read(usage);
+        (counts.input(), counts.output())
+    }
+
+    #[test]
+    fn each_token_counts_once_under_any_names() {
+        for usage in [
+            json!({"prompt_tokens": 90, "completion_tokens": 5}),
+            json!({"input_tokens": 90, "output_tokens": 5}),
+            json!({"prompt_eval_count": 90, "eval_count": 5}),
+            json!({"prompt_tokens": 90, "completion_tokens": 5, "input_tokens": 90, "output_tokens": 5}),
+            json!({"prompt_tokens": 90, "completion_tokens": 5, "input_tokens": 0, "output_tokens": 0}),
+            json!({"prompt_tokens": 0, "completion_tokens": null, "input_tokens": 90, "output_tokens": 5}),
+            json!({"prompt_tokens": 90.0, "completion_tokens": 5.0, "total_tokens": -1, "input_tokens": {}}),
+            json!({"total_tokens": 95, "completion_tokens": 5}),
+            json!({"input_tokens": 4, "cache_creation_input_tokens": 6, "cache_read_input_tokens": 80, "output_tokens": 5}),
+            json!({"prompt_tokens": 90, "cache_read_input_tokens": 80, "completion_tokens": 5}),
+        ] {
+            assert_eq!(counts(&usage), (Some(90), Some(5)), "{usage}");
+        }
+        for usage in [json!(null), json!(7), json!([1]), json!({"seconds": 3})] {
+            assert!(TokenCounts::read(&usage).is_empty(), "{usage}");
+        }
+    }
+
+    #[test]
+    fn a_later_report_keeps_the_counts_that_it_does_not_repeat() {
+        let first = json!({"input_tokens": 10, "cache_read_input_tokens": 80, "output_tokens": 1});
+        for later in [
+            json!({"output_tokens": 5}),
+            json!({"input_tokens": 0, "output_tokens": 5}),
+            json!({"input_tokens": 10, "output_tokens": 5}),
+        ] {
+            let mut counts = TokenCounts::read(&first);
+            counts.update(TokenCounts::read(&later));
+            let usage = Usage::from(counts);
+            let found = [usage.prompt_tokens, usage.completion_tokens];
+            assert_eq!((found, usage.total_tokens), ([90, 5], 95), "{later}");
+        }
+    }
+}
