@@ -271,7 +271,8 @@ impl Agent {
                     provider: primary.provider,
                     model,
                     endpoint: primary.endpoint.map(|url| url.0),
-                    parameters: primary.parameters,
+                    parameters: file
+                        .in_written_order("spec.model.primary.parameters", primary.parameters),
                     system_prompt: spec.prompts.system,
                     orchestration: spec.orchestration,
                     tools: tool::check(spec.tools, &file)?,

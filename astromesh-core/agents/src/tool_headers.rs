@@ -41,7 +41,10 @@ impl ToolCaller {
     /// Begins a call. If the run is repeated, the same call gets the same key, and an equal one after it another.
     pub(crate) fn begin_call(&self, tool: &str, arguments: &Map<String, Value>) -> ToolCallContext {
         let key = self.key.as_ref().map(|key| {
-            let call = value!([tool, arguments]).to_string();
+            let mut call = value!([tool, arguments]);
+            // A model that is asked again may write the same arguments in another order.
+            call.sort_all_objects();
+            let call = call.to_string();
             let mut calls = self.calls.lock();
             let count = calls.entry(call.clone()).or_default();
             *count += 1;
@@ -89,5 +92,20 @@ mod tests {
         all.sort_by(|one, other| one.as_bytes().cmp(other.as_bytes()));
         all.dedup();
         assert_eq!(all.len(), 8);
+    }
+
+    #[test]
+    fn the_order_of_the_arguments_does_not_change_the_key() {
+        let keys = [
+            r#"{"a":1,"b":{"c":2,"d":3}}"#,
+            r#"{"b":{"d":3,"c":2},"a":1}"#,
+        ]
+        .map(|text| {
+            let caller = ToolCaller::new(Depth::default(), Some(HeaderValue::from_static("k")));
+            let arguments = serde_json::from_str(text).expect("an object");
+            caller.begin_call("pay", &arguments).key
+        });
+        assert!(keys[0].is_some());
+        assert_eq!(keys[0], keys[1]);
     }
 }

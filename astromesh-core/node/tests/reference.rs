@@ -40,8 +40,11 @@ fn assert_current(path: &str, expected: &str) {
     panic!("{path} is stale, UPDATE_DOCS=1 cargo test reference writes it: {different:?}");
 }
 
+/// With sorted keys, a file changes only where its content does.
 fn pretty(value: &Value) -> String {
-    serde_json::to_string_pretty(value).unwrap() + "\n"
+    let mut value = value.clone();
+    value.sort_all_objects();
+    serde_json::to_string_pretty(&value).unwrap() + "\n"
 }
 
 #[test]

@@ -31,9 +31,7 @@ fn add_missing(schema: &mut Value) {
                     fields.insert(field.to_owned(), value!({}));
                 }
             }
-            if fields.get("required").is_some_and(Value::is_null) {
-                fields.remove("required");
-            }
+            fields.retain(|name, value| name != "required" || !value.is_null());
             fields.values_mut().for_each(add_missing);
         }
         _ => {}

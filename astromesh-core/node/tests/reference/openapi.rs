@@ -70,7 +70,10 @@ fn parts() -> [(&'static str, Value); 6] {
 
 /// Returns the document as JSON.
 pub(super) fn document() -> String {
-    let parts = parts().map(|(name, part)| format!("\"{name}\": {}", indented(&part, 1)));
+    let parts = parts().map(|(name, mut part)| {
+        part.sort_all_objects();
+        format!("\"{name}\": {}", indented(&part, 1))
+    });
     format!("{{\n {}\n}}\n", parts.join(",\n "))
 }
 
