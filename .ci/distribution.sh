@@ -62,8 +62,7 @@ part_release() {
     step 'files of a release' unoptimized recipes/release.sh "$version" "$folder"
 }
 
-# unoptimized COMMAND...: for checks of how the programs are packed. Only the packages with a level of their own in Cargo.toml are still
-# optimized. The part `containers` tests the programs as they are distributed.
+# unoptimized COMMAND...: for checks of how the programs are packed. The part `containers` tests the programs as they are distributed.
 unoptimized() {
     CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off CARGO_PROFILE_DIST_CODEGEN_UNITS=16 "$@"
 }

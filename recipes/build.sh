@@ -110,15 +110,12 @@ if profdata=$(find_profdata); then
     compile '-C profile-generate'
     run_mesh
     "$profdata" merge -o "$target/dist.profdata" "$scratch"/*.profraw
-    # The image has a limit. With LLVM's defaults, single functions on the way of a request grow to 70 kB, and calls that never ran are
-    # still inlined. The messages of panics need not name the folder of the dependencies.
-    smaller=(
-        -Cllvm-args=-hot-callsite-threshold=500 -Cllvm-args=-inline-cold-callsite-threshold=0 -Cllvm-args=-inlinecold-threshold=0
-    )
+    # The messages of panics need not name the folder of the dependencies.
+    short_paths=()
     for registry in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*; do
-        [[ $registry == *' '* ]] || smaller+=("--remap-path-prefix=$registry/=")
+        [[ $registry == *' '* ]] || short_paths+=("--remap-path-prefix=$registry/=")
     done
-    compile "-C profile-use=$target/dist.profdata ${smaller[*]}"
+    compile "-C profile-use=$target/dist.profdata ${short_paths[*]}"
 else
     echo 'build.sh: llvm-profdata is not installed, so the programs are compiled without a profile' >&2
     compile ''

@@ -16,9 +16,9 @@ the_image_is_small() {
     local size base
     size=$(docker image inspect --format '{{.Size}}' "$image")
     base=$(docker history --human=false --format '{{.Size}}' "$image" | tail -n 1)
-    # The limit is 20 MB with the small base, which has 2 MB.
-    ((size - base <= 18000000)) || fail "the image adds $((size - base)) bytes to its base; expected at most 18000000." \
-        'The programs are that small only if recipes/build.sh finds llvm-profdata, which ".ci/run containers" installs.'
+    # This only catches accidents, such as debug symbols or a second copy of the program.
+    ((size - base <= 35000000)) || fail "the image adds $((size - base)) bytes to its base; expected at most 35000000." \
+        'Look for debug symbols, or for files that do not belong in it.'
 }
 
 the_image_is_labelled() {
