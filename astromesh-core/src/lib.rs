@@ -18,6 +18,7 @@ pub mod api;
 pub mod arguments;
 pub mod batch_file;
 pub mod client_name;
+pub mod clock;
 pub mod counters;
 pub mod event_splitter;
 pub mod http;

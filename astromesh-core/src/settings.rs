@@ -312,6 +312,8 @@ pub struct MeshSettings {
     pub sleep_after: Option<Duration>,
     /// The host in `spec.mesh.bind` of older files. The node does not listen on it, but may advertise it.
     pub bind_host: Option<Host>,
+    /// Whether the protocol runs on a thread of its own. Only tests turn this off, to run a node on their paused clock.
+    pub own_thread: bool,
 }
 
 /// `spec.mesh`. [`Config`] has the defaults.
@@ -733,6 +735,7 @@ fn mesh(
         advertise: set.advertise,
         sleep_after: set.sleep_after,
         bind_host: None,
+        own_thread: true,
     }))
 }
 

@@ -6,11 +6,12 @@
 //! each other delete the same data twice, the later deletion needs the later time.
 
 use crate::client_name::ClientName;
+use crate::clock;
 use crate::session_id::hash;
 use crate::session_owner::hmac_digits;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// How long tombstones are kept. Usage is kept for 13 months, and a machine may be off for some of them.
 const KEPT: Duration = Duration::from_secs(2 * 365 * 24 * 60 * 60);
@@ -64,7 +65,10 @@ impl Tombstones {
     /// Makes a tombstone for data that is deleted now. It is not added yet.
     pub fn next(&self, data: DataId) -> Self {
         let after_last = (self.last_number() >> COUNTER_BITS) + 1;
-        let time = now().as_secs().max(after_last).min(u32::MAX.into());
+        let time = clock::unix_time()
+            .as_secs()
+            .max(after_last)
+            .min(u32::MAX.into());
         Self([(data, time << COUNTER_BITS)].into())
     }
 
@@ -122,13 +126,8 @@ impl Tombstones {
 
 /// Whether a tombstone is no longer needed. If the clock says that it is very old or from the future, the clock was wrong, now or then.
 fn is_old(number: u64) -> bool {
-    let age = now().saturating_sub(Duration::from_secs(number >> COUNTER_BITS));
+    let age = clock::unix_time().saturating_sub(Duration::from_secs(number >> COUNTER_BITS));
     (KEPT..2 * KEPT).contains(&age)
-}
-
-fn now() -> Duration {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -141,7 +140,7 @@ mod tests {
 
     /// A tombstone of this age.
     fn tombstone(data: DataId, age: Duration) -> Tombstones {
-        let time = now().as_secs() - age.as_secs();
+        let time = clock::unix_time().as_secs() - age.as_secs();
         Tombstones([(data, time << COUNTER_BITS)].into())
     }
 

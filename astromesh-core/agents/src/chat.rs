@@ -7,6 +7,7 @@ use crate::question::{self, is_text};
 use crate::run_request;
 use crate::{Agents, MAX_ANSWER_BYTES, MAX_BODY};
 use astromesh_core::api::{RunAnswer, Trouble, Usage};
+use astromesh_core::clock;
 use astromesh_core::http::response::{Response, event_stream, is_event_stream, json};
 use astromesh_core::http::{Body, full, read_bounded};
 use astromesh_core::sse::Parser;
@@ -18,7 +19,6 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
-use jiff::Timestamp;
 use maia::Label;
 use serde::Deserialize;
 use serde_json::{Map, Value, json as value};
@@ -200,7 +200,7 @@ impl CompletionHead {
     fn new(model: String, has_usage: bool) -> Self {
         Self {
             id: format!("chatcmpl-{}", Uuid::new_v4().simple()),
-            created: Timestamp::now().as_second(),
+            created: clock::timestamp().as_second(),
             model,
             has_usage,
         }

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A time in milliseconds since [`START`]. An [`Instant`] cannot be earlier than the start of the machine on each system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,9 +21,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::yield_now;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 /// The memory that a message or a session takes beside its text, about.
@@ -78,7 +78,12 @@ impl SessionExpiry {
 }
 
 impl Expiry<SessionKey, Session> for SessionExpiry {
-    fn expire_after_create(&self, _: &SessionKey, new: &Session, _: Instant) -> Option<Duration> {
+    fn expire_after_create(
+        &self,
+        _: &SessionKey,
+        new: &Session,
+        _: std::time::Instant,
+    ) -> Option<Duration> {
         self.left(new)
     }
 
@@ -86,7 +91,7 @@ impl Expiry<SessionKey, Session> for SessionExpiry {
         &self,
         _: &SessionKey,
         new: &Session,
-        _: Instant,
+        _: std::time::Instant,
         _: Option<Duration>,
     ) -> Option<Duration> {
         self.left(new)

@@ -5,10 +5,10 @@
 
 use crate::session_cache::SessionCache;
 use crate::session_copies::SessionUpdate;
+use astromesh_core::clock;
 use astromesh_core::settings::{Settings, lock_folder, node_folder};
 use astromesh_core::text_file;
 use astromesh_core::tombstones::Tombstones;
-use jiff::Timestamp;
 use maia::Name;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ struct Header {
 }
 
 fn now() -> u64 {
-    u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default()
+    u64::try_from(clock::unix_time().as_millis()).unwrap_or_default()
 }
 
 impl SessionFile {

@@ -21,7 +21,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json as value};
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::once;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// The default of `spec.orchestration.max_iterations`.
 const MAX_ITERATIONS: u32 = 10;

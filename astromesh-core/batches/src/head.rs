@@ -2,11 +2,12 @@
 
 use astromesh_core::batch_file::LineError;
 use astromesh_core::client_name::{ClientName, MachineTag};
+use astromesh_core::clock;
 use maia::UnixTime;
 use maia::jobs::{KeeperId, ListId, Terms};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// How long a list is kept.
 const KEPT_FOR: Duration = Duration::from_secs(31 * 24 * 60 * 60);
@@ -67,8 +68,7 @@ pub(crate) fn now() -> u64 {
 
 /// The current time.
 pub(crate) fn wall() -> UnixTime {
-    let time = SystemTime::now().duration_since(UNIX_EPOCH);
-    let millis = time.unwrap_or_default().as_millis();
+    let millis = clock::unix_time().as_millis();
     UnixTime::from_unix_millis(u64::try_from(millis).unwrap_or(u64::MAX))
 }
 

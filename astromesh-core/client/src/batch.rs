@@ -14,9 +14,9 @@ use crate::api::Json;
 use crate::client::DaemonClient;
 use crate::error::ClientError;
 use astromesh_core::batch_file::LineError;
+use astromesh_core::clock;
 use astromesh_core::session_owner::hmac_digits;
 use input::Input;
-use jiff::Timestamp;
 use results::Results;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -152,7 +152,9 @@ pub async fn discard(daemon: &DaemonClient, id: &str) -> Result<(), ClientError>
 pub fn time_left(batch: &Batch) -> Option<i64> {
     let counts = batch.request_counts;
     let done = i64::from(counts.completed) + i64::from(counts.failed);
-    let passed = Timestamp::now().as_second().checked_sub(batch.created_at)?;
+    let passed = clock::timestamp()
+        .as_second()
+        .checked_sub(batch.created_at)?;
     let left = i64::from(counts.total) - done;
     passed.checked_mul(left)?.checked_div(done)
 }

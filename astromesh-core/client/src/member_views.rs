@@ -3,11 +3,13 @@
 use crate::client::DaemonClient;
 use crate::error::ClientError;
 use astromesh_core::api::{MeshStatus, NodeStatus, SystemStatus, Withheld};
+use astromesh_core::clock;
 use astromesh_core::text::one_line;
 use maia::Url;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 /// How one member sees the mesh.
 #[derive(Debug)]
@@ -78,8 +80,7 @@ pub fn rejected_files(views: &[MemberView], node: &NodeStatus) -> Vec<(String, S
 }
 
 fn unix_seconds() -> f64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
-    since_1970.unwrap_or_default().as_secs_f64()
+    clock::unix_time().as_secs_f64()
 }
 
 fn reason(failure: ClientError) -> String {

@@ -12,7 +12,8 @@ use maia::{Event, MemberEvent, Reason};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// How long nodes that are gone are listed, and how many of them.
 const KEPT: Duration = Duration::from_secs(24 * 60 * 60);

@@ -6,12 +6,12 @@ mod description;
 mod stream;
 
 use astromesh_core::api::{History, MeshEvent};
+use astromesh_core::clock;
 use maia::view::View;
 use maia::{Event, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::{Semaphore, watch};
 
 /// How many events are kept.
@@ -178,8 +178,7 @@ fn name(id: &NodeId, view: &View, events: &VecDeque<MeshEvent>) -> String {
 
 /// Returns the current unix time in seconds, as JSON bodies have it.
 pub fn unix_seconds() -> f64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
-    since_1970.unwrap_or_default().as_millis() as f64 / 1_000.0
+    clock::unix_time().as_millis() as f64 / 1_000.0
 }
 
 #[cfg(test)]

@@ -6,12 +6,40 @@
 
 use crate::advertised_url::Advertised;
 use crate::local_node::LocalNode;
+use astromesh_core::clock;
 use astromesh_core::settings::FailureDetectorKind;
 use maia::election::Bully;
 use maia::failure_detector::{FastFail, FixedTimeouts};
 use maia::tokio::{HttpTransport, Observer, SystemClock};
-use maia::{AdmitAll, Config, Driver, Handle, Identity, Invalid, Rng, Url};
+use maia::{
+    AdmitAll, Clock, Config, Driver, Handle, Identity, Instant, Invalid, Rng, UnixTime, Url,
+};
 use std::sync::Arc;
+
+/// The `Clock` of the node: that of tokio, and the time of day that the other parts of the node have.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NodeClock(SystemClock);
+
+impl NodeClock {
+    pub(crate) fn start() -> Self {
+        Self(SystemClock::start())
+    }
+}
+
+impl Clock for NodeClock {
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    fn wall(&self) -> UnixTime {
+        let millis = clock::unix_time().as_millis();
+        UnixTime::from_unix_millis(u64::try_from(millis).unwrap_or(u64::MAX))
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static {
+        self.0.sleep_until(deadline)
+    }
+}
 
 /// The `Transport` of the node: hyper, with TLS if the mesh has a key. It reports each exchange to the metrics.
 pub(crate) fn transport(
@@ -33,8 +61,8 @@ pub(crate) fn driver(
     failure_detector: FailureDetectorKind,
     me: Identity,
     transport: HttpTransport,
-    clock: SystemClock,
-) -> Result<(Driver<HttpTransport, SystemClock>, Handle), Invalid> {
+    clock: NodeClock,
+) -> Result<(Driver<HttpTransport, NodeClock>, Handle), Invalid> {
     let election = Bully::new(config.stable_after);
     // The name and the key of the mesh decide which nodes join.
     let builder = Driver::builder(config, me)

@@ -1,9 +1,10 @@
 //! Whether this node accepts requests, and how it stops accepting them without losing one.
 
 use crate::Router;
+use astromesh_core::clock;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
-use tokio::time::{sleep, timeout};
+use std::time::{Duration, SystemTime};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Whether this node accepts requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Default for Lifecycle {
     fn default() -> Self {
         Self {
             start: Instant::now(),
-            start_time: SystemTime::now(),
+            start_time: clock::now(),
             phase: AtomicU8::new(Phase::Running as u8),
             stopped_millis: AtomicU64::new(0),
             last_forwarded_millis: AtomicU64::new(0),

@@ -16,7 +16,7 @@ use maia::tokio::Tls;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Instant;
+use tokio::time::Instant;
 
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 

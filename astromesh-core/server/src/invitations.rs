@@ -109,6 +109,7 @@ mod tests {
         };
         let server = async {
             let (stream, _) = listener.accept().await.expect("a client");
+            #[expect(clippy::disallowed_methods, reason = "it measures real time")]
             let start = std::time::Instant::now();
             (invitations.asked(&stream, members).await, start.elapsed())
         };

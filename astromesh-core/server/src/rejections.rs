@@ -4,7 +4,7 @@ use astromesh_core::counters::NamedCounters;
 use astromesh_telemetry::log_throttle::LogThrottle;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// What was rejected, by the name of the limit or rule. The log has one message for each address in ten seconds.
 #[derive(Debug, Default)]

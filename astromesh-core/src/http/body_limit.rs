@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::yield_now;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The `Retry-After` of a rejected upload.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -258,7 +258,7 @@ impl Bodies {
             return Err(Refused::TooLong);
         }
         let expected = size.exact().map_or(longest, |length| length as usize);
-        let (mut start, mut read, mut at_once) = (tokio::time::Instant::now(), 0, 0);
+        let (mut start, mut read, mut at_once) = (Instant::now(), 0, 0);
         let upload = self.begin(expected);
         let mut may_wait = !max_wait.is_zero();
         loop {
@@ -268,7 +268,7 @@ impl Bodies {
                 let guess = || expected.min(self.memory.most_bytes / 8);
                 let claim = size.exact().map_or_else(guess, |_| expected);
                 Box::pin(self.wait_for_room(&upload, claim, max_wait)).await;
-                start = tokio::time::Instant::now();
+                start = Instant::now();
             }
             let pace = Duration::from_secs_f64(read as f64 / SLOWEST as f64);
             let frame = timeout_at(start + patience + pace, body.frame()).await;
@@ -538,7 +538,7 @@ mod tests {
 
     /// Reads a large body, and keeps it for `answer`. Returns after how many seconds it was read, or rejected.
     async fn photo(bodies: &Bodies, answer: Duration) -> Result<u64, u64> {
-        let (start, body) = (tokio::time::Instant::now(), full(vec![b'x'; PHOTO]));
+        let (start, body) = (Instant::now(), full(vec![b'x'; PHOTO]));
         let longest = Longest {
             bytes: PHOTO,
             ..LONGEST
@@ -595,7 +595,7 @@ mod tests {
                 return std::task::Poll::Ready(None);
             }
             std::task::ready!(self.pause.as_mut().poll(context));
-            let next = tokio::time::Instant::now() + self.every;
+            let next = Instant::now() + self.every;
             self.pause.as_mut().reset(next);
             self.frames -= 1;
             let data = Bytes::from(vec![b'x'; SLOWEST]);

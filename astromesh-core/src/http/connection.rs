@@ -17,8 +17,9 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 /// The longest header of a response, and the longest line between the chunks of a body.
 const MAX_HEADER_BYTES: usize = 64 * 1_024;

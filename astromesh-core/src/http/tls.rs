@@ -14,7 +14,8 @@ use rustls::{
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The shortest time between two looks at the certificates of the machine. A server with a wrong one may be called often.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -101,6 +101,7 @@ pub fn node_folder(folder: &Path, name: &Name) -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// [`io::ErrorKind::WouldBlock`] if another process has the folder.
+#[expect(clippy::disallowed_methods, reason = "it blocks its thread")]
 pub fn lock_folder(folder: &Path) -> io::Result<File> {
     let file = File::create(folder.join("lock"))?;
     let end = Instant::now() + Duration::from_millis(500);

@@ -7,7 +7,8 @@ use maia::view::Counters;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Time between two warnings about the same address, and between two [`RejectionSummary`] messages.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -2,11 +2,11 @@
 
 use crate::log_queue::LogQueue;
 use crate::traces::{self, SpanId, TraceId};
+use astromesh_core::clock;
 use astromesh_core::mesh_summary::count;
 use astromesh_core::settings::{Log, LogFormat};
 use astromesh_core::text::{one_line, printable};
 use fern::{Dispatch, Output};
-use jiff::Timestamp;
 use log::{Level, LevelFilter, Metadata, Record};
 use maia::Invalid;
 use parking_lot::RwLock;
@@ -172,7 +172,7 @@ fn priority(level: Level) -> u8 {
 }
 
 fn now() -> String {
-    format!("{:.3}", Timestamp::now())
+    format!("{:.3}", clock::timestamp())
 }
 
 /// `2026-01-31T12:00:00.000Z INFO  astromeshd::mesh: bob joined`, always on one line.

@@ -8,6 +8,7 @@ use self::last_days::LastDays;
 use self::periods::{Key, OTHERS, Periods, Row};
 use astromesh_core::api::{NodeUsage, UsageRow};
 use astromesh_core::client_name::ClientName;
+use astromesh_core::clock;
 use astromesh_core::text_file;
 use astromesh_core::tombstones::{DataId, Tombstones};
 use jiff::civil::Date;
@@ -99,7 +100,7 @@ impl UsageTable {
     pub fn open(file: Option<&Path>) -> Self {
         let mut table = Self {
             rows: Mutex::new(Rows {
-                since: Timestamp::now(),
+                since: clock::timestamp(),
                 days: Periods::default(),
                 months: Periods::default(),
                 last_days: LastDays::default(),
@@ -257,7 +258,7 @@ impl UsageTable {
 
 /// The present day in the time zone of the system, if the clock is right.
 fn today() -> Date {
-    Timestamp::now().to_zoned(TimeZone::system()).date()
+    clock::timestamp().to_zoned(TimeZone::system()).date()
 }
 
 /// The first of so many days that end with `today`.

@@ -3,10 +3,10 @@
 //! The signed text contains the time, so a recorded message is useless after the channel's `tolerance`. A channel can also
 //! accept senders that sign the body alone, as GitHub does.
 
+use astromesh_core::clock;
 use astromesh_core::session_owner::hmac_digits;
 use astromesh_core::settings::{Channel, Signed};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
-use jiff::Timestamp;
 use secrecy::{ExposeSecret, SecretString};
 use std::time::Duration;
 use subtle::ConstantTimeEq;
@@ -54,7 +54,7 @@ pub(super) fn verify(channel: &Channel, headers: &HeaderMap, body: &[u8]) -> Res
         _ => with_time(time, body),
     };
     compare(&channel.secret, prefix, &signed, headers, &field)?;
-    let now = Timestamp::now().as_second();
+    let now = clock::timestamp().as_second();
     let (difference, tolerance) = (Duration::from_secs(sent.abs_diff(now)), channel.tolerance);
     match difference > tolerance {
         true => Err(format!(
@@ -66,7 +66,7 @@ pub(super) fn verify(channel: &Channel, headers: &HeaderMap, body: &[u8]) -> Res
 
 /// Signs a message of this node.
 pub(super) fn sign(secret: &SecretString, headers: &mut HeaderMap, body: &[u8]) {
-    let timestamp = Timestamp::now().as_second().to_string();
+    let timestamp = clock::timestamp().as_second().to_string();
     let signature = signature(secret, PREFIX, &with_time(&timestamp, body));
     for (name, text) in [(TIMESTAMP, timestamp), (SIGNATURE, signature)] {
         let value = HeaderValue::from_str(&text).expect("digits are visible ASCII");

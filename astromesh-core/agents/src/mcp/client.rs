@@ -13,9 +13,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json as value};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{Mutex, RwLock, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// How long a list of tools is used before the server is asked again.
 const LIST_TTL: Duration = Duration::from_secs(15);

@@ -1,7 +1,7 @@
 //! The tool `datetime_now`: the current date and time.
 
 use super::Arguments;
-use jiff::Timestamp;
+use astromesh_core::clock;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json as value};
 
@@ -23,7 +23,7 @@ pub(crate) fn parameters() -> Value {
 pub(crate) fn now(arguments: &Arguments) -> Result<String, String> {
     let name = arguments.get("timezone").and_then(Value::as_str);
     let zone = zone(name.unwrap_or("UTC"))?;
-    let now = Timestamp::now().to_zoned(zone);
+    let now = clock::timestamp().to_zoned(zone);
     Ok(value!({
         "datetime": now.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string(),
         "weekday": now.strftime("%A").to_string(),

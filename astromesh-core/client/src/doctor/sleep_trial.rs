@@ -4,9 +4,10 @@ use crate::api::to_json;
 use crate::client::DaemonClient;
 use crate::error::ClientError;
 use astromesh_core::api::SleepRequest;
+use astromesh_core::clock;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::time::sleep;
 
 /// A machine that sleeps so much longer was woken by something else, probably a person.
@@ -31,7 +32,7 @@ pub(super) async fn run(
         wake_after: Some(wake_after),
     };
     let request = to_json(&request);
-    let begun = SystemTime::now();
+    let begun = clock::now();
     let clock = tokio::spawn(wait_for_sleep());
     // The answer may come before the machine sleeps, or afterwards.
     daemon.success(daemon.post("/v1/mesh/sleep", request).await?)?;
@@ -57,7 +58,7 @@ pub(super) async fn run(
 async fn wait_for_sleep() -> Option<Duration> {
     const INTERVAL: Duration = Duration::from_millis(500);
     for _ in 0..FALLING_ASLEEP.as_millis() / INTERVAL.as_millis() {
-        let before = SystemTime::now();
+        let before = clock::now();
         sleep(INTERVAL).await;
         let time = before.elapsed().unwrap_or_default();
         if time > MIN_SLEEP {

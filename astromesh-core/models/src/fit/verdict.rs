@@ -7,10 +7,10 @@ pub(crate) mod size;
 use crate::fit::history::{Cause, LONGEST, NewPause};
 use crate::request::ModelRequest;
 use astromesh_core::api::PauseScope;
+use astromesh_core::clock;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
-use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use serde_json::Value;
 use std::time::Duration;
@@ -353,7 +353,7 @@ pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
         Err(_) => {
             // The clock of the server may differ from the one here.
             let sent = headers.get(DATE).and_then(|sent| date(sent.to_str().ok()?));
-            let wait = date(text)?.duration_since(sent.unwrap_or_else(Timestamp::now));
+            let wait = date(text)?.duration_since(sent.unwrap_or_else(clock::timestamp));
             wait.as_secs_f64().max(0.0)
         }
     };

@@ -2,12 +2,12 @@
 
 use crate::api_format::ApiFormat;
 use crate::request::ModelRequest;
+use astromesh_core::clock;
 use astromesh_core::http::response::{Response, event_stream, json};
 use astromesh_core::model_api::ModelApi;
 use futures_util::stream;
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json as value};
 use uuid::Uuid;
@@ -206,7 +206,7 @@ fn chunk(object: &str, choices: &[Value]) -> Value {
     value!({
         "id": format!("chatcmpl-{}", Uuid::new_v4().simple()),
         "object": object,
-        "created": Timestamp::now().as_second(),
+        "created": clock::timestamp().as_second(),
         "model": ECHO,
         "choices": choices,
     })

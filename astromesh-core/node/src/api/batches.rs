@@ -17,8 +17,9 @@ use hyper::{Request, StatusCode};
 use maia::Label;
 use maia::key::MachineId;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::batches";

@@ -12,7 +12,7 @@ use hyper::header::HeaderMap;
 use log::Level;
 use percent_encoding::percent_decode;
 use std::borrow::Cow;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// The span of one request, if it has one.
 pub(crate) struct RequestSpan(Option<Work>);

@@ -10,7 +10,8 @@ use astromesh_router::Phase;
 use hyper::StatusCode;
 use maia::{Command, Invalid};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// How long the requests in flight may take to finish if the node leaves without stopping: `astromeshctl mesh leave` waits for it.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);

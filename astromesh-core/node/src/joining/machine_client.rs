@@ -2,6 +2,7 @@
 //! [`astromesh_core::client_name`].
 
 use astromesh_core::client_name::{ClientName, MachineClient, MachineTag, NameClaim};
+use astromesh_core::clock;
 use astromesh_core::settings::{Settings, node_folder};
 use astromesh_core::text_file;
 use astromesh_mesh::{Membership, OwnFolder};
@@ -40,7 +41,7 @@ impl OwnClient {
         let client = MachineClient {
             tag: MachineTag::of(machine),
             claim: claim.unwrap_or(NameClaim::Unused),
-            started: since_1970(SystemTime::now()).as_millis() as u64,
+            started: clock::unix_time().as_millis() as u64,
         };
         let own = Self {
             node: settings.node_name.clone(),
@@ -60,7 +61,7 @@ impl OwnClient {
     pub(crate) fn use_name(&self) -> ClientName {
         let mut client = self.client.lock();
         if client.claim == NameClaim::Unused {
-            client.claim = NameClaim::Since(since_1970(SystemTime::now()).as_secs());
+            client.claim = NameClaim::Since(clock::unix_time().as_secs());
             self.publish(&client);
         }
         client.name(&self.node)

@@ -5,15 +5,16 @@ use crate::app::App;
 use crate::joining::leave_and_join::{QUIET, finish_requests};
 use crate::power::suspend::suspend;
 use astromesh_core::api::{SleepAnswer, SleepRequest, WakeRequest};
+use astromesh_core::clock;
 use astromesh_core::http::response::{Response, error_response, json, mesh_off};
 use astromesh_mesh::{Membership, wake_on_lan};
 use astromesh_models::HaltCause;
 use astromesh_router::Phase;
 use hyper::StatusCode;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::sleep";
@@ -147,7 +148,7 @@ pub(crate) async fn watch(app: Arc<App>) {
     };
     let mut awake_for = Duration::ZERO;
     loop {
-        let (start, start_of_day) = (Instant::now(), SystemTime::now());
+        let (start, start_of_day) = (Instant::now(), clock::now());
         sleep(CHECK_INTERVAL).await;
         if !mesh.has_announced_sleep() {
             awake_for = Duration::ZERO;
@@ -162,6 +163,6 @@ pub(crate) async fn watch(app: Arc<App>) {
 
 /// Whether the machine was asleep since then. Meanwhile, only the time of day goes on.
 pub(crate) fn has_slept(start: Instant, start_of_day: SystemTime) -> bool {
-    let by_day = start_of_day.elapsed().unwrap_or_default();
-    by_day > start.elapsed() + MIN_SLEEP
+    let by_day = clock::now().duration_since(start_of_day);
+    by_day.unwrap_or_default() > start.elapsed() + MIN_SLEEP
 }

@@ -3,10 +3,11 @@
 use crate::app::App;
 use crate::power::sleep::{fall_asleep, has_slept, wake_up};
 use crate::power::suspend::{run, suspend};
+use astromesh_core::clock;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 use sysinfo::System;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::sleep_after";
@@ -53,7 +54,7 @@ pub(crate) async fn watch(app: Arc<App>) {
     loop {
         // A reload of the settings replaces all warnings.
         publish(&app, obstacle.as_deref());
-        let (start, start_of_day) = (Instant::now(), SystemTime::now());
+        let (start, start_of_day) = (Instant::now(), clock::now());
         sleep(INTERVAL).await;
         let requests_before = std::mem::replace(&mut requests, app.recent_load.requests());
         let is_used = requests != requests_before
@@ -121,7 +122,7 @@ impl Presence {
         match (get("IdleHint"), since) {
             _ if blocked.any(|what| what == "sleep") => Self::Here,
             (Some("yes"), Some(micros)) => {
-                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+                let now = clock::unix_time();
                 Self::Away(now.saturating_sub(Duration::from_micros(micros)))
             }
             (_, Some(1..)) => Self::Here,
@@ -143,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_machine_is_unused_if_no_person_and_no_program_needs_it() {
-        let now = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970");
+        let now = clock::unix_time();
         let idle = Duration::from_secs(600);
         let since = (now - idle).as_micros();
         let keys = "handle-power-key:handle-lid-switch";

@@ -16,7 +16,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// Models with series of their own, at most. Some providers accept any model name.
 const MAX_MODELS: usize = 128;
