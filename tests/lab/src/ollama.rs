@@ -86,7 +86,7 @@ impl OllamaLibrary {
 impl Ollama {
     /// Starts a server at a free port, which can pull the models in `library`.
     pub async fn start(library: &OllamaLibrary) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = crate::listen();
         let address = listener.local_addr().unwrap();
         let state = Arc::new(State {
             models: Store::new(),
@@ -182,7 +182,7 @@ impl Ollama {
 
     /// Starts the server again at its address.
     pub async fn start_again(&mut self) {
-        let listener = TcpListener::bind(self.address).await.unwrap();
+        let listener = crate::listen_at(self.address);
         self.tasks.spawn(serve(listener, Arc::clone(&self.state)));
     }
 

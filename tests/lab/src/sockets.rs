@@ -1,0 +1,54 @@
+//! Ports and sockets for tests.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU32, Ordering};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, ToSocketAddrs};
+
+/// A port that is free on all these hosts. Each call returns another one. The ports are below the range for outgoing
+/// connections, so no other program takes them before the daemon does.
+pub fn free_port(hosts: &[&str]) -> u16 {
+    const FIRST: u32 = 18_000;
+    const COUNT: u32 = 14_000;
+    static CALLS: AtomicU32 = AtomicU32::new(0);
+    let offset = std::process::id().wrapping_mul(61);
+    for _ in 0..COUNT {
+        let call = CALLS.fetch_add(1, Ordering::Relaxed);
+        let port = FIRST + offset.wrapping_add(call) % COUNT;
+        let port = u16::try_from(port).expect("below 32,000");
+        let is_free = |host: &&str| std::net::TcpListener::bind((*host, port)).is_ok();
+        if hosts.iter().all(is_free) {
+            return port;
+        }
+    }
+    panic!("no port is free on {hosts:?}");
+}
+
+/// An address on 127.0.0.1 at which nothing listens, and which no other test of this process gets.
+pub fn free_address() -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, free_port(&["127.0.0.1"])).into()
+}
+
+/// Listens at a [`free_address`]. So after the listener is dropped, connections are refused, and do not reach another test.
+pub fn listen() -> TcpListener {
+    listen_at(free_address())
+}
+
+/// Listens at `address`. Its connections send without delay, like those of [`connect`].
+pub fn listen_at(address: SocketAddr) -> TcpListener {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4().unwrap(),
+        SocketAddr::V6(_) => TcpSocket::new_v6().unwrap(),
+    };
+    socket.set_reuseaddr(true).unwrap();
+    socket.set_nodelay(true).unwrap();
+    socket.bind(address).unwrap();
+    socket.listen(1_024).unwrap()
+}
+
+/// Opens a connection without Nagle's algorithm. With it, a second write would wait for 40 ms of real time, in which a paused clock
+/// runs on for many seconds.
+pub async fn connect(address: impl ToSocketAddrs) -> TcpStream {
+    let stream = TcpStream::connect(address).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    stream
+}
