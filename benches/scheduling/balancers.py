@@ -1,0 +1,139 @@
+"""The load balancers, and the settings with which each one is measured."""
+
+import asyncio
+import json
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+from messages import HOST, fetch
+from processes import ports, start, wait_until
+
+
+@dataclass(frozen=True)
+class Backend:
+    """A model server."""
+
+    port: int
+    slots: int
+    # Whether the server tells its slots to a Maia node, which then needs no `parallel`.
+    reports_slots: bool = False
+
+
+class Balancer(Protocol):
+    """A product with one choice of settings."""
+
+    async def start(self, program: str, gateways: list[int], backends: list[Backend]) -> None:
+        """Starts a gateway on each port, and returns when all of them know all backends."""
+
+
+class Maia:
+    """A node beside each backend, and gateways without models. All other settings are the defaults."""
+
+    async def start(self, program: str, gateways: list[int], backends: list[Backend]) -> None:
+        for port in gateways:
+            self.start_node(program, port, gateways[0], None)
+            await wait_until("a gateway answers", partial(fetch, port, "/v1/mesh/state"))
+        for backend in backends:
+            self.start_node(program, next(ports), gateways[0], backend)
+        for port in gateways:
+            await wait_until("a gateway knows all servers", partial(self.knows, port, len(backends)))
+
+    @staticmethod
+    def start_node(program: str, port: int, seed: int, backend: Backend | None) -> None:
+        name = f"node-{port}"
+        spec: dict[str, object] = {
+            "api": {"host": HOST, "port": port},
+            "services": {"agents": False, "inference": backend is not None},
+            "mesh": {"enabled": True, "node_name": name, "seeds": [f"http://{HOST}:{seed}"]},
+        }
+        if backend:
+            parallel = {} if backend.reports_slots else {"parallel": backend.slots}
+            spec["providers"] = [{"name": "server", "base_url": f"http://{HOST}:{backend.port}/v1", **parallel}]
+        Path(name).mkdir()
+        Path(name, "runtime.yaml").write_text(json.dumps({"apiVersion": "astromesh/v1", "kind": "RuntimeConfig", "spec": spec}))
+        start(name, program, "--config", Path(name).resolve())
+
+    @staticmethod
+    async def knows(port: int, count: int) -> bool:
+        nodes = json.loads(await fetch(port, "/v1/mesh/servers"))["nodes"]
+        return len([server for node in nodes for server in node["models"] if server["name"] == "server" and server["models"]]) == count
+
+
+@dataclass(frozen=True)
+class HaProxy:
+    """Each server has its slots as `maxconn` and as its weight, so further requests wait in HAProxy's queue."""
+
+    rules: tuple[str, ...]
+
+    async def start(self, program: str, gateways: list[int], backends: list[Backend]) -> None:
+        for port in gateways:
+            lines = [
+                *("global", "maxconn 1000", "defaults", "mode http", "option http-no-delay"),
+                *(f"timeout {name} 300s" for name in ("connect", "client", "server", "queue")),
+                *("listen models", f"bind {HOST}:{port}", *self.rules),
+                *(f"server s{it.port} {HOST}:{it.port} maxconn {it.slots} weight {it.slots}" for it in backends),
+            ]
+            file = Path(f"haproxy-{port}.cfg").resolve()
+            file.write_text("\n".join(lines) + "\n")
+            start(f"haproxy-{port}", program, "-f", file)
+        for port in gateways:
+            await wait_until("HAProxy answers", partial(fetch, port, "/v1/models"))
+
+
+@dataclass(frozen=True)
+class Smg:
+    """Reads the load of each server every second, which is the shortest interval that it has."""
+
+    options: tuple[str, ...]
+    # Whether the gateways share their state, which raises the cache hits of `cache_aware`.
+    has_mesh: bool = False
+
+    async def start(self, program: str, gateways: list[int], backends: list[Backend]) -> None:
+        mesh_ports = [next(ports) for _ in gateways]
+        for port, mesh_port in zip(gateways, mesh_ports, strict=True):
+            options = [
+                *("--host", HOST, "--port", port, "--prometheus-host", HOST, "--prometheus-port", next(ports)),
+                *("--disable-tokenizer-autoload", "--log-level", "warn", "--load-monitor-interval", 1, *self.options),
+                *("--worker-urls", *(f"http://{HOST}:{backend.port}" for backend in backends)),
+            ]
+            if self.has_mesh:
+                options += ["--enable-mesh", "--mesh-host", HOST, "--mesh-advertise-host", HOST, "--mesh-port", mesh_port]
+                options += ["--mesh-peer-urls", f"{HOST}:{mesh_ports[0]}"] if port != gateways[0] else []
+            start(f"smg-{port}", program, "launch", *options)
+            if port == gateways[0]:
+                await wait_until("SMG knows all servers", partial(self.knows, port, len(backends)))
+        for port in gateways:
+            await wait_until("SMG knows all servers", partial(self.knows, port, len(backends)))
+        if self.has_mesh and len(gateways) > 1:
+            # Its gateways find each other by gossip.
+            await asyncio.sleep(8)
+
+    @staticmethod
+    async def knows(port: int, count: int) -> bool:
+        return bool(json.loads(await fetch(port, "/readiness"))["healthy_workers"] == count)
+
+
+def body_hash(*rules: str) -> HaProxy:
+    """Consistent hashing of the first 2 KiB of the body."""
+    return HaProxy(("option http-buffer-request", "balance hash req.body,bytes(0,2048)", "hash-type consistent sdbm avalanche", *rules))
+
+
+# In its first minute, SMG would otherwise divert requests to servers whose caches it wants to fill.
+CACHE_AWARE = ("--policy", "cache_aware", "--worker-warmup-secs", "0", "--worker-warmup-divert-every", "0")
+
+# The settings of each product, by their names.
+SETTINGS: dict[str, dict[str, Balancer]] = {
+    "Maia": {"defaults": Maia()},
+    "HAProxy": {
+        "leastconn": HaProxy(("balance leastconn",)),
+        "hash": body_hash(),
+        "bounded hash": body_hash("hash-balance-factor 200"),
+    },
+    "SMG": {
+        "cache_aware": Smg(CACHE_AWARE, has_mesh=True),
+        "prefix_hash": Smg(("--policy", "prefix_hash")),
+        "power_of_two": Smg(("--policy", "power_of_two", "--power-of-two-load-metric", "least_requests")),
+    },
+}

@@ -1,0 +1,42 @@
+"""Starts the programs of a trial. A trial has its own namespaces, so all ports are free, and its programs end with it."""
+
+import asyncio
+import itertools
+import os
+import subprocess
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+# Runs a command in a network that has only loopback, as the first process of a new process tree.
+ISOLATED = [
+    *("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"),
+    *("sh", "-c", 'ip link set lo up && exec "$@"', "sh"),
+]
+
+START_TIMEOUT_SECONDS = 120
+
+# Below the ports of outgoing connections.
+ports = itertools.count(20_000)
+
+
+def start(name: str, *command: object) -> None:
+    """Starts a program with a clean environment, in the folder `name`, which also gets its log."""
+    folder = Path(name).resolve()
+    folder.mkdir(exist_ok=True)
+    variables = {"HOME": str(folder), "PATH": os.environ["PATH"], "HF_HUB_OFFLINE": "1"}
+    with (folder / "log").open("wb") as log:
+        subprocess.Popen([str(word) for word in command], cwd=folder, env=variables, stdout=log, stderr=log)
+
+
+async def wait_until(what: str, holds: Callable[[], Awaitable[object]]) -> None:
+    """Waits until `holds` returns something true. An `OSError` counts as false."""
+    deadline, cause = time.monotonic() + START_TIMEOUT_SECONDS, ""
+    while time.monotonic() < deadline:
+        try:
+            if await holds():
+                return
+        except OSError as error:
+            cause = f": {error}"
+        await asyncio.sleep(0.5)
+    raise SystemExit(f"waited {START_TIMEOUT_SECONDS} s in vain until {what}{cause}")

@@ -1,0 +1,111 @@
+"""One trial: one workload, through some gateways of one load balancer. It runs in a process of its own, which `run.py` starts."""
+
+import asyncio
+import json
+import os
+import signal
+import statistics
+import sys
+import time
+from dataclasses import asdict, dataclass
+
+from balancers import SETTINGS
+from processes import ports
+from servers import Chat, LlamaServers, MockServers, Period, Servers
+from workloads import REAL_MODEL, WORKLOADS, Clients, message
+
+# A shorter wait beside a free slot is not counted: it may be the time that the request needs to get there.
+NEEDLESS_WAIT_SECONDS = 0.1
+
+# If this process wakes up later than this, the machine was busy.
+STALL_SECONDS = 0.02
+
+
+@dataclass(frozen=True)
+class Trial:
+    # The name in the tables. It differs from the product for a second build of Maia.
+    label: str
+    product: str
+    setting: str
+    program: str
+    workload: str
+    gateways: int
+    seed: int
+    seconds: float
+    llama_server: str
+    model_file: str
+
+
+@dataclass(frozen=True)
+class Result:
+    requests: int
+    # The requests that failed, or that did not run exactly once.
+    errors: list[str]
+    figures: dict[str, float]
+
+
+async def measure(trial: Trial) -> Result:
+    workload = WORKLOADS[trial.workload]
+    servers: Servers = LlamaServers(trial.llama_server, trial.model_file) if trial.workload == REAL_MODEL else MockServers()
+    backends = await servers.start(workload.machines)
+    gateways = [next(ports) for _ in range(trial.gateways)]
+    await SETTINGS[trial.product][trial.setting].start(trial.program, gateways, backends)
+    await warm_up(servers, gateways)
+
+    clients = Clients(servers, gateways, trial.seed, trial.seconds)
+    stalls: list[Period] = []
+    watcher = asyncio.create_task(watch_stalls(stalls))
+    await workload.run(clients)
+    watcher.cancel()
+
+    errors = clients.errors or [f"a request ran {chat.runs} times" for chat in clients.chats if chat.runs != 1]
+    counted = [chat for chat in clients.chats if chat.is_counted and chat.runs]
+    if len(counted) < 2:
+        raise SystemExit(f"too few requests were answered for a result: {errors[:1] or 'raise --seconds'}")
+    return Result(len(clients.chats), errors, figures(counted, servers.free_periods(), stalls))
+
+
+async def warm_up(servers: Servers, gateways: list[int]) -> None:
+    """Sends a short request through each gateway, so that no trial measures what a program does only once."""
+    for gateway in gateways:
+        await servers.send(gateway, Chat(message("user", f"{gateway}: say yes"), 0.05))
+    await asyncio.sleep(2)
+
+
+async def watch_stalls(stalls: list[Period]) -> None:
+    """Records when this process could not run. Its clients and mocks then delay requests, which is no fault of the load balancer."""
+    while True:
+        due = time.monotonic() + STALL_SECONDS
+        await asyncio.sleep(STALL_SECONDS)
+        if time.monotonic() > due + STALL_SECONDS:
+            stalls.append((due, time.monotonic()))
+
+
+def figures(chats: list[Chat], free_periods: list[Period], stalls: list[Period]) -> dict[str, float]:
+    def is_long(begin: float, end: float) -> bool:
+        stalled = (max(0, min(end, stall[1]) - max(begin, stall[0])) for stall in stalls)
+        return end - begin >= NEEDLESS_WAIT_SECONDS and end - begin - sum(stalled) >= NEEDLESS_WAIT_SECONDS
+
+    def waited_needlessly(chat: Chat) -> bool:
+        return any(is_long(max(begin, chat.sent), min(end, chat.started)) for begin, end in free_periods)
+
+    duration = time.monotonic() - min(chat.sent for chat in chats)
+    first_tokens = [1000 * (chat.first_token - chat.sent) for chat in chats]
+    return {
+        "cached_percent": 100 * sum(chat.cached_size for chat in chats) / sum(chat.prompt_size for chat in chats),
+        "needless_wait_percent": 100 * sum(map(waited_needlessly, chats)) / len(chats),
+        "first_token_mean_ms": statistics.fmean(first_tokens),
+        "first_token_median_ms": statistics.median(first_tokens),
+        "first_token_p95_ms": statistics.quantiles(first_tokens, n=20, method="inclusive")[-1],
+        "total_mean_ms": statistics.fmean(1000 * (chat.ended - chat.sent) for chat in chats),
+        "stalled_percent": 100 * sum(end - begin for begin, end in stalls) / duration,
+    }
+
+
+if __name__ == "__main__":
+    # The first process of a namespace gets only the signals that it handles.
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(1))
+    result = asyncio.new_event_loop().run_until_complete(measure(Trial(**json.loads(sys.argv[1]))))
+    print(json.dumps(asdict(result)), flush=True)
+    # The programs still send requests to the mocks, so the loop cannot be closed in order. They end with this process.
+    os._exit(0)

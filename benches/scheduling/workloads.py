@@ -1,0 +1,193 @@
+"""The workloads: which machines there are, what the clients send, and which figure counts."""
+
+import asyncio
+import math
+import random
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+from servers import Chat, Machine, Messages, Servers
+
+KIB = 1024
+
+# Each of these words is one token for most models, so that a prompt has about as many tokens as English text of its length.
+WORDS = """about after again animal answer before between change children country different earth example family father follow found great
+house important large learn letter little mother mountain number other people picture place plant point question river school second sentence
+should small sound story study thing think thought through together under water where which while world would write young""".split()  # noqa: SIM905
+
+
+@dataclass
+class Clients:
+    """The clients of a trial. They send each request to a random gateway, as DNS or a TCP load balancer would."""
+
+    servers: Servers
+    gateways: list[int]
+    seed: int
+    seconds: float
+    chats: list[Chat] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
+
+    def rng(self, *name: object) -> random.Random:
+        """Numbers that depend only on the seed and the name, so that all load balancers get the same requests."""
+        return random.Random(repr((self.seed, name)))
+
+    def text(self, size: int, *name: object) -> str:
+        """A text of `size` bytes."""
+        return " ".join(self.rng("text", *name).choices(WORDS, k=size // 6 + 1))[:size]
+
+    async def send(self, rng: random.Random, chat: Chat) -> None:
+        self.chats.append(chat)
+        chat.sent = time.monotonic()
+        try:
+            await self.servers.send(self.gateways[int(rng.random() * len(self.gateways))], chat)
+        except OSError as error:
+            self.errors.append(str(error))
+            await asyncio.sleep(0.5)
+        chat.ended = time.monotonic()
+
+    async def closed_loop(self, clients: int, session: Callable[[int], Awaitable[None]], sessions: float = math.inf) -> None:
+        """Each client runs one numbered session after another: until the time is up, or else until so many have begun."""
+        deadline, begun = time.monotonic() + (self.seconds if sessions == math.inf else math.inf), 0
+
+        async def client(delay: float) -> None:
+            nonlocal begun
+            await asyncio.sleep(delay)
+            while time.monotonic() < deadline and begun < sessions:
+                begun += 1
+                await session(begun - 1)
+
+        await asyncio.gather(*(client(0.5 * index / clients) for index in range(clients)))
+
+
+def message(role: str, content: str) -> Messages:
+    return [{"role": role, "content": content}]
+
+
+async def system_prompts(clients: Clients) -> None:
+    """32 clients ask questions of 1 KiB, each after one of 64 system prompts of 6 KiB. The first quarter of the time fills the caches."""
+    prompts = [message("system", clients.text(6 * KIB, "system", number)) for number in range(64)]
+    warm = time.monotonic() + clients.seconds / 4
+
+    async def session(number: int) -> None:
+        rng = clients.rng(number)
+        messages = rng.choice(prompts) + message("user", clients.text(KIB, number))
+        await clients.send(rng, Chat(messages, rng.uniform(0.2, 0.6), is_counted=time.monotonic() > warm))
+
+    await clients.closed_loop(32, session)
+
+
+async def conversations(clients: Clients) -> None:
+    """32 clients have conversations of 6 turns, which begin with 6 KiB and grow by 512 bytes. The first turn is not counted."""
+
+    async def session(number: int) -> None:
+        rng, messages = clients.rng(number), message("user", clients.text(6 * KIB, number))
+        for turn in range(6):
+            await clients.send(rng, Chat(messages, rng.uniform(0.2, 0.6), is_counted=turn > 0))
+            messages = messages + message("assistant", clients.text(256, number, turn, "answer"))
+            messages = messages + message("user", clients.text(256, number, turn))
+
+    await clients.closed_loop(32, session)
+
+
+async def unequal(clients: Clients) -> None:
+    """12 clients send short prompts to 14 slots, so no request has to wait."""
+
+    async def session(number: int) -> None:
+        rng = clients.rng(number)
+        await clients.send(rng, Chat(message("user", clients.text(256, number)), rng.uniform(0.4, 0.8)))
+
+    await clients.closed_loop(12, session)
+
+
+async def long_and_short(clients: Clients) -> None:
+    """Requests arrive at random times, and keep 8 slots 80 % busy. Their durations are log-normal, with a mean of 0.5 s."""
+    begin, arrival, number = time.monotonic(), 0.0, 0
+    async with asyncio.TaskGroup() as requests:
+        # Twice the time of the other workloads, because few requests arrive in a second.
+        while arrival < 2 * clients.seconds:
+            number += 1
+            rng = clients.rng(number)
+            arrival += rng.expovariate(0.8 * 8 / 0.5)
+            seconds = min(rng.lognormvariate(math.log(0.5) - 1.2**2 / 2, 1.2), 8)
+            await asyncio.sleep(begin + arrival - time.monotonic())
+            requests.create_task(clients.send(rng, Chat(message("user", clients.text(256, number)), seconds)))
+
+
+async def one_prompt(clients: Clients) -> None:
+    """24 clients ask questions after the same system prompt of 6 KiB. There are 32 slots, so no request has to wait."""
+    prompt = message("system", clients.text(6 * KIB, "system"))
+
+    async def session(number: int) -> None:
+        rng = clients.rng(number)
+        await clients.send(rng, Chat(prompt + message("user", clients.text(KIB, number)), rng.uniform(0.4, 0.8)))
+
+    await clients.closed_loop(24, session)
+
+
+async def coding_agents(clients: Clients) -> None:
+    """12 agents with the same system prompt of 12 KiB work on tasks of 8 to 16 turns. Each turn adds 2 KiB, and a tool runs between turns."""
+    prompt = message("system", clients.text(12 * KIB, "system"))
+
+    async def session(number: int) -> None:
+        rng, messages = clients.rng(number), prompt + message("user", clients.text(2 * KIB, number))
+        for turn in range(rng.randint(8, 16)):
+            await clients.send(rng, Chat(messages, rng.uniform(0.2, 0.6), is_counted=number >= 12 or turn > 0))
+            await asyncio.sleep(rng.expovariate(1 / 0.2))
+            messages = messages + message("assistant", clients.text(512, number, turn, "answer"))
+            messages = messages + message("user", clients.text(1536, number, turn))
+
+    await clients.closed_loop(12, session)
+
+
+async def real_model(clients: Clients) -> None:
+    """2 clients have 6 conversations of 4 turns, each after one of 3 system prompts of 5 KiB. All turns are counted."""
+
+    async def session(number: int) -> None:
+        rng, messages = clients.rng(number), message("system", clients.text(5 * KIB, "system", number % 3))
+        for turn in range(4):
+            chat = Chat(messages + message("user", f"Write a story with these words: {clients.text(128, number, turn)}"), 0)
+            await clients.send(rng, chat)
+            messages = chat.messages + message("assistant", chat.answer)
+
+    await clients.closed_loop(2, session, sessions=6)
+
+
+@dataclass(frozen=True)
+class Figure:
+    """A figure of a trial's result."""
+
+    key: str
+    title: str
+    more_is_better: bool
+    # Smaller differences between two products are a tie.
+    tolerance: float
+    decimals: int
+
+
+CACHED = Figure("cached_percent", "% of the prompts cached", True, 1, 1)
+NEEDLESS_WAITS = Figure("needless_wait_percent", "% that wait beside a free slot", False, 1, 1)
+FIRST_TOKEN = Figure("first_token_mean_ms", "mean ms to the first token", False, 20, 0)
+
+
+@dataclass(frozen=True)
+class Workload:
+    title: str
+    machines: list[Machine]
+    run: Callable[[Clients], Awaitable[None]]
+    figure: Figure
+    # What Maia has to reach with any number of gateways.
+    goal: float | None = None
+
+
+REAL_MODEL = "llama.cpp"
+
+WORKLOADS = {
+    "system-prompts": Workload("shared system prompts", [Machine(256, 90 * KIB)] * 8, system_prompts, CACHED, 75),
+    "conversations": Workload("conversations", [Machine(256)] * 8, conversations, CACHED, 92),
+    "unequal": Workload("unequal machines", [Machine(slots) for slots in (8, 4, 1, 1)], unequal, NEEDLESS_WAITS, 1),
+    "long-and-short": Workload("long and short requests", [Machine(1)] * 8, long_and_short, NEEDLESS_WAITS, 1),
+    "one-prompt": Workload("one prompt for all", [Machine(4)] * 8, one_prompt, NEEDLESS_WAITS, 1),
+    "coding-agents": Workload("coding agents", [Machine(2, 128 * KIB, 20 * KIB)] * 6, coding_agents, FIRST_TOKEN),
+    REAL_MODEL: Workload("llama.cpp", [Machine(1)] * 3, real_model, CACHED),
+}
