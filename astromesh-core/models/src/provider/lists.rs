@@ -28,9 +28,10 @@ impl Provider {
         self.states.is_loading()
     }
 
-    /// Whether the provider's list is needed and older than `max_age`.
+    /// Whether the provider's list is needed and older than `max_age`. With zero, any list is too old.
     pub(crate) fn is_stale(&self, max_age: Duration) -> bool {
-        self.settings.models.is_empty() && self.known_models.is_stale(max_age, Instant::now())
+        self.settings.models.is_empty()
+            && (max_age.is_zero() || self.known_models.is_stale(max_age, Instant::now()))
     }
 
     /// Requests the provider's list if it is older than `max_age`. If that is under way already, returns at once, or waits
