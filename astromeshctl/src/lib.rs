@@ -66,3 +66,48 @@ fn parse(arguments: Vec<OsString>) -> Result<Parsed<CommandLine>, CommandError> 
     let parsed = arguments::parse("astromeshctl", env!("CARGO_PKG_VERSION"), arguments);
     parsed.map_err(|error| hint.unwrap_or_else(|| error.into()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_gives_up_as_soon_as_its_timeout_is_over() {
+        const TIMEOUT: Duration = Duration::from_millis(200);
+        let silent = lab::listen();
+        let address = silent.local_addr().expect("it is bound");
+        let context = Context {
+            url: Some(format!("http://{address}")),
+            timeout: Some(TIMEOUT),
+            json: false,
+            environment: Environment {
+                url: None,
+                port: None,
+                key: Ok(None),
+                token: None,
+                local: None,
+            },
+        };
+        for words in [
+            "mesh status",
+            "mesh nodes",
+            "mesh leave",
+            "mesh join",
+            "agents list",
+            "run echo hi",
+            "healthcheck",
+        ] {
+            let Ok(Parsed::Run(line)) = parse(words.split(' ').map(OsString::from).collect())
+            else {
+                panic!("{words} is a command");
+            };
+            let start = Instant::now();
+            let result = commands::run(&line.command, &context).await;
+            assert_eq!(start.elapsed(), TIMEOUT, "{words}");
+            let output = format!("{:?}", result.unwrap_or_else(CommandOutput::from));
+            assert!(output.contains("within 0.2s"), "{words}: {output}");
+        }
+    }
+}

@@ -4,15 +4,13 @@ use crate::stage::{CliOutput, program};
 use astromesh_core::api::{AgentList, RunAnswer, SystemStatus};
 use astromesh_core::settings::{Environment, Flags, Seed, Service, Settings};
 use astromeshd::Daemon;
+use lab::{eventually, ok_if};
 use maia::Url;
 use maia::key::{Key, Keys, Scope};
 use std::net::Ipv4Addr;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::spawn_blocking;
-
-/// The maximum wait for anything that depends on several nodes.
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Settings from the profile of `role`, with a free port on loopback. The files that the node looks for do not exist.
 fn settings(name: &str, role: &str, mesh: bool) -> Settings {
@@ -65,17 +63,11 @@ async fn run_cli_until(
     line: &str,
     is_expected: impl Fn(&CliOutput) -> bool,
 ) -> CliOutput {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    eventually(line, async || {
         let output = run_cli(daemon, line).await;
-        if is_expected(&output) {
-            return output;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "{line}: timed out, last output {output:?}"
-        );
-    }
+        ok_if(is_expected(&output), output)
+    })
+    .await
 }
 
 /// Waits until `mesh status --check` of a daemon shows this number of nodes and no problem.
@@ -357,14 +349,14 @@ async fn any_node_can_be_drained_with_the_key_of_the_mesh() {
     assert_eq!(status.code, 0, "{status:?}");
     let drained = run_cli_with_key(&["mesh", "drain", "two", "--reason", "new disk"]).await;
     assert!(drained.stdout.starts_with("two is drained"), "{drained:?}");
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    eventually("the status shows the drained node", async || {
         let status = run_cli_with_key(&["mesh", "status"]).await.stdout;
-        if status.contains("  two drained for ") && status.contains(": new disk;") {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{status}");
-    }
+        ok_if(
+            status.contains("  two drained for ") && status.contains(": new disk;"),
+            status,
+        )
+    })
+    .await;
     let back = run_cli_with_key(&["mesh", "undrain", "two"]).await;
     assert_eq!(back.stdout, "two gets requests again\n", "{back:?}");
     for daemon in [two, one] {

@@ -98,8 +98,9 @@ fn a_refused_connection_exits_with_3_and_shows_the_url() {
     );
 }
 
+/// `src/lib.rs` tests the time that this takes, on a paused clock.
 #[test]
-fn a_daemon_without_a_response_exits_with_3_after_the_timeout() {
+fn a_daemon_without_a_response_exits_with_3_and_names_the_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", silent.local_addr().expect("bound"));
     for line in COMMANDS {

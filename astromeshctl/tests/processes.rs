@@ -5,15 +5,12 @@ use astromesh_core::api::AgentList;
 use astromesh_core::http::Client;
 use astromesh_core::settings::{Environment, Flags, Seed, Settings};
 use astromeshd::Daemon;
+use lab::{PATIENCE, eventually, throughout, within};
 use maia::Url;
 use serde_json::Value;
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
-
-/// The maximum time for the nodes to join, on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -31,6 +28,7 @@ async fn member(name: &str, seeds: &[&Daemon]) -> Daemon {
     config.gossip_interval = GOSSIP_INTERVAL;
     config.failure_timeout = 8 * GOSSIP_INTERVAL;
     config.dead_timeout = 15 * GOSSIP_INTERVAL;
+    lab::follow_test_clock(&mut settings);
     Daemon::start(settings).await.expect("starts")
 }
 
@@ -46,55 +44,37 @@ async fn run_cli_at(url: &Url, line: &str) -> CliOutput {
 
 /// The number of nodes in the member list of a node, and the number of nodes to which it forwards requests.
 async fn member_and_host_count(node: &Daemon) -> (usize, usize) {
-    let client = Client::new(TIMEOUT);
+    let client = Client::new(PATIENCE);
     let state: Value = (client.get(&node.url(), "/v1/mesh/state").await).expect("a table");
     let agents: AgentList = (client.get(&node.url(), "/v1/agents").await).expect("a list");
     let hosts = agents.agents.first().map_or(0, |echo| echo.nodes.len());
     (state["nodes"].as_array().expect("rows").len(), hosts)
 }
 
-/// Waits until each of these nodes has `count` members and forwards requests to all of them.
-async fn wait_for_count(nodes: &[&Daemon], count: usize, limit: Duration) -> Duration {
-    let start = Instant::now();
+/// Whether each of these nodes has all of them as members and no other one, and forwards requests to them.
+async fn are_one_mesh(nodes: &[&Daemon]) -> bool {
     for node in nodes {
-        while member_and_host_count(node).await != (count, count) {
-            let elapsed = start.elapsed();
-            assert!(
-                elapsed < limit,
-                "{} still has (members, hosts) = {:?}",
-                node.name(),
-                member_and_host_count(node).await
-            );
-            sleep(GOSSIP_INTERVAL / 20).await;
+        if member_and_host_count(node).await != (nodes.len(), nodes.len()) {
+            return false;
         }
     }
-    start.elapsed()
+    true
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// The paused clock stands still while the program runs, because `spawn_blocking` waits for it.
+#[tokio::test(start_paused = true)]
 async fn after_mesh_leave_all_nodes_remove_the_member_permanently() {
     let one = member("one", &[]).await;
     let two = member("two", &[&one]).await;
     let three = member("three", &[&one]).await;
-    wait_for_count(&[&one, &two, &three], 3, TIMEOUT).await;
+    eventually("one mesh", async || {
+        are_one_mesh(&[&one, &two, &three]).await
+    })
+    .await;
 
     let output = run_cli_at(&three.url(), "mesh leave").await;
     assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
-    wait_for_count(&[&one, &two], 2, GOSSIP_INTERVAL).await;
-    let left_at = Instant::now();
-    while left_at.elapsed() < 30 * GOSSIP_INTERVAL {
-        assert_eq!(
-            member_and_host_count(&one).await,
-            (2, 2),
-            "after {:?}",
-            left_at.elapsed()
-        );
-        assert_eq!(
-            member_and_host_count(&two).await,
-            (2, 2),
-            "after {:?}",
-            left_at.elapsed()
-        );
-        sleep(GOSSIP_INTERVAL / 4).await;
-    }
+    let is_removed = async || are_one_mesh(&[&one, &two]).await;
+    within(GOSSIP_INTERVAL, "it is removed", is_removed).await;
+    throughout(30 * GOSSIP_INTERVAL, "it stays removed", is_removed).await;
 }

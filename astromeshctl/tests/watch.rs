@@ -6,18 +6,15 @@ use crate::stage::{
 use astromesh_core::api::{MeshEvent, SystemStatus};
 use astromesh_core::settings::{Environment, Flags, Seed, Settings};
 use astromeshd::Daemon;
+use lab::eventually;
 use maia::view::Status;
 use maia::{NodeId, Url};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
-
-/// The maximum wait for anything in these tests, on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a node with a mesh that has short timeouts. Port 0 means any free port.
 async fn node(name: &str, port: u16, seeds: &[&Daemon]) -> Daemon {
@@ -38,16 +35,12 @@ async fn node(name: &str, port: u16, seeds: &[&Daemon]) -> Daemon {
 
 /// Waits until the node has verified the member `id` and gives it this status.
 async fn wait_for_status(at: &Daemon, id: &NodeId, status: Status) {
-    let deadline = Instant::now() + TIMEOUT;
     let has_status = || {
         let view = at.view().expect("a mesh");
         view.member(id)
             .is_some_and(|seen| seen.confirmed && seen.status == status)
     };
-    while !has_status() {
-        assert!(Instant::now() < deadline, "timed out: {id} is not {status}");
-        sleep(Duration::from_millis(10)).await;
-    }
+    eventually(&format!("{id} is {status}"), has_status).await;
 }
 
 /// Runs the program against the node at `url` until it exits.
@@ -93,16 +86,17 @@ impl Watch {
     }
 
     async fn wait_for_line(&self, lines: &Receiver<String>, words: &[&str]) -> String {
-        let deadline = Instant::now() + TIMEOUT;
         let mut others = Vec::new();
-        while Instant::now() < deadline {
-            match lines.try_recv() {
-                Ok(line) if words.iter().all(|word| line.contains(word)) => return line,
-                Ok(line) => others.push(line),
-                Err(_) => sleep(Duration::from_millis(10)).await,
+        eventually(&format!("a line with {words:?}"), async || {
+            for line in lines.try_iter() {
+                if words.iter().all(|word| line.contains(word)) {
+                    return Ok(line);
+                }
+                others.push(line);
             }
-        }
-        panic!("timed out: no line with {words:?}, but {others:#?}");
+            Err(others.clone())
+        })
+        .await
     }
 
     /// Sends Ctrl-C.
@@ -113,17 +107,8 @@ impl Watch {
     }
 
     async fn code(&mut self) -> Option<i32> {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            if let Some(status) = self.child.try_wait().expect("a child") {
-                return status.code();
-            }
-            assert!(
-                Instant::now() < deadline,
-                "timed out: the program is still running"
-            );
-            sleep(Duration::from_millis(10)).await;
-        }
+        let has_exited = async || self.child.try_wait().expect("a child");
+        eventually("the program exits", has_exited).await.code()
     }
 }
 
@@ -229,7 +214,7 @@ async fn watch_sends_the_last_event_id_when_it_reconnects() {
     let watch = Watch::of(&url, "");
     for expected in [None, Some("last-event-id: s-0"), Some("last-event-id: s-1")] {
         watch.wait_for_stdout(&["00:00:01  bob  left"]).await;
-        let head = request_heads.recv_timeout(TIMEOUT).expect("a call");
+        let head = request_heads.recv_timeout(lab::PATIENCE).expect("a call");
         let found = head.lines().find(|line| line.starts_with("last-event-id"));
         assert_eq!(found, expected, "{head}");
     }

@@ -5,7 +5,7 @@ use crate::support::mock_server::{MockServer, reply_json, text_response};
 use crate::support::{QUICK, folder_with_agent};
 use astromesh_core::api::MemberStatus;
 use astromesh_core::http::Client;
-use lab::{DaemonProcess, PATIENCE, RequestLoad, VirtualNetwork, spec, within};
+use lab::{DaemonProcess, PATIENCE, RequestLoad, VirtualNetwork, eventually, spec};
 use maia::Url;
 use maia::key::{Key, Keys};
 use maia::tokio::Tls;
@@ -199,7 +199,7 @@ impl Year {
             .map(|node| (node, node.logged(line).len()))
             .collect();
         self.replace(name, text);
-        within(PATIENCE, line, async || {
+        eventually(line, async || {
             before
                 .iter()
                 .all(|(node, count)| node.logged(line).len() > *count)
@@ -262,10 +262,7 @@ impl Year {
                 self.workers[which].restart().await;
             }
         }
-        within(PATIENCE, "the mesh is whole again", async || {
-            self.is_whole().await
-        })
-        .await;
+        eventually("the mesh is whole again", async || self.is_whole().await).await;
     }
 
     /// Whether the gateway sends requests to both workers, as they are now.

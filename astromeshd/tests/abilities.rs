@@ -11,7 +11,7 @@ use serde_json::json;
 
 const CHAT: &str = "/v1/chat/completions";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_cannot_see_gets_no_more_pictures() {
     // As vLLM and llama.cpp say it.
     for (status, refusal) in [
@@ -63,7 +63,7 @@ async fn a_server_that_cannot_see_gets_no_more_pictures() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn subtitles_come_from_a_server_that_writes_them() {
     // As faster-whisper-server says it.
     let error = json!({"detail": {"error": {"message": "Unsupported response_format: srt"}}});
@@ -92,7 +92,7 @@ async fn subtitles_come_from_a_server_that_writes_them() {
     assert!(requests.count() <= 1, "it has refused one");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_voice_reads_a_whole_answer() {
     let servers = [Mock::with(&["tts"]).await, Mock::with(&["tts"]).await];
     for server in &servers {
@@ -119,7 +119,7 @@ async fn one_voice_reads_a_whole_answer() {
     assert_eq!(used, [true, true], "other conversations have other voices");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_that_need_no_model_work_without_one() {
     let server = Mock::with(&["gpt-image-1.5"]).await;
     server.respond_with(vec![answer(200, r#"{"voices":["af_heart"]}"#)]);

@@ -39,7 +39,7 @@ fn with_fields(count: usize) -> Option<Response<Body>> {
     Some(response)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn types_that_only_begin_like_json_are_forwarded() {
     const LINES: &str = "{\"delta\":\"one\"}\n{\"delta\":\"two\"}\n";
     for kind in [
@@ -57,7 +57,7 @@ async fn types_that_only_begin_like_json_are_forwarded() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_json_answer_keeps_its_digits_and_the_order_of_its_keys() {
     const FIELDS: &str =
         r#"{"z": 12345678901234567890123, "answer": "\u00e9", "b": {"y": 1.10, "x": 1e999}"#;
@@ -79,7 +79,7 @@ async fn a_json_answer_keeps_its_digits_and_the_order_of_its_keys() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gateway_accepts_each_header_that_a_worker_accepts() {
     for answer in answers(|| with_fields(100)).await {
         assert_eq!(answer.status, 200);
@@ -96,7 +96,7 @@ async fn a_gateway_accepts_each_header_that_a_worker_accepts() {
 }
 
 /// Between nodes, this status says that nothing was run.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_421_of_the_server_is_its_answer() {
     for answer in answers(|| reply(421, "text/plain", "not here")).await {
         assert_eq!(

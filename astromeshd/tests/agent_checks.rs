@@ -3,16 +3,15 @@
 use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
 use crate::support::backend::message;
 use crate::support::mock_server::{MockServer, reply_json};
-use crate::support::{PATIENCE, eventually, get, node_that_ran, run, start_node};
+use crate::support::{eventually, get, node_that_ran, run, start_node};
 use astromesh_core::http::Body;
 use hyper::{Method, Response};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 fn fine() -> Option<Response<Body>> {
@@ -29,7 +28,7 @@ fn checks_of(server: &MockServer, path: &str) -> usize {
 /// Starts a server whose health check takes two seconds, and returns its address.
 async fn slow_server() -> SocketAddr {
     const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -46,7 +45,7 @@ async fn slow_server() -> SocketAddr {
     address
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn agents_at_one_host_and_port_are_checked_each_for_itself() {
     for (down, up) in [("billing", "support"), ("support", "billing")] {
         let proxy = MockServer::new(move |request, _| match request.path.contains(down) {
@@ -62,7 +61,7 @@ async fn agents_at_one_host_and_port_are_checked_each_for_itself() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_check_that_hangs_delays_neither_the_start_nor_other_checks() {
     let server = MockServer::new(|request, _| fine().filter(|_| request.path != "/hangs")).await;
     let agents = [
@@ -85,7 +84,7 @@ async fn a_check_that_hangs_delays_neither_the_start_nor_other_checks() {
     assert_eq!(run(&worker.daemon, "hangs", "hi").await.status, 503);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_check_may_take_two_seconds_unless_the_agent_file_allows_less() {
     let (gateway, server) = (gateway().await, slow_server().await);
     let agents = [
@@ -107,7 +106,7 @@ async fn a_check_may_take_two_seconds_unless_the_agent_file_allows_less() {
     assert_eq!(run(&gateway, "usual", "hi").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_static_peer_whose_server_fails_its_check_gets_no_runs() {
     let is_leaving = Arc::new(AtomicBool::new(false));
     let leaves = Arc::clone(&is_leaving);
@@ -127,22 +126,18 @@ async fn a_static_peer_whose_server_fails_its_check_gets_no_runs() {
     );
     let front = start_node("front", &peers).await;
     is_leaving.store(true, Ordering::Relaxed);
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the check fails", async || {
         let status = get(&one.daemon, "/v1/system/status").await.body;
-        if String::from_utf8(status).unwrap().contains("status 503") {
-            break;
-        }
-        assert!(Instant::now() < deadline, "the check never fails");
-        sleep(Duration::from_millis(50)).await;
-    }
+        String::from_utf8(status).unwrap().contains("status 503")
+    })
+    .await;
     for _ in 0..20 {
         assert_eq!(node_that_ran(&run(&front, "coder", "hi").await), "staying");
     }
     assert!(leaving.requests().iter().all(|it| it.method == Method::GET));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_has_just_started_gets_a_run_before_its_next_check() {
     // The port stays reserved, and refuses connections.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();

@@ -80,7 +80,7 @@ fn pictures(request: &ReceivedRequest) -> usize {
     request.body.matches("data:image").count()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_gets_pictures_as_pictures() {
     let node = Node::new(None).await;
     let old = picture(1_000);
@@ -111,7 +111,7 @@ async fn a_model_gets_pictures_as_pictures() {
     assert_eq!(node.seen()[0]["content"], json!([old]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_chat_with_many_photos_goes_on_without_the_oldest() {
     let node = Node::new(None).await;
     let photo = user(&[picture(3_000_000)]);
@@ -134,7 +134,7 @@ async fn a_chat_with_many_photos_goes_on_without_the_oldest() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_that_cannot_see_gives_its_reason_and_the_chat_goes_on() {
     for rejection in [
         (
@@ -162,7 +162,7 @@ async fn a_model_that_cannot_see_gives_its_reason_and_the_chat_goes_on() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn agents_without_a_model_reject_pictures() {
     let node = Node::new(None).await;
     let photo = user(&[text("What is this?"), picture(1_000)]);
@@ -183,7 +183,7 @@ async fn agents_without_a_model_reject_pictures() {
     assert_eq!(*context, json!([photo]), "it gets all that was said before");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_keeps_a_note_of_a_picture() {
     let node = Node::new(None).await;
     let first = json!([text("What is this?"), picture(500_000)]);

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 
 /// A node with the agent `ana`.
 struct Node {
@@ -81,7 +80,7 @@ fn has_tool_results(request: &Value) -> bool {
     messages.iter().any(|message| message["role"] == "tool")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_that_is_too_long_for_the_model_can_continue() {
     let node = Node::new(MODEL, |request| match request.to_string().len() {
         ..2_000 => message(&json!({"role": "assistant", "content": "Noted."})),
@@ -111,7 +110,7 @@ async fn a_session_that_is_too_long_for_the_model_can_continue() {
     assert_eq!(status, 502, "{body}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_forgets_nothing_if_a_request_is_rejected_for_another_reason() {
     let node = Node::new(MODEL, |request| match &request["messages"] {
         messages if messages[2].is_null() => {
@@ -138,7 +137,7 @@ async fn a_session_forgets_nothing_if_a_request_is_rejected_for_another_reason()
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_goes_on_without_a_tool_that_the_model_server_rejects() {
     let tools = (0..20).map(|number| format!("{{name: t{number}, url: 'http://127.0.0.1:1/'}}"));
     let tools = tools.collect::<Vec<_>>().join(", ");
@@ -171,7 +170,7 @@ async fn a_run_goes_on_without_a_tool_that_the_model_server_rejects() {
 
 /// An agent whose model calls a tool with a result of 60,000 bytes, and then another one.
 async fn node_with_long_results(max_bytes: usize, rejection: &'static str) -> Node {
-    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = lab::listen();
     let url = format!("http://{}/", server.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = server.accept().await {
@@ -206,7 +205,7 @@ async fn node_with_long_results(max_bytes: usize, rejection: &'static str) -> No
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_tool_result_that_is_too_long_for_the_model_is_shortened() {
     let node = node_with_long_results(20_000, "exceeds the available context size").await;
     let (status, body) = node.run(json!({"query": "hi"})).await;
@@ -234,7 +233,7 @@ async fn a_tool_result_that_is_too_long_for_the_model_is_shortened() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_tool_result_is_not_shortened_without_end_or_cause() {
     for (rejection, requests) in [("too long", 8), ("", 4), ("no such model", 2)] {
         let node = node_with_long_results(600, rejection).await;
@@ -247,7 +246,7 @@ async fn a_tool_result_is_not_shortened_without_end_or_cause() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn parameters_for_tools_are_sent_only_with_tools() {
     let parameters = "parameters: {parallel_tool_calls: false, seed: 7}";
     let spec = TOOL.replace("model: m", &format!("model: m, {parameters}"));
@@ -267,7 +266,7 @@ async fn parameters_for_tools_are_sent_only_with_tools() {
     assert_eq!(requests[1]["seed"], 7);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn empty_fields_of_a_message_are_not_sent_back() {
     let node = Node::new(MODEL, |_| {
         message(
@@ -284,7 +283,7 @@ async fn empty_fields_of_a_message_are_not_sent_back() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_that_ignores_tool_choice_answers_without_tools() {
     let spec = format!("{TOOL}\n  orchestration: {{pattern: plan_and_execute, max_iterations: 2}}");
     let node = Node::new(&spec, |request| match request["tools"] {
@@ -307,7 +306,7 @@ async fn a_model_that_ignores_tool_choice_answers_without_tools() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_without_text_says_why() {
     let refusal = json!({"role": "assistant", "content": null, "refusal": "I will not."});
     let thoughts = json!({"role": "assistant", "content": null, "reasoning_content": "Hm"});
@@ -346,7 +345,7 @@ async fn an_answer_without_text_says_why() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_can_limit_the_history_that_its_model_gets() {
     let spec = format!("{MODEL}\n  orchestration: {{history_bytes: 1000}}");
     let node = Node::new(&spec, |_| {
@@ -365,7 +364,7 @@ async fn an_agent_can_limit_the_history_that_its_model_gets() {
     assert!((1_000..1_500).contains(&longest), "{longest}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_tool_arguments_are_sent_back_as_an_empty_object() {
     let node = Node::new(TOOL, |request| match has_tool_results(request) {
         true => message(&json!({"role": "assistant", "content": "Noon."})),
@@ -383,7 +382,7 @@ async fn invalid_tool_arguments_are_sent_back_as_an_empty_object() {
     assert!(result.ends_with("{\"zone\": \"Eur"), "{result}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn streamed_tool_calls_with_the_same_index_are_separated_by_id() {
     let part = |id: Option<&str>, arguments: &str| {
         let name = id.map(|_| "datetime_now");
@@ -412,7 +411,7 @@ async fn streamed_tool_calls_with_the_same_index_are_separated_by_id() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_fields_of_a_streamed_message_are_sent_back() {
     let signature = json!({"google": {"thought_signature": "abc"}});
     let deltas = [
@@ -437,7 +436,7 @@ async fn unknown_fields_of_a_streamed_message_are_sent_back() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_has_the_form_that_the_client_prescribes() {
     let form = json!({"type": "json_schema", "json_schema": {"name": "time", "schema": {"type": "object"}}});
     for (spec, accepts_tools, requests) in [(MODEL, true, 1), (TOOL, true, 3), (TOOL, false, 4)] {
@@ -474,7 +473,7 @@ async fn an_answer_has_the_form_that_the_client_prescribes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_form_that_the_model_does_not_support_is_a_bad_request() {
     let node = Node::new(MODEL, |_| error(400, "this type is unavailable now")).await;
     let form = json!({"type": "json_object"});
@@ -509,7 +508,7 @@ fn demanding(request: &Value) -> Response {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_continues_with_a_server_that_demands_or_rejects_thoughts() {
     let turn = Arc::new(AtomicUsize::new(0));
     let present = Arc::clone(&turn);
@@ -529,7 +528,7 @@ async fn a_session_continues_with_a_server_that_demands_or_rejects_thoughts() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_plan_comes_back_with_its_thoughts() {
     let spec = format!("{MODEL}\n  orchestration: {{pattern: plan_and_execute}}");
     let node = Node::new(&spec, demanding).await;
@@ -542,7 +541,7 @@ async fn a_plan_comes_back_with_its_thoughts() {
     assert_eq!(thoughts, [vec![], vec!["Hm"], vec!["Hm"], vec!["Hm", "Hm"]]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_thoughts_do_not_push_out_the_conversation() {
     let node = Node::new(MODEL, |request| {
         let signed =
@@ -569,7 +568,7 @@ async fn long_thoughts_do_not_push_out_the_conversation() {
     assert!(last.to_string().len() < 10_000, "{last}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_without_an_end_is_a_failure() {
     let deltas = [json!({"content": "half an ans"})];
     for (end, is_complete) in [
@@ -598,7 +597,7 @@ async fn a_stream_without_an_end_is_a_failure() {
 
 /// An agent server that compresses its responses: always, or unless the request accepts only `identity`.
 async fn compressing_server(always: bool) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -618,7 +617,7 @@ async fn compressing_server(always: bool) -> String {
     format!("http: {{url: \"http://{address}/run\"}}")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_server_must_not_compress_its_responses() {
     let no_model = |_: &Value| unreachable!("the agent has no model");
     let node = Node::new(&compressing_server(false).await, no_model).await;

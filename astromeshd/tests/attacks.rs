@@ -6,7 +6,8 @@
 #![allow(clippy::print_stderr, reason = "prints measurements with --nocapture")]
 
 use lab::{
-    DaemonProcess, PATIENCE, all_alive, free_port, memory_bytes, spec, wait_for_members, within,
+    DaemonProcess, PATIENCE, all_alive, eventually, free_port, memory_bytes, spec,
+    wait_for_members, within,
 };
 use maia::Url;
 use serde_json::json;
@@ -293,7 +294,7 @@ async fn a_thousand_forged_ids_with_one_address_cause_few_requests_to_it() {
             200
         );
     }
-    within(PATIENCE, "the victim gets a request", async || {
+    eventually("the victim gets a request", async || {
         requests.load(Ordering::Relaxed) > 0
     })
     .await;
@@ -342,7 +343,7 @@ async fn slow_bodies_do_not_interrupt_gossip() {
             200
         );
     }
-    within(PATIENCE, "100 requests time out", async || {
+    eventually("100 requests time out", async || {
         let counts = nodes[0].requests().await.turned_away;
         counts
             .get("body_timeout")
@@ -417,14 +418,10 @@ async fn a_flood_of_connections_disconnects_no_member() {
         async || all_alive(&nodes).await,
     )
     .await;
-    within(
-        PATIENCE,
-        "more than 100 connections are closed",
-        async || {
-            let counts = nodes[0].requests().await.turned_away;
-            counts.get("connections").is_some_and(|count| *count > 100)
-        },
-    )
+    eventually("more than 100 connections are closed", async || {
+        let counts = nodes[0].requests().await.turned_away;
+        counts.get("connections").is_some_and(|count| *count > 100)
+    })
     .await;
     flood.abort();
     wait_for_members(&nodes).await;

@@ -6,15 +6,14 @@ mod servers;
 
 use crate::support::mock_server::{MockServer, reply, reply_json, text_response};
 use crate::support::{
-    PATIENCE, QUICK, client, eventually, folder_with_agent, kill_and_wait, post_with,
-    settings_with, wait_for_members,
+    QUICK, client, eventually, folder_with_agent, kill_and_wait, post_with, settings_with,
+    wait_for_members,
 };
 use astromesh_core::http::{Answer, empty, full};
 use astromesh_core::settings::Settings;
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request};
-use lab::within;
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -110,7 +109,7 @@ impl Mesh {
     async fn respond_in_background(&self, node: &Daemon, body: &str) -> Value {
         let begun = post_with(&node.url(), "/v1/responses", body, self.headers("ana")).await;
         let (path, mut response) = (format!("/v1/responses/{}", id_in(&begun)), Value::Null);
-        within(PATIENCE, "the response is completed", async || {
+        eventually("the response is completed", async || {
             response = self
                 .call("ana", node, Method::GET, &path)
                 .await
@@ -125,7 +124,7 @@ impl Mesh {
     async fn wait_until_completed(&self, name: &str, node: &Daemon, batch: &str) -> Value {
         let path = format!("/v1/batches/{batch}");
         let mut state = Value::Null;
-        within(PATIENCE, "the batch is completed", async || {
+        eventually("the batch is completed", async || {
             let answer = self.call(name, node, Method::GET, &path).await;
             state = answer.json().unwrap_or_default();
             state["status"] == "completed"
@@ -183,7 +182,7 @@ fn results_file(home: &TempDir, name: &str, batch: &str) -> PathBuf {
         .join(format!("node-{name}/batches/{id}/results"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_is_completed_although_its_node_is_killed() {
     // One request gets no answer before the kill, so the batch is not finished then, however fast the machine is.
     let is_killed = Arc::new(AtomicBool::new(false));
@@ -223,7 +222,7 @@ async fn a_batch_is_completed_although_its_node_is_killed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_list_belongs_to_its_client_and_is_deleted_everywhere() {
     let mesh = Mesh::new(MockServer::new(|_, _| text_response("yes")).await);
     let homes = [(); 2].map(|()| TempDir::new().unwrap());
@@ -268,7 +267,7 @@ async fn a_list_belongs_to_its_client_and_is_deleted_everywhere() {
             .status,
         200
     );
-    within(PATIENCE, "the other node has deleted it", async || {
+    eventually("the other node has deleted it", async || {
         mesh.call("ana", &pi, Method::GET, &places[0]).await.status == 404
     })
     .await;
@@ -277,7 +276,7 @@ async fn a_list_belongs_to_its_client_and_is_deleted_everywhere() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_busy_server_delays_a_line_and_a_wrong_request_fails() {
     let model = MockServer::new(
         |request, earlier| match request.json()["messages"][0]["content"] {
@@ -301,7 +300,7 @@ async fn a_busy_server_delays_a_line_and_a_wrong_request_fails() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn people_see_how_far_a_list_is_and_whose_it_is() {
     // The last prompt gets no answer.
     let model = MockServer::new(
@@ -316,7 +315,7 @@ async fn people_see_how_far_a_list_is_and_whose_it_is() {
     mesh.hand_in("ana", &node, 5).await;
     let expected = json!([{"client": "ana", "total": 5, "completed": 4, "failed": 0}]);
     let path = "/v1/system/status";
-    within(PATIENCE, "four of five are done", async || {
+    eventually("four of five are done", async || {
         let status = mesh.call("ana", &node, Method::GET, path).await;
         status.json::<Value>().unwrap()["batches"] == expected
     })
@@ -334,7 +333,7 @@ async fn people_see_how_far_a_list_is_and_whose_it_is() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_response_in_the_background_is_there_on_any_node() {
     let model = MockServer::new(|request, _| {
         assert!(!request.body.contains("background"), "{}", request.body);
@@ -353,7 +352,7 @@ async fn a_response_in_the_background_is_there_on_any_node() {
     assert_eq!(begun.status, 200, "{}", begun.detail());
     let begun: Value = begun.json().unwrap();
     let path = format!("/v1/responses/{}", begun["id"].as_str().unwrap());
-    within(PATIENCE, "the response is completed", async || {
+    eventually("the response is completed", async || {
         let answer = mesh.call("ana", &pi, Method::GET, &path).await;
         let response: Value = answer.json().unwrap();
         assert_eq!(response["id"], begun["id"]);
@@ -370,7 +369,7 @@ async fn a_response_in_the_background_is_there_on_any_node() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_that_broke_is_read_on_at_any_node() {
     let events = [
         json!({"type": "response.created", "response": {"id": "x", "status": "in_progress"}, "sequence_number": 0}),
@@ -409,7 +408,7 @@ async fn a_stream_that_broke_is_read_on_at_any_node() {
     pi.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_in_the_background_goes_on_although_its_node_is_killed() {
     // The first answer never comes.
     let model = MockServer::new(|_, before| {
@@ -429,14 +428,14 @@ async fn a_run_in_the_background_goes_on_although_its_node_is_killed() {
     let begun = post_with(&desk.url(), path, &body.to_string(), mesh.headers("ana")).await;
     let begun: Value = begun.json().unwrap();
     assert_eq!(begun["status"], "in_progress", "{begun}");
-    within(PATIENCE, "the model is asked", async || {
+    eventually("the model is asked", async || {
         !mesh.model.requests().is_empty()
     })
     .await;
     kill_and_wait(desk).await;
 
     let place = format!("/v1/runs/{}", begun["id"].as_str().unwrap());
-    within(PATIENCE, "the run is completed", async || {
+    eventually("the run is completed", async || {
         let run = mesh.call("ana", &pi, Method::GET, &place).await;
         let run: Value = run.json().unwrap();
         assert_ne!(run["status"], "failed", "{run}");

@@ -5,9 +5,10 @@ use crate::support::{QUICK, eventually, get, member, post};
 use astromesh_core::api::SystemStatus;
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
+use lab::ok_if;
 use serde_json::{Value, json};
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -53,15 +54,11 @@ async fn counter(daemon: &Daemon, name: &str) -> u64 {
 
 /// Waits until a mesh counter has the right value. The node updates the counters within one gossip interval.
 async fn wait_for_counter(daemon: &Daemon, name: &str, is_right: impl Fn(u64) -> bool) {
-    let deadline = Instant::now() + support::PATIENCE;
-    loop {
+    eventually(name, async || {
         let now = counter(daemon, name).await;
-        if is_right(now) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{name} is {now}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        ok_if(is_right(now), now)
+    })
+    .await;
 }
 
 /// The number of unverified members.
@@ -75,7 +72,7 @@ fn unverified(daemon: &Daemon) -> usize {
 
 /// Sends these bytes on a new connection. Returns everything that the node sends until it closes the connection.
 async fn send_raw(daemon: &Daemon, bytes: &[u8]) -> String {
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     drop(stream.write_all(bytes).await);
     let mut answer = Vec::new();
     let read = tokio::time::timeout(support::PATIENCE, stream.read_to_end(&mut answer));
@@ -92,7 +89,7 @@ fn status_and_detail(answer: &str) -> (String, String) {
     (status, body["detail"].as_str().unwrap_or("").to_owned())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_field_one_byte_too_long_is_rejected_with_its_name() {
     let daemon = member("ana", &[], "").await;
     let url = |bytes: usize| {
@@ -130,7 +127,7 @@ async fn a_field_one_byte_too_long_is_rejected_with_its_name() {
     assert_eq!(counted, rejected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_record_one_byte_too_long_is_rejected_and_counted() {
     let daemon = limited("record_bytes: 1000").await;
     let with_agents = |bytes: usize| {
@@ -163,7 +160,7 @@ async fn a_record_one_byte_too_long_is_rejected_and_counted() {
     panic!("no record was rejected; length of the longest accepted name: {longest:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_own_record_is_too_long_does_not_start() {
     let start = async |bytes: usize| {
         let spec = format!("mesh: {{enabled: true}}\nlimits: {{record_bytes: {bytes}}}");
@@ -174,7 +171,7 @@ async fn a_node_whose_own_record_is_too_long_does_not_start() {
     assert!(start(8_192).await.is_ok());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_body_one_byte_too_long_is_rejected_and_counted() {
     let daemon = limited("body_bytes: 2000, gossip_body_bytes: 3000").await;
     for (path, limit, max_bytes) in [
@@ -206,7 +203,7 @@ async fn a_body_one_byte_too_long_is_rejected_and_counted() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn headers_over_the_limit_are_rejected_and_counted() {
     let daemon = limited("headers: 10, header_bytes: 8192").await;
     let fields = |count: usize| {
@@ -242,7 +239,7 @@ async fn headers_over_the_limit_are_rejected_and_counted() {
 }
 
 /// Both requests use one connection. The first one gets 404, the second one 400.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_request_does_not_affect_the_answer_before_it() {
     let daemon = member("ana", &[], "").await;
     let answer = send_raw(
@@ -255,7 +252,7 @@ async fn an_invalid_request_does_not_affect_the_answer_before_it() {
     assert!(answer.contains("HTTP/1.1 400"), "{answer}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_timeout_is_counted_under_its_name() {
     let daemon = limited(
         "first_byte_timeout: 200ms, headers_timeout: 200ms, body_timeout: 200ms, idle_timeout: 1s",
@@ -279,7 +276,7 @@ async fn every_timeout_is_counted_under_its_name() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_with_a_body_over_the_limit_is_rejected_and_counted() {
     let daemon = member("ana", &[], "").await;
     let head = format!(
@@ -300,7 +297,7 @@ async fn send_at_once(
 ) -> Vec<String> {
     let mut streams = Vec::new();
     for _ in 0..count {
-        let stream = TcpStream::connect(daemon.address()).await.unwrap();
+        let stream = lab::connect(daemon.address()).await;
         streams.push(stream.into_std().unwrap());
     }
     // The daemon runs in this thread, so it cannot read a request before all of them are written.
@@ -323,7 +320,7 @@ async fn send_at_once(
     answers
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gossip_over_the_limit_is_rejected_with_retry_after() {
     for (path, body) in [
         ("/v1/mesh/gossip", r#"{"nodes":[]}"#.to_owned()),
@@ -334,18 +331,11 @@ async fn gossip_over_the_limit_is_rejected_with_retry_after() {
         ("/v1/mesh/join", record("name", json!("eve")).to_string()),
     ] {
         let daemon = limited("concurrent_gossip: 2").await;
-        let mut rejected = Vec::new();
-        let deadline = Instant::now() + support::PATIENCE;
-        // The mesh thread can be so fast that it never has three requests in progress. The test then tries again.
-        while rejected.is_empty() {
-            assert!(Instant::now() < deadline, "{path}: no request was rejected");
-            let answers = send_at_once(&daemon, 20, path, |_| body.clone()).await;
-            let accepted;
-            (accepted, rejected) = answers
-                .into_iter()
-                .partition(|answer| answer.starts_with("HTTP/1.1 200"));
-            assert!(accepted.len() >= 2, "{path}");
-        }
+        let answers = send_at_once(&daemon, 20, path, |_| body.clone()).await;
+        let (accepted, rejected): (Vec<_>, Vec<_>) = answers
+            .into_iter()
+            .partition(|answer| answer.starts_with("HTTP/1.1 200"));
+        assert!(accepted.len() >= 2 && !rejected.is_empty(), "{path}");
         for answer in &rejected {
             assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
             assert!(answer.contains("retry-after: 1\r\n"), "{answer}");
@@ -356,7 +346,7 @@ async fn gossip_over_the_limit_is_rejected_with_retry_after() {
 }
 
 /// 300 nodes join at once.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_of_many_simultaneous_joins_gets_200_or_503() {
     let daemon = limited("new_ids_burst: 100").await;
     let answers = send_at_once(&daemon, 300, "/v1/mesh/join", |n| {
@@ -380,7 +370,7 @@ async fn each_of_many_simultaneous_joins_gets_200_or_503() {
 }
 
 /// A node retries if the seed rejects its join request. Gossip then spreads the member list.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_join_a_busy_seed_become_one_mesh() {
     const JOINERS: usize = 20;
     let seed = support::start_node(
@@ -403,13 +393,13 @@ async fn nodes_that_join_a_busy_seed_become_one_mesh() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_uploads_block_no_request_and_their_memory_is_limited() {
     let daemon =
         limited("concurrent_gossip: 2, all_bodies_bytes: 100000, gossip_body_bytes: 60000").await;
     let mut held = Vec::new();
     for path in ["gossip", "reconcile", "join", "exchange"].repeat(10) {
-        let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+        let mut stream = lab::connect(daemon.address()).await;
         let head = format!(
             "POST /v1/mesh/{path} HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 40000\r\n\r\n"
         );
@@ -420,6 +410,7 @@ async fn slow_uploads_block_no_request_and_their_memory_is_limited() {
         assert!(interim.starts_with(b"HTTP/1.1 100 "));
         stream.write_all(&[b' '; 30_000]).await.unwrap();
         held.push(stream);
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
     // An upload that has just begun is not slow.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -441,16 +432,16 @@ async fn slow_uploads_block_no_request_and_their_memory_is_limited() {
     assert!(rejections(&daemon, "all_bodies_bytes").await >= 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_over_the_limit_replaces_one_without_requests() {
     let daemon = limited("connections: 3").await;
-    let mut used = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut used = lab::connect(daemon.address()).await;
     let call = b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n";
     used.write_all(call).await.unwrap();
     let mut answer = [0; 4_096];
     let _ = used.read(&mut answer).await.unwrap();
-    let mut unused = TcpStream::connect(daemon.address()).await.unwrap();
-    let _other = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut unused = lab::connect(daemon.address()).await;
+    let _other = lab::connect(daemon.address()).await;
     // This request uses a fourth connection, and it is answered.
     assert_eq!(rejections(&daemon, "connections").await, 1);
     let closed = tokio::time::timeout(Duration::from_secs(2), unused.read(&mut answer)).await;
@@ -464,7 +455,7 @@ async fn a_connection_over_the_limit_replaces_one_without_requests() {
 }
 
 /// New ids from unknown senders have a rate limit, and can fill only half of the member list.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_id_over_the_limit_is_rejected_and_counted() {
     let start = async |limits: &str| {
         let spec = format!("mesh: {{enabled: true}}\nlimits: {{{limits}}}");

@@ -1,20 +1,20 @@
 //! Messages to channels: signatures, sessions, agents on other nodes, and callbacks.
 
-use crate::support;
 use crate::support::mock_server::{MockServer, reply, reply_json, text_response};
 use crate::support::{
     QUICK, client, eventually, folder_with_agent, get, member, node_that_ran, post, post_with,
     settings_with, wait_for_members,
 };
 use astromesh_core::api::{ChannelAnswer, RunAnswer, SystemStatus};
+use astromesh_core::clock;
 use astromesh_core::http::{Answer, full};
 use astromeshd::Daemon;
 use http_body_util::BodyExt;
 use hyper::{HeaderMap, Method, Response};
+use lab::ok_if;
 use ring::hmac;
 use serde_json::{Value, json};
 use std::sync::Mutex;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
@@ -28,10 +28,7 @@ async fn node(channels: &str, spec: &str) -> Daemon {
 }
 
 fn now() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap()
-        .as_secs()
+    clock::unix_time().as_secs()
 }
 
 fn signature(secret: &str, message: &str) -> String {
@@ -83,7 +80,7 @@ async fn rejected_signatures(node: &Daemon) -> u64 {
         .unwrap_or_default()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_signed_message_is_answered() {
     let node = node("chat: {agent: echo, secret_env: CHAT_SECRET}", "").await;
     let answer = send(&node, "chat", r#"{"query":"hi","session_id":"s"}"#).await;
@@ -94,7 +91,7 @@ async fn a_signed_message_is_answered() {
     assert_eq!(rejected_signatures(&node).await, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_without_a_valid_signature_gets_401_and_is_counted() {
     let node = node(
         "chat: {agent: echo, secret_env: CHAT_SECRET, tolerance: 60}",
@@ -188,7 +185,7 @@ async fn a_message_without_a_valid_signature_gets_401_and_is_counted() {
     assert_eq!(answer.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_channel_can_accept_signatures_of_the_body_alone() {
     let node = node("hub: {agent: echo, secret_env: CHAT_SECRET, signed: body, query: /comment/body, session: /issue, context: ''}", "").await;
     let body = r#"{"comment":{"body":"hi"},"issue":42}"#;
@@ -208,7 +205,7 @@ async fn a_channel_can_accept_signatures_of_the_body_alone() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_answer_to_an_invalid_message_names_the_error() {
     let node = node(
         "chat: {agent: echo, secret_env: CHAT_SECRET}, lost: {agent: nobody, secret_env: CHAT_SECRET}",
@@ -265,7 +262,7 @@ async fn the_answer_to_an_invalid_message_names_the_error() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_on_another_node_answers_a_channel() {
     let folder = TempDir::new().unwrap();
     let spec = format!(
@@ -317,7 +314,7 @@ fn answer_and_session(answer: &Answer) -> (String, String) {
     (run.answer, run.session_id)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn channels_and_other_clients_do_not_share_sessions() {
     let model = MockServer::new(|request, _| {
         let body = request.json();
@@ -381,7 +378,7 @@ async fn channels_and_other_clients_do_not_share_sessions() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_server_gets_different_session_ids_from_channels_and_clients() {
     let server = MockServer::new(|request, before| match request.method {
         // Some servers return the session id, others do not.
@@ -421,7 +418,7 @@ fn callback_to(place: &MockServer) -> String {
     )
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_signed_answer_is_sent_to_the_callback_until_it_is_accepted() {
     let place =
         MockServer::new(|_, before| reply(if before < 2 { 500 } else { 204 }, "text/plain", ""))
@@ -449,21 +446,17 @@ async fn a_signed_answer_is_sent_to_the_callback_until_it_is_accepted() {
 
 /// Waits until this counter is 1.
 async fn wait_until_counted(node: &Daemon, name: &str) {
-    let deadline = std::time::Instant::now() + support::PATIENCE;
-    loop {
+    eventually(name, async || {
         let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
-        if status.requests.total.get(name) == Some(&1) {
-            return;
-        }
-        assert!(
-            std::time::Instant::now() < deadline,
-            "{name} was not counted"
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        ok_if(
+            status.requests.total.get(name) == Some(&1),
+            status.requests.total,
+        )
+    })
+    .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_callback_that_is_not_allowed_or_returns_400_fails_without_retry() {
     let place = MockServer::new(|_, _| reply(400, "text/plain", "no")).await;
     let node = node(&callback_to(&place), "").await;
@@ -494,7 +487,7 @@ async fn a_callback_that_is_not_allowed_or_returns_400_fails_without_retry() {
     eventually("the answer is delivered", || place.requests().len() == 2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_callback_receives_the_error_of_a_failed_run() {
     let place = MockServer::new(|_, _| reply(200, "text/plain", "")).await;
     let channel = callback_to(&place).replace("agent: echo", "agent: nobody");
@@ -506,7 +499,7 @@ async fn the_callback_receives_the_error_of_a_failed_run() {
     assert!(answer.body["detail"].as_str().unwrap().contains("nobody"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn callbacks_are_limited_and_finish_before_shutdown() {
     let place = MockServer::new(|_, before| {
         if before == 0 {
@@ -558,7 +551,7 @@ fn signed_by_slack(secret: &str, body: &Value) -> [(&'static str, String); 2] {
     ]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slack_can_check_the_address_and_each_message_runs_once() {
     let place = MockServer::new(|_, _| reply(200, "text/plain", "")).await;
     let node = service_node("slack", &TempDir::new().unwrap(), "echo", &place).await;
@@ -598,7 +591,7 @@ async fn slack_can_check_the_address_and_each_message_runs_once() {
 }
 
 /// GitHub sends an event again if a person asks for it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_event_without_an_answer_runs_the_agent_again() {
     let (crash, crashed) = oneshot::channel::<()>();
     let crashed = Mutex::new(Some(crashed));
@@ -641,14 +634,12 @@ async fn an_event_without_an_answer_runs_the_agent_again() {
     // It is still running.
     send().await;
     drop(crash);
-    let sent_again = async {
-        while runs() < 3 {
-            send().await;
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let sent_again = tokio::time::timeout(support::PATIENCE, sent_again).await;
-    sent_again.expect("it runs after a failed run, and after a lost answer");
+    let what = "it runs after a failed run, and after a lost answer";
+    eventually(what, async || {
+        send().await;
+        runs() >= 3
+    })
+    .await;
     eventually("the answer is delivered", || place.requests().len() == 3).await;
     send().await;
     node.stop().await;
@@ -660,7 +651,7 @@ async fn an_event_without_an_answer_runs_the_agent_again() {
     assert_eq!(runs(), 3, "an answered event runs no agent");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn whatsapp_can_check_the_address() {
     let place = MockServer::new(|_, _| reply(200, "text/plain", "")).await;
     let node = service_node("whatsapp", &TempDir::new().unwrap(), "echo", &place).await;

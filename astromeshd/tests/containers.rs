@@ -7,14 +7,12 @@ use astromesh_core::mesh_summary::problems;
 use hyper::Request;
 use lab::{DaemonProcess, wrap};
 use maia::key::Key;
-use std::net::TcpListener;
 use std::process::Command;
 use tempfile::TempDir;
 
 /// Starts a node on a free port, with further sections of `spec`.
 async fn start(command: Command, sections: &str) -> DaemonProcess {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
-    let port = address.unwrap().port();
+    let port = lab::free_address().port();
     let spec = format!("  api: {{host: 127.0.0.1, port: {port}}}\n  {sections}\n");
     DaemonProcess::start(command, "pod", &format!("http://127.0.0.1:{port}"), &spec).await
 }

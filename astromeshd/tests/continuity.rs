@@ -17,8 +17,7 @@ use astromeshd::Daemon;
 use http_body_util::BodyExt;
 use hyper::Response;
 use serde_json::{Value, json};
-use std::time::Instant;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 const CHAT: &str = "/v1/chat/completions";
 
@@ -167,7 +166,7 @@ async fn two_servers(then: &Step) -> [Mock; 2] {
     servers
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_server_finishes_the_sentence() {
     let error = part("data: {\"error\":{\"code\":500,\"message\":\"out of memory\"}}\n\n");
     for then in [Step::Cut, end(), error] {
@@ -199,7 +198,7 @@ async fn another_server_finishes_the_sentence() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_only_server_continues_when_it_is_back() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(beginning(Step::Cut));
@@ -217,7 +216,7 @@ async fn the_only_server_continues_when_it_is_back() {
     assert_eq!(got.text, "One two three");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_cannot_go_on_ends_with_the_reason() {
     let call = json!({"tool_calls": [{"index": 0, "id": "c", "function": {"name": "pay", "arguments": "{\"am"}}]});
     let sound = json!({"audio": {"id": "a", "data": "UklGR"}});
@@ -252,7 +251,7 @@ async fn what_cannot_go_on_ends_with_the_reason() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_long_picture_is_not_held() {
     let servers = [Mock::with(&["m"]).await, Mock::with(&["m"]).await];
     let (start, half) = (
@@ -282,7 +281,7 @@ async fn a_long_picture_is_not_held() {
     assert!(second.requests().is_empty(), "it is not begun anew");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_breaks_its_servers_breaks_at_most_two() {
     let mut servers = Vec::new();
     for _ in 0..4 {
@@ -311,7 +310,7 @@ async fn an_answer_that_breaks_its_servers_breaks_at_most_two() {
     assert_eq!(servers.iter().filter(has_it).count(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn other_answers_pass_unread() {
     let server = Mock::with(&["m"]).await;
     let node = node(&[provider("a", &server)], &[]).await;
@@ -337,7 +336,7 @@ async fn other_answers_pass_unread() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_begins_anew_is_not_appended() {
     let servers = [Mock::with(&["m"]).await, Mock::with(&["m"]).await];
     let sentence = "The first sentence of the answer is long enough. ";
@@ -361,7 +360,7 @@ async fn an_answer_that_begins_anew_is_not_appended() {
 }
 
 /// The template of an imported model closes the text so far. The server would begin a second answer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_ollama_server_does_not_begin_anew_with_tools() {
     let servers = two_servers(&Step::Cut).await;
     let ollama = |name, mock: &Mock| {
@@ -384,7 +383,7 @@ async fn an_ollama_server_does_not_begin_anew_with_tools() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_without_a_sign_of_life_is_replaced() {
     let servers = two_servers(&Step::Hang).await;
     let node = node(
@@ -404,7 +403,7 @@ async fn a_server_without_a_sign_of_life_is_replaced() {
     assert_eq!(got.text, "One two three", "after {:?}", start.elapsed());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sentence_outlives_its_node() {
     let servers = two_servers(&Step::Hang).await;
     let gateway = member("gateway", &[], "api: true").await;
@@ -438,7 +437,7 @@ async fn a_sentence_outlives_its_node() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_only_node_continues_when_it_is_back() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(beginning(Step::Hang));
@@ -459,7 +458,7 @@ async fn the_only_node_continues_when_it_is_back() {
     assert!(got.is_complete, "{got:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_answer_is_a_problem_of_the_mesh() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(beginning(Step::Cut));
@@ -482,7 +481,7 @@ async fn a_lost_answer_is_a_problem_of_the_mesh() {
     assert!(problems.iter().any(|it| is_named(&it.text)), "{problems:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_first_description_says_what_a_server_continues() {
     let server = Mock::with(&[]).await;
     let list = r#"{"data":[{"id":"m","owned_by":"llamacpp"}]}"#;
@@ -502,7 +501,7 @@ async fn the_first_description_says_what_a_server_continues() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_streamed_run_outlives_its_node() {
     let servers = two_servers(&Step::Hang).await;
     let gateway = member("gateway", &[], "agents: false, inference: false").await;

@@ -18,7 +18,7 @@ use astromesh_router::SERVERS_PATH;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
-use lab::{DaemonProcess, PATIENCE, VirtualNetwork, free_port, spec, within};
+use lab::{DaemonProcess, VirtualNetwork, free_port, spec};
 use maia::Url;
 use maia::key::{Key, Keys, Scope};
 use maia::wire::NODE_ID_HEADER;
@@ -26,7 +26,6 @@ use serde_json::{Value, json};
 use std::process::Command;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 use tempfile::TempDir;
 
 /// A gateway, and workers that host the agent `ana`.
@@ -71,20 +70,16 @@ impl Mesh {
             mesh.add(&format!("worker-{number}"), limits).await;
         }
         // Only then another one can go on with a run.
-        within(
-            PATIENCE,
-            "the gateway knows the agents of all workers",
-            async || {
-                let servers = get(&mesh.gateway, SERVERS_PATH).await;
-                if mesh.key.is_some() {
-                    // It is refused, and these tests need no list.
-                    return true;
-                }
-                let nodes = servers.json::<ServerList>().unwrap().nodes;
-                let has_agent = |node: &&NodeServers| node.agents.iter().any(|it| it.name == "ana");
-                nodes.iter().filter(has_agent).count() == limits.len()
-            },
-        )
+        eventually("the gateway knows the agents of all workers", async || {
+            let servers = get(&mesh.gateway, SERVERS_PATH).await;
+            if mesh.key.is_some() {
+                // It is refused, and these tests need no list.
+                return true;
+            }
+            let nodes = servers.json::<ServerList>().unwrap().nodes;
+            let has_agent = |node: &&NodeServers| node.agents.iter().any(|it| it.name == "ana");
+            nodes.iter().filter(has_agent).count() == limits.len()
+        })
         .await;
         mesh
     }
@@ -190,7 +185,7 @@ fn last(request: &ReceivedRequest) -> String {
     texts(request).pop().unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_conversation_goes_on_when_its_node_is_killed() {
     let mut mesh = Mesh::start(&["", "", ""]).await;
     let mut owner = String::new();
@@ -212,13 +207,13 @@ async fn a_conversation_goes_on_when_its_node_is_killed() {
     assert_eq!((lost, lost_later), (0, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_conversation_survives_crashes_one_after_the_other() {
     let mut mesh = Mesh::start(&["", "", "", "", ""]).await;
     mesh.ask("s", "1").await;
     for _ in 0..3 {
         let mut with_copy = Vec::new();
-        within(PATIENCE, "three nodes have the session", async || {
+        eventually("three nodes have the session", async || {
             with_copy.clear();
             for worker in &mesh.workers {
                 let status = get(worker, "/v1/system/status").await;
@@ -237,7 +232,7 @@ async fn a_conversation_survives_crashes_one_after_the_other() {
     assert_eq!(mesh.seen(), ["1", "2"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_a_key_only_its_holders_exchange_turns() {
     let mut mesh = Mesh::start_with(&["", ""], Some(Key::generate())).await;
     let (owner, _) = mesh.ask("s", "1").await;
@@ -249,7 +244,7 @@ async fn with_a_key_only_its_holders_exchange_turns() {
     assert_eq!(answer.status, 403, "{}", answer.detail());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn turns_that_two_nodes_run_at_once_are_in_one_order_everywhere() {
     let mesh = Mesh::start(&["", "", ""]).await;
     mesh.ask_at(0, "s", "first").await;
@@ -270,7 +265,7 @@ async fn turns_that_two_nodes_run_at_once_are_in_one_order_everywhere() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_without_copies_are_passed_over() {
     // Nodes of earlier releases answer 404, too.
     const NONE: &str = "session_copies: 0";
@@ -284,7 +279,7 @@ async fn nodes_without_copies_are_passed_over() {
     assert_eq!(mesh.seen(), ["4"], "its conversations stay on one node");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn conversations_survive_a_restart_of_all_nodes_one_by_one() {
     let mut mesh = Mesh::start(&["", "", ""]).await;
     for session in ["a", "b", "c", "d"] {
@@ -300,7 +295,7 @@ async fn conversations_survive_a_restart_of_all_nodes_one_by_one() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn conversations_are_there_after_all_nodes_were_off() {
     let model = MockServer::new(|_, _| text_response("yes")).await;
     let folder = folder_with_agent("ana", "model: {primary: {provider: p, model: m}}");
@@ -348,7 +343,7 @@ async fn conversations_are_there_after_all_nodes_were_off() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_members_may_exchange_turns() {
     let mesh = Mesh::start(&["", ""]).await;
     mesh.ask("s", "secret").await;
@@ -421,7 +416,7 @@ async fn turns_of_both_sides_of_a_partition_are_in_one_order() {
             .filter(|member| member.status == "dead")
             .count()
     };
-    within(PATIENCE, "the sides are apart", async || {
+    eventually("the sides are apart", async || {
         (
             lost(&nodes[0]).await,
             lost(&nodes[1]).await,
@@ -437,7 +432,7 @@ async fn turns_of_both_sides_of_a_partition_are_in_one_order() {
     lab::wait_for_members(&nodes).await;
     // A node is asked again as soon as a request to it has succeeded.
     let mut order = Vec::new();
-    within(PATIENCE, "the model sees all turns", async || {
+    eventually("the model sees all turns", async || {
         order = ask_process(&nodes[0], &model, "after").await;
         let mut turns = ["before", "a1", "b1", "a2", "b2"].iter();
         turns.all(|turn| order.iter().filter(|seen| seen == turn).count() == 1)
@@ -502,7 +497,7 @@ async fn kill_in_the_fourth_call(
     (owner, answer.await.unwrap())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_goes_on_with_the_call_that_its_killed_node_had_begun() {
     let (mut mesh, tools) = mesh_with_tools("idempotency_key: true").await;
     let (owner, answer) = kill_in_the_fourth_call(&mut mesh, &tools, false).await;
@@ -533,25 +528,19 @@ async fn a_run_goes_on_with_the_call_that_its_killed_node_had_begun() {
         "no answer of the model was paid twice"
     );
     // Only the conversation remains of the run.
-    let deadline = Instant::now() + PATIENCE;
     for worker in &mesh.workers {
         let kept = async || {
             let status = get(worker, "/v1/system/status").await;
             status.json::<SystemStatus>().unwrap().node.sessions.kept
         };
-        while kept().await != 1 {
-            assert!(
-                Instant::now() < deadline,
-                "the log of the run is never removed"
-            );
-        }
+        eventually("the log of the run is removed", async || kept().await == 1).await;
     }
 }
 
 /// Three results of this text are longer than a session may be.
 static LONG: LazyLock<String> = LazyLock::new(|| "\"".repeat(30_000));
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_that_has_read_much_goes_on_like_a_short_one() {
     for is_stream in [false, true] {
         let (mut mesh, tools) = mesh_with_results("idempotency_key: true", &LONG, "").await;
@@ -563,7 +552,7 @@ async fn a_run_that_has_read_much_goes_on_like_a_short_one() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_whose_log_was_too_long_says_so() {
     let limits = "all_sessions_bytes: 200000";
     for (agent, status, calls, reason) in [
@@ -582,7 +571,7 @@ async fn a_run_whose_log_was_too_long_says_so() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_whose_killed_node_may_have_acted_names_the_tool() {
     for (is_stream, status) in [(false, 502), (true, 200)] {
         let (mut mesh, tools) = mesh_with_tools("").await;
@@ -595,7 +584,7 @@ async fn a_run_whose_killed_node_may_have_acted_names_the_tool() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_streamed_run_goes_on_without_repeating_what_the_client_has() {
     let (mut mesh, tools) = mesh_with_tools("idempotency_key: true").await;
     let (owner, answer) = kill_in_the_fourth_call(&mut mesh, &tools, true).await;
@@ -623,7 +612,7 @@ async fn a_streamed_run_goes_on_without_repeating_what_the_client_has() {
     assert_eq!(tools.requests().len(), 6);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_several_calls_at_once_only_those_without_a_result_are_repeated() {
     // `look` reads and does not answer the first time. `pay` answers.
     let looked = AtomicBool::new(false);
@@ -652,10 +641,10 @@ async fn of_several_calls_at_once_only_those_without_a_result_are_repeated() {
         post_with(&gateway, "/v1/agents/ana/run", &body, HeaderMap::new()).await
     });
     // The beginning of the run, the answer of the model and the result of `pay`.
-    let deadline = Instant::now() + PATIENCE;
-    while mesh.updates().await < vec![0, 3, 3] {
-        assert!(Instant::now() < deadline, "the result is never logged");
-    }
+    eventually("the result is logged", async || {
+        mesh.updates().await >= vec![0, 3, 3]
+    })
+    .await;
     let owner = mesh.running();
     mesh.kill(&owner).await;
     let answer = answer.await.unwrap();

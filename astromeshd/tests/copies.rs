@@ -1,14 +1,14 @@
 //! Tests how models come to machines, with stand-ins for Ollama.
 
 use crate::support::{
-    QUICK, client, eventually, get, post, settings_with, start_node, wait_for_members,
+    QUICK, STEADY, client, eventually, get, post, settings_with, start_node, wait_for_members,
 };
 use astromesh_core::api::{PullProgress, ServerList};
 use astromesh_core::http::Answer;
 use astromesh_core::json_lines::JsonLines;
 use astromeshd::Daemon;
 use hyper::Method;
-use lab::{Ollama, OllamaLibrary, PATIENCE, within};
+use lab::{Ollama, OllamaLibrary};
 use maia::key::Key;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ impl Machine {
 
     async fn with(ollama: Ollama, name: &str, models: &str, key: &str, seeds: &[&Self]) -> Self {
         let (node, folder) = node(&ollama.url(), name, models, key, seeds).await;
-        within(PATIENCE, "the node knows its server", async || {
+        eventually("the node knows its server", async || {
             servers(&node).await.nodes[0].storage.is_some()
         })
         .await;
@@ -69,8 +69,9 @@ async fn node(
 ) -> (Daemon, TempDir) {
     let seeds: Vec<_> = seeds.iter().map(|it| it.node.url().to_string()).collect();
     let seeds = seeds.join(", ");
+    let times = if lab::is_paused() { QUICK } else { STEADY };
     let spec = format!(
-        "api: {{trust_local: true}}\nproviders: [{{name: ollama, type: ollama, base_url: '{url}'}}]\nmodels: {{{models}}}\nmesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}"
+        "api: {{trust_local: true}}\nproviders: [{{name: ollama, type: ollama, base_url: '{url}'}}]\nmodels: {{{models}}}\nmesh: {{enabled: true, {times}, seeds: [{seeds}]}}"
     );
     let folder = TempDir::new().unwrap();
     let settings = settings_with(&folder, name, &spec, &[("ASTROMESH_KEY", key)]);
@@ -105,7 +106,7 @@ fn library() -> OllamaLibrary {
     library
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_program_on_the_machine_pulls_as_from_ollama() {
     let machine = Machine::start("alone", &library(), "", "", &[]).await;
     let seen = machine.pull(&json!({"model": "", "name": "fox"})).await;
@@ -135,7 +136,7 @@ async fn a_program_on_the_machine_pulls_as_from_ollama() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_never_gets_more_than_its_owner_permits() {
     let slow = OllamaLibrary::new(Duration::from_millis(200));
     slow.add("fox", &[MB, 100]);
@@ -157,7 +158,7 @@ async fn a_machine_never_gets_more_than_its_owner_permits() {
     assert_eq!(storage.limit_bytes, Some(3 * MB));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_mesh_takes_the_machine_with_the_most_room_that_is_permitted() {
     let (library, key) = (library(), Key::generate().expose());
     let desk = Machine::start("desk", &library, "disk: 4MB", &key, &[]).await;
@@ -199,7 +200,7 @@ async fn the_mesh_takes_the_machine_with_the_most_room_that_is_permitted() {
     assert!(refusal(&refused).0.contains("these have one: laptop"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_gets_one_model_at_a_time_and_none_for_a_client_that_is_gone() {
     let slow = OllamaLibrary::new(Duration::from_millis(50));
     slow.add("fox", &[100 * MB]);
@@ -231,7 +232,7 @@ async fn two_machines(library: &OllamaLibrary, models: &str) -> [Machine; 2] {
     let first = Machine::with(ollama, "desk", "", &key, &[]).await;
     let second = Machine::start("laptop", library, models, &key, &[&first]).await;
     wait_for_members(&[&first.node, &second.node]).await;
-    within(PATIENCE, "the other node knows the model", async || {
+    eventually("the other node knows the model", async || {
         let nodes = servers(&second.node).await.nodes;
         // The first list of a node that has just started may lack its storage, and such a node is no source of models.
         nodes[0].storage.is_some() && nodes[0].model_size("own").is_some()
@@ -240,7 +241,7 @@ async fn two_machines(library: &OllamaLibrary, models: &str) -> [Machine; 2] {
     [first, second]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_comes_from_a_machine_that_has_it() {
     let library = library();
     let [desk, laptop] = two_machines(&library, "disk: 4MB").await;
@@ -282,7 +283,7 @@ async fn a_model_comes_from_a_machine_that_has_it() {
     assert_eq!(laptop.ollama.models(), ["own:latest"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_copy_has_the_digest_of_the_model_whatever_registry_it_came_from() {
     let [desk, laptop] = two_machines(&library(), "").await;
     let model = "hf.co/ana/wolf:Q4_K_M";
@@ -292,7 +293,7 @@ async fn a_copy_has_the_digest_of_the_model_whatever_registry_it_came_from() {
     assert_eq!(laptop.ollama.digest(model), desk.ollama.digest(model));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_with_a_list_of_manifests_comes_from_a_machine_that_has_it() {
     let [desk, laptop] = two_machines(&library(), "").await;
     desk.ollama.push_lists();
@@ -306,7 +307,7 @@ async fn a_model_with_a_list_of_manifests_comes_from_a_machine_that_has_it() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_broken_transfer_goes_on_with_the_layer_that_was_broken() {
     let [_desk, laptop] = two_machines(&library(), "").await;
     laptop.ollama.fail_once_after(3 * MB, "input/output error");
@@ -324,7 +325,7 @@ async fn a_broken_transfer_goes_on_with_the_layer_that_was_broken() {
     assert_eq!(layers.count(), 4, "{calls:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_disk_is_not_filled_again() {
     let [_desk, laptop] = two_machines(&library(), "").await;
     laptop
@@ -337,13 +338,14 @@ async fn a_full_disk_is_not_filled_again() {
     assert!(!calls.contains(&"POST /api/pull".to_owned()), "{calls:?}");
 }
 
+// On the real clock: on a paused one, the transfer would take no time.
 #[tokio::test]
 async fn a_server_that_stops_during_a_transfer_keeps_no_name_of_it() {
     let [mut desk, laptop] = two_machines(&library(), "").await;
     desk.ollama.add("long", &[60 * MB]);
     // A request for an unknown model has the node look again.
     post(&desk.node, "/api/show", r#"{"model": "unknown"}"#).await;
-    within(PATIENCE, "the laptop knows the model", async || {
+    eventually("the laptop knows the model", async || {
         let nodes = servers(&laptop.node).await.nodes;
         nodes[0].model_size("long").is_some()
     })
@@ -366,7 +368,7 @@ async fn a_server_that_stops_during_a_transfer_keeps_no_name_of_it() {
     eventually("the name is removed", || !is_left(desk.ollama.models())).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn names_that_a_killed_node_has_left_behind_are_removed() {
     let ollama = Ollama::start(&library()).await;
     let left = format!("127.0.0.1:9/astromesh/{}", "0f".repeat(16));
@@ -382,13 +384,13 @@ async fn names_that_a_killed_node_has_left_behind_are_removed() {
     assert!(!String::from_utf8_lossy(&list.body).contains("astromesh/"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_machines_get_a_model_by_one_command_and_the_second_one_from_the_first() {
     let (library, key) = (library(), Key::generate().expose());
     let desk = Machine::start("desk", &library, "", &key, &[]).await;
     let tower = Machine::start("tower", &library, "disk: 6MB", &key, &[&desk]).await;
     wait_for_members(&[&desk.node, &tower.node]).await;
-    within(PATIENCE, "both nodes can be managed", async || {
+    eventually("both nodes can be managed", async || {
         let nodes = servers(&desk.node).await.nodes;
         nodes.len() == 2 && nodes.iter().all(|node| node.storage.is_some())
     })
@@ -430,23 +432,19 @@ async fn two_machines_get_a_model_by_one_command_and_the_second_one_from_the_fir
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_that_a_person_has_deleted_does_not_come_back_by_itself() {
     let (library, key) = (library(), Key::generate().expose());
     let desk = Machine::start("desk", &library, "disk: 9MB", &key, &[]).await;
     assert!(is_success(&desk.pull(&json!({"model": "fox"})).await));
     desk.ollama.delete("fox");
     let laptop = Machine::start("laptop", &library, "disk: 3MB", &key, &[&desk]).await;
-    within(
-        PATIENCE,
-        "the laptop knows the room of the desk",
-        async || {
-            // A request for an unknown model has the node look again.
-            post(&desk.node, "/api/show", r#"{"model": "unknown"}"#).await;
-            let nodes = servers(&laptop.node).await.nodes;
-            nodes[0].storage.is_some() && nodes[0].model_size("fox").is_none()
-        },
-    )
+    eventually("the laptop knows the room of the desk", async || {
+        // A request for an unknown model has the node look again.
+        post(&desk.node, "/api/show", r#"{"model": "unknown"}"#).await;
+        let nodes = servers(&laptop.node).await.nodes;
+        nodes[0].storage.is_some() && nodes[0].model_size("fox").is_none()
+    })
     .await;
     let seen = laptop.pull(&json!({"model": "fox"})).await;
     assert!(is_success(&seen), "{seen:?}");
@@ -458,6 +456,7 @@ async fn a_model_that_a_person_has_deleted_does_not_come_back_by_itself() {
     assert_eq!(desk.ollama.models(), ["fox:latest"]);
 }
 
+// On the real clock: the result depends on when the node last asked its server.
 #[tokio::test]
 async fn a_model_that_has_answered_is_known_to_be_in_memory() {
     let mut library = library();
@@ -493,7 +492,7 @@ async fn check_warm_copy(model: &str, path: &str, request: &Value) {
     machines.sort_by_key(|machine| machine.ollama.loaded().is_empty());
     let [with, without] = machines;
     assert!(with.ollama.loaded().len() == 1 && without.ollama.loaded().is_empty());
-    within(PATIENCE, "the other node knows it", async || {
+    eventually("the other node knows it", async || {
         let nodes = servers(&without.node).await.nodes;
         let servers = nodes.iter().flat_map(|node| &node.models);
         servers.map(|server| server.unloaded.len()).sum::<usize>() == 3
@@ -507,24 +506,24 @@ async fn check_warm_copy(model: &str, path: &str, request: &Value) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_machine_loads_a_model_before_somebody_asks() {
     let request = json!({"model": "own"});
     check_warm_copy("own", "/api/generate", &request).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_machine_loads_a_model_for_vectors_before_somebody_asks() {
     let request = json!({"model": "embedder", "input": "hello"});
     check_warm_copy("embedder", "/api/embed", &request).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_that_has_just_joined_can_be_named() {
     let (library, key) = (library(), Key::generate().expose());
     let desk = Machine::start("desk", &library, "", &key, &[]).await;
     let ollama = Ollama::start(&library).await;
-    let slow = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let slow = lab::listen();
     let url = format!("http://{}", slow.local_addr().unwrap());
     let target = ollama.url().replace("http://", "");
     let relay = tokio::spawn(async move {
@@ -532,7 +531,7 @@ async fn a_machine_that_has_just_joined_can_be_named() {
         sleep(Duration::from_secs(1)).await;
         loop {
             let mut client = slow.accept().await.unwrap().0;
-            let mut server = TcpStream::connect(&target).await.unwrap();
+            let mut server = lab::connect(&target).await;
             tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
         }
     });
@@ -561,12 +560,12 @@ async fn divert_pulls(listener: TcpListener, usual: SocketAddr, for_pulls: Socke
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pull_is_not_obeyed_by_another_machine_at_the_address() {
     let library = library();
     let desk = Machine::start("desk", &library, "", "", &[]).await;
     let other = Machine::start("other", &library, "disk: 1GB", "", &[&desk]).await;
-    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let relay = lab::listen();
     let ollama = Ollama::start(&library).await;
     let spec = format!(
         "providers: [{{name: ollama, type: ollama, base_url: '{}'}}]\nmesh: {{enabled: true, {QUICK}, seeds: [{}], advertise: 'http://{}'}}",
@@ -577,7 +576,7 @@ async fn a_pull_is_not_obeyed_by_another_machine_at_the_address() {
     let laptop = start_node("laptop", &spec).await;
     let relay = tokio::spawn(divert_pulls(relay, laptop.address(), other.node.address()));
     wait_for_members(&[&desk.node, &other.node, &laptop]).await;
-    within(PATIENCE, "desk knows all servers", async || {
+    eventually("desk knows all servers", async || {
         let nodes = servers(&desk.node).await.nodes;
         nodes.len() == 3 && nodes.iter().all(|node| node.storage.is_some())
     })
@@ -593,7 +592,7 @@ async fn a_pull_is_not_obeyed_by_another_machine_at_the_address() {
     relay.abort();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_lists_are_whole_when_a_server_starts_after_its_node() {
     let mut ollama = Ollama::start(&library()).await;
     ollama.add("own", &[MB]);
@@ -608,7 +607,7 @@ async fn the_lists_are_whole_when_a_server_starts_after_its_node() {
         models.find(|it| it["name"] == model)?["size"].as_u64()
     };
     // A list is used for a minute, which is longer than this waits.
-    within(PATIENCE, "the size is there", async || {
+    eventually("the size is there", async || {
         size("own:latest").await.is_some_and(|size| size > MB)
     })
     .await;
@@ -627,7 +626,7 @@ async fn change(node: &Daemon, method: Method, path: &str, body: &Value) -> Answ
         .unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn commands_of_ollama_work_through_the_mesh() {
     let (library, key) = (library(), Key::generate().expose());
     let ollama = Ollama::start(&library).await;
@@ -636,7 +635,7 @@ async fn commands_of_ollama_work_through_the_mesh() {
     let laptop = Machine::start("laptop", &library, "", &key, &[&desk]).await;
     wait_for_members(&[&desk.node, &laptop.node]).await;
     let has = |node, name: &'static str, copies| async move {
-        within(PATIENCE, "the node knows who has the model", async || {
+        eventually("the node knows who has the model", async || {
             let nodes = servers(node).await.nodes;
             nodes
                 .iter()
@@ -694,7 +693,7 @@ async fn commands_of_ollama_work_through_the_mesh() {
     assert_eq!(again.status, 404, "{}", again.detail());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_for_a_new_model_goes_to_the_server_beside_the_node() {
     const HELLO: &str =
         "/api/blobs/sha256:2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824";
@@ -709,7 +708,7 @@ async fn a_file_for_a_new_model_goes_to_the_server_beside_the_node() {
     assert_eq!(send(Method::POST, HELLO, b"hello").await, 201);
     assert_eq!(send(Method::HEAD, HELLO, b"").await, 200);
     // A program that makes the model again sends the file again, and reads the answer only if the connection does not break before.
-    let mut stream = TcpStream::connect(machine.node.address()).await.unwrap();
+    let mut stream = lab::connect(machine.node.address()).await;
     let length = 20 * MB;
     let head = format!("POST {HELLO} HTTP/1.1\r\nHost: box\r\nContent-Length: {length}\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();

@@ -1,13 +1,14 @@
-//! Tests meshes of real processes: crashes, suspended processes, partitions, shutdowns and normal operation.
-//! With `--nocapture` each test prints its measurements.
+//! Tests meshes of real processes: crashes, suspended processes, partitions and shutdowns. `membership/timing.rs` tests how soon the
+//! others notice these.
 
 use crate::mock;
 use crate::mock::{Mock, Step};
 use crate::program;
+use crate::support::QUICK;
 use astromesh_core::api::MeshStatus;
 use lab::{
-    DaemonProcess, PATIENCE, RequestLoad, VirtualNetwork, all_alive, final_leader, free_port,
-    is_one_mesh, member, one_leader, spec, throughout, wait_for_members, wall, within,
+    DaemonProcess, PATIENCE, RequestLoad, VirtualNetwork, all_alive, eventually, final_leader,
+    free_port, is_one_mesh, member, one_leader, spec, throughout, wait_for_members, wall, within,
 };
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -15,35 +16,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// Default gossip interval, in seconds.
-const DEFAULT_ROUND: f64 = 2.0;
-
-/// Mesh settings with timeouts ten times shorter than the defaults.
-const QUICK: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 1.5, dead_timeout: 3, stable_after: 1";
-
-/// Gossip interval of `QUICK`.
-const QUICK_ROUND: Duration = Duration::from_millis(200);
-
-/// How many seconds late the test may notice a change: it polls every 50 ms, and a busy machine responds slowly.
-const SLACK: f64 = 0.25;
-
 /// Services of a node that hosts no agents.
 const GATEWAY: &str = "agents: false, inference: false, memory: false, tools: false, rag: false";
 
 /// Starts a node on 127.0.0.1.
 async fn node(name: &str, services: &str, mesh: &str, seeds: &[&DaemonProcess]) -> DaemonProcess {
     let host = "127.0.0.1";
-    node_at(host, free_port(&[host]), name, services, mesh, seeds).await
-}
-
-async fn node_at(
-    host: &str,
-    port: u16,
-    name: &str,
-    services: &str,
-    mesh: &str,
-    seeds: &[&DaemonProcess],
-) -> DaemonProcess {
+    let port = free_port(&[host]);
     let seeds: Vec<_> = seeds.iter().map(|seed| &seed.url).collect();
     let api = format!("host: {host}, port: {port}");
     let spec = spec(name, &api, services, mesh, &seeds);
@@ -65,113 +44,31 @@ fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// The two meshes run at the same time, because both mostly wait.
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "only Linux has 127.0.0.2")]
-async fn a_default_mesh_detects_only_killed_nodes_and_in_time() {
-    tokio::join!(
-        a_killed_worker_becomes_suspect_then_dead_and_no_request_fails(),
-        three_nodes_that_bind_to_0_0_0_0_stay_one_mesh(),
-    );
-}
-
-async fn a_killed_worker_becomes_suspect_then_dead_and_no_request_fails() {
+async fn no_request_fails_after_a_worker_is_killed() {
     let mut nodes = gateway_and_workers(2, "").await;
-    let mut victim = nodes.pop().unwrap();
-    let id = victim.id.clone();
     let load = RequestLoad::start(&nodes[0], &["echo"], 50.0, 3);
-    wait_for_requests(&victim).await;
-    within(PATIENCE, "several rounds are over", async || {
-        victim.status().await.node.uptime_seconds > 3.5 * DEFAULT_ROUND
-    })
-    .await;
-
+    wait_for_requests(&nodes[2], 5).await;
     let no_requests_in_flight = load.pause().await;
-    victim.kill();
-    let killed = wall();
+    nodes[2].kill();
+    let before = requests_run(&nodes[1]).await;
     drop(no_requests_in_flight);
-
-    let status_times = status_times(&nodes, &id).await;
+    wait_for_requests(&nodes[1], before + 100).await;
     let report = load.end().await;
-    for (node, times) in nodes.iter().zip(&status_times) {
-        let since = |moment: f64| moment - times.last_heartbeat;
-        let (killed, suspect, dead) = (since(killed), since(times.suspect), since(times.dead));
-        eprintln!(
-            "{}: killed {killed:.2} s after its last heartbeat, suspect {suspect:.2} s, dead {dead:.2} s",
-            node.name
-        );
-        assert!((0.0..=DEFAULT_ROUND + SLACK).contains(&killed), "{killed}");
-        assert!((15.0..=18.0 + SLACK).contains(&suspect), "{suspect}");
-        assert!((30.0..=33.0 + SLACK).contains(&dead), "{dead}");
-    }
-    let ran = report.by_node();
-    eprintln!("requests during the test: {ran:?}");
     assert!(report.failed().is_empty(), "{:?}", report.failed());
-    assert!(ran["worker-1"] > 100, "{ran:?}");
 }
 
-/// Waits until `node` has run some requests.
-async fn wait_for_requests(node: &DaemonProcess) {
-    within(PATIENCE, "the node has run requests", async || {
-        node.requests().await.total.get("local") > Some(&5)
+async fn requests_run(node: &DaemonProcess) -> u64 {
+    let requests = node.requests().await;
+    requests.total.get("local").copied().unwrap_or(0)
+}
+
+/// Waits until `node` has run more than `count` requests.
+async fn wait_for_requests(node: &DaemonProcess, count: u64) {
+    eventually("the node has run requests", async || {
+        requests_run(node).await > count
     })
     .await;
-}
-
-/// When a node marked a member suspect and dead, and the last heartbeat before that. All times are Unix time.
-#[derive(Default)]
-struct StatusTimes {
-    last_heartbeat: f64,
-    suspect: f64,
-    dead: f64,
-}
-
-/// Polls `nodes` until all report the member dead. Each must report it suspect first, and not alive again.
-async fn status_times(nodes: &[DaemonProcess], id: &str) -> Vec<StatusTimes> {
-    let mut status_times: Vec<StatusTimes> = nodes.iter().map(|_| StatusTimes::default()).collect();
-    let deadline = Instant::now() + secs(45);
-    while status_times.iter().any(|times| times.dead == 0.0) {
-        assert!(Instant::now() < deadline, "not dead on all nodes");
-        for (node, times) in nodes.iter().zip(&mut status_times) {
-            let mesh = node.mesh().await;
-            let member = member(&mesh, id).expect("a dead member stays listed for a while");
-            match member.status.as_str() {
-                "alive" => assert_eq!(times.suspect, 0.0, "alive again on {}", node.name),
-                "suspect" if times.suspect == 0.0 => {
-                    times.suspect = wall();
-                    times.last_heartbeat = last_heartbeat(node, id).await;
-                }
-                "dead" if times.dead == 0.0 => {
-                    assert_ne!(times.suspect, 0.0, "dead before suspect on {}", node.name);
-                    times.dead = wall();
-                }
-                _ => (),
-            }
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
-    status_times
-}
-
-async fn last_heartbeat(node: &DaemonProcess, id: &str) -> f64 {
-    let record = node.record(id).await.unwrap();
-    record["last_heartbeat"].as_f64().unwrap()
-}
-
-/// The nodes use one port on three addresses, and bind to 0.0.0.0 as in older profiles. No node may advertise 0.0.0.0.
-async fn three_nodes_that_bind_to_0_0_0_0_stay_one_mesh() {
-    let hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4"];
-    let port = free_port(&hosts);
-    let mesh = format!("bind: \"0.0.0.0:{port}\"");
-    let mut nodes: Vec<DaemonProcess> = Vec::new();
-    for (host, services) in hosts.iter().zip([GATEWAY, "", ""]) {
-        let seeds: Vec<_> = nodes.first().into_iter().collect();
-        nodes.push(node_at(host, port, host, services, &mesh, &seeds).await);
-    }
-    let took = wait_for_members(&nodes).await;
-    eprintln!("{hosts:?} formed one mesh {took:.2?} after the last node had started");
-    throughout(secs(60), "3 of 3 alive", async || all_alive(&nodes).await).await;
-    assert_advertised(&nodes).await;
 }
 
 /// Fails unless each node lists all nodes with the URLs at which they can be reached.
@@ -189,119 +86,9 @@ async fn assert_advertised(nodes: &[DaemonProcess]) {
     }
 }
 
-#[tokio::test]
-async fn a_killed_leader_is_replaced_everywhere_soon_after_it_is_dead() {
-    let mut nodes = gateway_and_workers(3, QUICK).await;
-    let leader = final_leader(&nodes, PATIENCE).await;
-    let index = position(&nodes, &leader);
-    nodes.remove(index).kill();
-
-    let mut dead = vec![None; nodes.len()];
-    let mut replaced = vec![None; nodes.len()];
-    within(PATIENCE, "the leader is dead and replaced", async || {
-        for (index, node) in nodes.iter().enumerate() {
-            let mesh = node.mesh().await;
-            let now = Instant::now();
-            if member(&mesh, &leader).is_none_or(|member| member.status == "dead") {
-                dead[index].get_or_insert(now);
-            }
-            match mesh.leader {
-                Some(named) if named.node_id != leader => drop(replaced[index].get_or_insert(now)),
-                _ => replaced[index] = None,
-            }
-        }
-        dead.iter().chain(&replaced).all(Option::is_some) && one_leader(&nodes).await.is_some()
-    })
-    .await;
-    let (dead, replaced) = (dead.iter().max().unwrap(), replaced.iter().max().unwrap());
-    let lag = replaced.unwrap().saturating_duration_since(dead.unwrap());
-    eprintln!("new leader on all nodes {lag:.2?} after the old one was dead on all");
-    assert!(lag <= secs(2), "{lag:?}");
-    assert_ne!(one_leader(&nodes).await, Some(leader));
-}
-
 /// Index of the node with this id.
 fn position(nodes: &[DaemonProcess], id: &str) -> usize {
     nodes.iter().position(|node| node.id == id).unwrap()
-}
-
-#[tokio::test]
-async fn without_failures_the_leader_does_not_change() {
-    let nodes = gateway_and_workers(3, QUICK).await;
-    let leader = final_leader(&nodes, PATIENCE).await;
-    throughout(30 * QUICK_ROUND, "the leader does not change", async || {
-        one_leader(&nodes).await.as_ref() == Some(&leader)
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn a_seed_that_starts_last_is_found() {
-    let host = "127.0.0.1";
-    let port = free_port(&[host]);
-    let seed = format!("http://{host}:{port}");
-    let mut nodes = Vec::new();
-    for name in ["early", "earlier"] {
-        let own = free_port(&[host]);
-        let seeds = [&maia::Url::new(&seed).unwrap()];
-        let spec = spec(
-            name,
-            &format!("host: {host}, port: {own}"),
-            "",
-            QUICK,
-            &seeds,
-        );
-        nodes.push(
-            DaemonProcess::start(program(), name, &format!("http://{host}:{own}"), &spec).await,
-        );
-    }
-    within(PATIENCE, "the seed has failed on both nodes", async || {
-        for node in &nodes {
-            let seeds = node.mesh().await.seeds;
-            if seeds.iter().any(|seed| seed.status != "failing") {
-                return false;
-            }
-        }
-        true
-    })
-    .await;
-    for node in &nodes {
-        assert_eq!(node.get("/readyz").await.status, 503, "{}", node.name);
-    }
-
-    nodes.push(node_at(host, port, "seed", "", QUICK, &[]).await);
-    wait_for_members(&nodes).await;
-    for node in &nodes {
-        assert_eq!(node.get("/readyz").await.status, 200, "{}", node.name);
-    }
-}
-
-#[tokio::test]
-async fn a_node_that_leaves_is_removed_within_one_round_and_stays_removed() {
-    let nodes = gateway_and_workers(3, QUICK).await;
-    let (leaver, others) = nodes.split_last().unwrap();
-    let id = leaver.id.clone();
-    let answer = leaver.post("/v1/mesh/leave", r#"{"node_id":"self"}"#).await;
-    assert_eq!(answer.status, 200, "{}", answer.detail());
-
-    let took = within(QUICK_ROUND, "the other nodes have removed it", async || {
-        !is_known(others, &id).await
-    })
-    .await;
-    eprintln!("removed on all nodes {took:.2?} after the response");
-    throughout(30 * QUICK_ROUND, "it stays removed", async || {
-        !is_known(others, &id).await
-    })
-    .await;
-    assert!(all_alive(others).await);
-    let ready = leaver.get("/readyz").await;
-    assert_eq!(
-        (
-            ready.status.as_u16(),
-            leaver.get("/healthz").await.status.as_u16()
-        ),
-        (503, 200)
-    );
 }
 
 /// Returns true if any of `nodes` lists this id as a member or as the host of an agent.
@@ -316,34 +103,23 @@ async fn is_known(nodes: &[DaemonProcess], id: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_terminated_node_is_removed_within_one_round_and_no_request_fails() {
+async fn a_terminated_node_is_removed_and_no_request_fails() {
     let mut nodes = gateway_and_workers(3, "").await;
     let mut victim = nodes.pop().unwrap();
     let id = victim.id.clone();
     let load = RequestLoad::start(&nodes[0], &["echo"], 50.0, 3);
-    wait_for_requests(&victim).await;
+    wait_for_requests(&victim, 5).await;
 
     victim.signal("-TERM");
-    let limit = Duration::from_millis(2_500);
-    let took = within(limit, "the other nodes have removed it", async || {
-        for node in &nodes {
-            if node.record(&id).await.is_some() {
-                return false;
-            }
-        }
-        true
-    })
-    .await;
     assert_eq!(victim.exit_code().await, Some(0));
-    throughout(secs(8), "it stays removed", async || {
+    // A member that has only died would stay listed for longer than this waits.
+    eventually("the other nodes have removed it", async || {
         !is_known(&nodes, &id).await && all_alive(&nodes).await
     })
     .await;
+    wait_for_requests(&nodes[1], requests_run(&nodes[1]).await + 50).await;
     let report = load.end().await;
-    let ran = report.by_node();
-    eprintln!("removed on all nodes {took:.2?} after SIGTERM; requests: {ran:?}");
     assert!(report.failed().is_empty(), "{:?}", report.failed());
-    assert!(ran.values().sum::<usize>() > 100, "{ran:?}");
 }
 
 #[tokio::test]
@@ -383,11 +159,9 @@ async fn a_response_ends_when_its_suspended_node_is_declared_dead() {
         received.contains("inference/p broke off this answer"),
         "{received}"
     );
-    within(
-        PATIENCE,
-        "the log says that a response was cut off",
-        async || nodes[0].logged("a response was cut off").len() == 1,
-    )
+    eventually("the log says that a response was cut off", async || {
+        nodes[0].logged("a response was cut off").len() == 1
+    })
     .await;
 }
 
@@ -399,8 +173,7 @@ async fn a_resumed_leader_rejoins_and_does_not_lead_on_old_data() {
     let stopped = nodes.remove(index);
     stopped.signal("-STOP");
     let suspended_at = Instant::now();
-    within(
-        PATIENCE,
+    eventually(
         "the others report it dead and name a new leader",
         async || {
             for node in &nodes {
@@ -429,7 +202,7 @@ async fn a_resumed_leader_rejoins_and_does_not_lead_on_old_data() {
     assert!(!leads_on_old_data(&mesh, resumed), "at first: {mesh:?}");
     assert!(!list_is_outdated(&table, &leader), "at first: {table}");
     nodes.push(stopped);
-    within(PATIENCE, "all nodes are alive again", async || {
+    eventually("all nodes are alive again", async || {
         let mesh = nodes.last().unwrap().mesh().await;
         assert!(!leads_on_old_data(&mesh, resumed), "{mesh:?}");
         all_alive(&nodes).await
@@ -535,20 +308,20 @@ async fn a_node_that_is_killed_while_it_stops_is_not_dead() {
     let mut unfinished = TcpStream::connect(worker).await.unwrap();
     let head = b"POST /v1/agents/echo/run HTTP/1.1\r\nhost: x\r\ncontent-length: 99\r\n\r\n{";
     unfinished.write_all(head).await.unwrap();
-    within(PATIENCE, "the request is in flight", async || {
+    eventually("the request is in flight", async || {
         nodes[1].requests().await.active == 1
     })
     .await;
     nodes[1].signal("-TERM");
     let gateway = &nodes[0];
-    within(PATIENCE, "the gateway knows that it stops", async || {
+    eventually("the gateway knows that it stops", async || {
         let members = gateway.mesh().await.members;
         members.iter().any(|member| member.draining)
     })
     .await;
     nodes[1].kill();
     let gateway = &nodes[0];
-    within(PATIENCE, "the worker has left", async || {
+    eventually("the worker has left", async || {
         let mesh = gateway.mesh().await;
         let is_dead = |status: &String| status == "dead";
         assert!(!mesh.members.iter().any(|member| is_dead(&member.status)));

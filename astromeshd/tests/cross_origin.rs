@@ -9,7 +9,6 @@ use maia::key::{Key, Keys, Scope};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const RUN: &str = "POST /v1/agents/echo/run";
@@ -56,7 +55,7 @@ async fn ask(daemon: &Daemon, call: &str, fields: &str) -> String {
 }
 
 async fn send_raw(daemon: &Daemon, request: &str) -> String {
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     stream.write_all(request.as_bytes()).await.unwrap();
     let answer = timeout(PATIENCE, message(&mut stream)).await;
     answer.expect("in time").expect("an answer")
@@ -75,7 +74,7 @@ fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
         .map(|(_, value)| value)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_web_page_of_another_origin_may_only_read() {
     let node = node("").await;
     let own = format!("Origin: http://{}", node.address());
@@ -131,7 +130,7 @@ const BROWSER_HEADERS: [&str; 4] = [
     "Sec-Fetch-Site: same-origin",
 ];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn browsers_need_a_private_or_configured_host_name() {
     let node = node("api: {hosts: [maia.example.com]}").await;
     for (host, is_allowed) in [
@@ -199,7 +198,7 @@ async fn browsers_need_a_private_or_configured_host_name() {
 }
 
 /// OpenAI's clients, and nodes of release 0.40, which do not send the header of later ones.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn other_programs_than_browsers_may_use_any_host_name() {
     let node = node("").await;
     for call in [RUN, CHAT] {
@@ -210,7 +209,7 @@ async fn other_programs_than_browsers_may_use_any_host_name() {
     assert_eq!(status(&answer), 400, "only the body is wrong: {answer}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_with_conflicting_host_names_is_rejected() {
     let node = node("").await;
     for (request, expected) in [
@@ -239,7 +238,7 @@ async fn a_request_with_conflicting_host_names_is_rejected() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_accepts_the_host_name_that_it_advertises() {
     let mesh =
         format!("mesh: {{enabled: true, {QUICK}, advertise: 'http://node-7.example.com:8000'}}");
@@ -253,7 +252,7 @@ async fn a_node_accepts_the_host_name_that_it_advertises() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn listed_origins_may_call_but_not_administer() {
     let page = "https://app.example.com";
     for (origins, origin, is_listed) in [
@@ -325,7 +324,7 @@ async fn listed_origins_may_call_but_not_administer() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_from_a_proxy_is_not_treated_as_local() {
     let node = node("").await;
     for header in [
@@ -356,7 +355,7 @@ async fn a_request_from_a_proxy_is_not_treated_as_local() {
 /// An answer with headers for browsers. A node must not forward these headers from an agent or another node.
 const PAGE: &str = "HTTP/1.1 200 OK\r\ndate: today\r\ncontent-type: text/html\r\nset-cookie: a=b\r\nSet-Cookie: c=d\r\naccess-control-allow-origin: *\r\nAccess-Control-Allow-Credentials: true\r\nContent-Security-Policy: default-src *\r\nx-custom: kept\r\ncontent-length: 2\r\n\r\nhi";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_an_open_node_serves_public_clients_of_a_proxy() {
     let worker = node("").await;
     let spec = format!(
@@ -416,7 +415,7 @@ async fn other_web_pages_cannot_use_a_token_saved_in_the_browser() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_answer_can_run_scripts_or_set_cookies_in_a_browser() {
     let backend = Backend::with_response(PAGE).await;
     let folder = folder_with_agent("page", &format!("http: {{url: '{}/run'}}", backend.url));
@@ -461,7 +460,7 @@ async fn no_answer_can_run_scripts_or_set_cookies_in_a_browser() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn credentials_are_not_forwarded_to_other_nodes() {
     let backend = Backend::with_response(PAGE).await;
     let peers = format!(

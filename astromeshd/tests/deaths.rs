@@ -12,10 +12,11 @@ use hyper::HeaderMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 const ANSWER: &str = r#"{"answer":"yes"}"#;
 
@@ -27,7 +28,7 @@ const QUESTION: &str =
 
 /// Starts the server of an agent. It answers with this status, but never answers the query `wait`.
 async fn agent_server(status: &'static str) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -57,7 +58,7 @@ async fn serve(mut stream: TcpStream, status: &str) {
 
 /// Starts a server that reads a request and closes the connection. Also returns the number of requests.
 async fn broken_server() -> (SocketAddr, Arc<AtomicUsize>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
@@ -118,7 +119,7 @@ fn count_hosts(gateway: &Daemon) -> usize {
     view.with_agent(&"served".parse().unwrap()).count()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_with_an_unknown_outcome_is_repeated_only_if_its_file_permits_it() {
     let (broken, _) = broken_server().await;
     let (server, folder) = (agent_server("200 OK").await, TempDir::new().unwrap());
@@ -146,7 +147,9 @@ async fn a_run_with_an_unknown_outcome_is_repeated_only_if_its_file_permits_it()
         );
         let spec = format!("services: {{agents: false}}\npeers: [{peers}]");
         let gateway = start_node("gateway", &spec).await;
+        let started = Instant::now();
         let answer = run_with(&gateway, agent, header).await;
+        assert!(started.elapsed() < Duration::from_secs(5), "{agent}");
         assert_eq!(answer.status, status, "{agent}: {}", answer.detail());
         if status == 502 {
             let detail = answer.detail();
@@ -159,9 +162,9 @@ async fn a_run_with_an_unknown_outcome_is_repeated_only_if_its_file_permits_it()
 }
 
 /// The server of the agent books a payment for each key, and says nothing before its second request.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_payment_is_booked_once_although_its_node_dies() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     let booked = Arc::new(Mutex::new(Vec::new()));
     let book = Arc::clone(&booked);
@@ -229,19 +232,18 @@ async fn a_payment_is_booked_once_although_its_node_dies() {
 
 /// Waits until the gateway has this text so often in its list of servers.
 async fn wait_for_servers(gateway: &Daemon, text: &str, count: usize) {
-    let deadline = Instant::now() + support::PATIENCE;
     let servers = async || String::from_utf8(get(gateway, "/v1/mesh/servers").await.body).unwrap();
-    while servers().await.matches(text).count() < count {
-        assert!(Instant::now() < deadline, "the gateway never knows it");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the gateway knows the servers", async || {
+        servers().await.matches(text).count() >= count
+    })
+    .await;
 }
 
 /// A server can close an idle connection while a request is on its way. This one does so at the second question.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_on_a_closing_connection_is_retried_only_if_it_may_run_twice() {
     for (path, status) in [(CHAT, 200), ("/v1/agents/once/run", 502)] {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = lab::listen();
         let address = listener.local_addr().unwrap();
         let questions = Arc::new(AtomicUsize::new(0));
         tokio::spawn(async move {
@@ -269,7 +271,7 @@ async fn a_request_on_a_closing_connection_is_retried_only_if_it_may_run_twice()
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idempotent_request_returns_502_if_every_node_fails() {
     let (broken, count) = broken_server().await;
     let spec = format!(
@@ -281,7 +283,7 @@ async fn an_idempotent_request_returns_502_if_every_node_fails() {
     assert_eq!(count.load(Ordering::SeqCst), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_of_an_idempotent_agent_is_retried_if_its_node_dies() {
     let first = agent_server("200 OK").await;
     let gateway = gateway().await;
@@ -322,7 +324,7 @@ async fn a_run_of_an_idempotent_agent_is_retried_if_its_node_dies() {
 
 /// Starts the server of an agent. It answers every query, also `wait`.
 async fn always_answering_server() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -338,7 +340,7 @@ async fn always_answering_server() -> SocketAddr {
     address
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_fails_quickly_gets_almost_no_requests() {
     let gateway = gateway().await;
     let mut workers = Vec::new();
@@ -349,9 +351,10 @@ async fn a_node_that_fails_quickly_gets_almost_no_requests() {
         count_hosts(&gateway) == 3
     })
     .await;
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(1) {
+    // For a second, the gateway learns how the workers answer.
+    for _ in 0..100 {
         run(&gateway, "served", "hello").await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let mut failed = 0;
     for _ in 0..1_000 {
@@ -361,7 +364,7 @@ async fn a_node_that_fails_quickly_gets_almost_no_requests() {
     assert!(failed <= 10, "{failed} of 1,000");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dead_node_gets_requests_again_after_its_restart() {
     let (one, two) = (start_node("one", "").await, start_node("two", "").await);
     let peers = format!(
@@ -383,18 +386,14 @@ async fn a_dead_node_gets_requests_again_after_its_restart() {
     let mut settings = support::settings("one", "");
     settings.api.port = port;
     let one = Daemon::start(settings).await.unwrap();
-    let restarted = Instant::now();
-    while node_that_ran(&run(&gateway, "echo", "hello").await) != "one" {
-        assert!(
-            restarted.elapsed() < support::PATIENCE,
-            "the restarted node gets no requests"
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually("the restarted node gets requests", async || {
+        node_that_ran(&run(&gateway, "echo", "hello").await) == "one"
+    })
+    .await;
     drop(one);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_is_rejected_if_the_queue_is_full() {
     let server = agent_server("200 OK").await;
     let folder = folder_with_agent("served", &format!("http: {{url: \"http://{server}/\"}}"));
@@ -426,7 +425,7 @@ async fn a_request_is_rejected_if_the_queue_is_full() {
     eventually("no request is in flight", || node.in_flight() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_429_from_another_node_is_returned_without_retry() {
     let gateway = gateway().await;
     let full = worker("full", &gateway, agent_server("429 Enough").await, false).await;

@@ -10,7 +10,6 @@ use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Method};
-use lab::{PATIENCE, within};
 use maia::key::{Key, Keys, Scope};
 use serde_json::json;
 use std::fs;
@@ -75,7 +74,7 @@ async fn clients(node: &Daemon) -> Vec<String> {
     totals.into_iter().map(|row| row.client).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_was_off_does_not_bring_back_a_deleted_client() {
     let mesh = Mesh::new("").await;
     let homes = [(); 3].map(|()| TempDir::new().unwrap());
@@ -84,7 +83,7 @@ async fn a_node_that_was_off_does_not_bring_back_a_deleted_client() {
     let laptop = mesh.start("laptop", &homes[2], &[&desk]).await;
     wait_for_members(&[&desk, &pi, &laptop]).await;
     mesh.ask(&desk, "I am Ana", HeaderMap::new()).await;
-    within(PATIENCE, "all nodes have the session", async || {
+    eventually("all nodes have the session", async || {
         has_session(&desk).await && has_session(&pi).await && has_session(&laptop).await
     })
     .await;
@@ -128,7 +127,7 @@ async fn a_node_that_was_off_does_not_bring_back_a_deleted_client() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_usage_of_a_node_that_was_off_is_deleted_when_it_is_back() {
     let mesh = Mesh::new("").await;
     let homes = [(); 2].map(|()| TempDir::new().unwrap());
@@ -144,7 +143,7 @@ async fn the_usage_of_a_node_that_was_off_is_deleted_when_it_is_back() {
     forget(&desk, "machine:laptop").await;
     for _ in 0..2 {
         let laptop = mesh.start("laptop", &homes[0], &[&desk]).await;
-        within(PATIENCE, "the usage is deleted", async || {
+        eventually("the usage is deleted", async || {
             clients(&laptop).await.is_empty()
         })
         .await;
@@ -153,7 +152,7 @@ async fn the_usage_of_a_node_that_was_off_is_deleted_when_it_is_back() {
     desk.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_deletes_its_own_session_only() {
     let key = Key::generate();
     let mesh = Mesh::new(&key.expose()).await;
@@ -204,7 +203,7 @@ async fn a_client_deletes_its_own_session_only() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wrong_request_deletes_nothing() {
     let mesh = Mesh::new("").await;
     let home = TempDir::new().unwrap();

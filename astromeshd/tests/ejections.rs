@@ -2,16 +2,16 @@
 
 use crate::support::mock_server::{MockServer, reply};
 use crate::support::{
-    PATIENCE, QUICK, alive, client, eventually, folder_with_agent, get, kill_and_wait, member, run,
-    settings, settings_in, wait_for_members,
+    QUICK, alive, client, eventually, folder_with_agent, get, kill_and_wait, member, run, settings,
+    settings_in, wait_for_members,
 };
 use astromesh_core::api::{AgentStatus, MemberStatus, SystemStatus};
 use astromeshd::Daemon;
 use hyper::Method;
+use lab::ok_if;
 use maia::{Host, Url};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const GATEWAY: &str = "agents: false, inference: false";
@@ -34,20 +34,17 @@ async fn status_of(gateway: &Daemon, name: &str) -> MemberStatus {
 
 /// Sends requests until the gateway reports this state for the node `name`.
 async fn run_until(gateway: &Daemon, name: &str, state: &str) -> MemberStatus {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        for _ in 0..20 {
+    eventually(state, async || {
+        for _ in 0..4 {
             run(gateway, "served", "hello").await;
         }
         let member = status_of(gateway, name).await;
-        if member.routing.state == state {
-            return member;
-        }
-        assert!(Instant::now() < deadline, "never {state}: {member:?}");
-    }
+        ok_if(member.routing.state == state, member)
+    })
+    .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_status_shows_why_a_node_was_ejected() {
     let fails = Arc::new(AtomicBool::new(true));
     let does_fail = Arc::clone(&fails);
@@ -100,7 +97,7 @@ async fn the_status_shows_why_a_node_was_ejected() {
 }
 
 /// With a firewall or a wrong address, a node can call other nodes, but they cannot call it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unreachable_node_is_reported_by_itself_and_by_other_nodes() {
     let gateway = member("gateway", &[], GATEWAY).await;
     // Two rounds of two seconds pass before the alarm.
@@ -129,26 +126,25 @@ async fn an_unreachable_node_is_reported_by_itself_and_by_other_nodes() {
     let expected = "joined; no other node has called http://127.0.0.77:9 yet";
     assert!(detail.contains(expected), "{detail}");
     assert!(!mesh_of(local.clone()).await.unreached);
-    let deadline = Instant::now() + PATIENCE;
-    while !mesh_of(local.clone()).await.unreached {
-        assert!(Instant::now() < deadline);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually("the node knows that nobody reaches it", async || {
+        mesh_of(local.clone()).await.unreached
+    })
+    .await;
     let detail = not_ready().await;
     let expected = "no other node has reached this one at http://127.0.0.77:9";
     assert!(detail.contains(expected), "{detail}");
-    let unreachable = loop {
+    let unreachable = eventually("one node is unreachable", async || {
         let mesh = mesh_of(gateway.url()).await;
         assert!(
             !mesh.unreached,
             "a node without other members is not reported as unreached"
         );
-        if let [node] = mesh.unreachable.as_slice() {
-            break node.clone();
-        }
-        assert!(Instant::now() < deadline);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    };
+        let [node] = mesh.unreachable.as_slice() else {
+            return None;
+        };
+        Some(node.clone())
+    })
+    .await;
     assert_eq!(unreachable.name, "hidden");
     assert!(
         unreachable.reason.contains("connection refused"),
@@ -160,7 +156,7 @@ async fn an_unreachable_node_is_reported_by_itself_and_by_other_nodes() {
 }
 
 /// A common cause: the gateway runs with `--host 127.0.0.1`, and a worker on the same machine runs without it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_is_not_ready_if_all_other_nodes_are_on_loopback() {
     let gateway = member("gateway", &[], GATEWAY).await;
     let spec = format!(
@@ -170,24 +166,23 @@ async fn a_node_is_not_ready_if_all_other_nodes_are_on_loopback() {
     let worker = Daemon::start(settings("worker", &spec)).await.unwrap();
     eventually("the node has joined", || worker.view().unwrap().joined).await;
     let local = Url::from_parts(Host::Ip(worker.address().ip()), worker.address().port());
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the node says why it is not ready", async || {
         let ready = client().send(&local, Method::GET, "/readyz", None).await;
         let ready = ready.unwrap();
         let detail = String::from_utf8(ready.body).unwrap();
-        if ready.status == 503 && detail.contains("the other nodes are on loopback") {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{detail}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        ok_if(
+            ready.status == 503 && detail.contains("the other nodes are on loopback"),
+            detail,
+        )
+    })
+    .await;
     for daemon in [worker, gateway] {
         daemon.kill().await;
     }
 }
 
 /// The Debian package listens on 127.0.0.1 until its configuration is changed.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_on_loopback_says_why_other_machines_reject_it() {
     let spec = format!("mesh: {{enabled: true, {QUICK}, advertise: \"http://192.0.2.7:8000\"}}");
     let remote = Daemon::start(settings("remote", &spec)).await.unwrap();
@@ -195,23 +190,19 @@ async fn a_node_on_loopback_says_why_other_machines_reject_it() {
     let spec = format!("mesh: {{enabled: true, {QUICK}, seeds: [\"http://{seed}\"]}}");
     let local = Daemon::start(settings("local", &spec)).await.unwrap();
     let expected = format!("other machines cannot call this node at {}", local.url());
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the node says why it is not ready", async || {
         let ready = get(&local, "/readyz").await;
         let detail = String::from_utf8(ready.body).unwrap();
-        if ready.status == 503 && detail.contains(&expected) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{detail}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        ok_if(ready.status == 503 && detail.contains(&expected), detail)
+    })
+    .await;
     for daemon in [local, remote] {
         daemon.kill().await;
     }
 }
 
 /// After 404 a client would not retry, and an operator would think that the agent was removed.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_whose_only_node_is_dead_is_unavailable_and_not_unknown() {
     let server =
         MockServer::new(|_, _| reply(200, "application/json", r#"{"answer":"yes"}"#)).await;
@@ -223,10 +214,10 @@ async fn an_agent_whose_only_node_is_dead_is_unavailable_and_not_unknown() {
         alive(&gateway) == 1
     })
     .await;
-    let deadline = Instant::now() + PATIENCE;
-    while status_of(&gateway, "only").await.status != "dead" {
-        assert!(Instant::now() < deadline);
-    }
+    eventually("the node is dead", async || {
+        status_of(&gateway, "only").await.status == "dead"
+    })
+    .await;
     let answer = run(&gateway, "served", "hello").await;
     assert_eq!(answer.status, 503);
     let detail = answer.detail();

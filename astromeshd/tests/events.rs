@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use hyper::{Method, Request, Response};
 use maia::view::Status;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// A client of the event stream.
 struct Subscriber {
@@ -82,7 +82,7 @@ impl Subscriber {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn events_report_a_member_as_joined_suspect_dead_and_forgotten() {
     let ana = member("ana", &[], "").await;
     let mut subscriber = Subscriber::of(&ana, None).await;
@@ -126,7 +126,7 @@ async fn events_report_a_member_as_joined_suspect_dead_and_forgotten() {
     assert_eq!(again.status, 404, "{}", again.detail());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn events_report_a_leave_and_the_new_leader() {
     let ana = member("ana", &[], "").await;
     let bob = member("bob", &[&ana], "").await;
@@ -152,7 +152,7 @@ async fn events_report_a_leave_and_the_new_leader() {
     assert_eq!(left.as_deref(), Some("it sent a leave message"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_can_resume_the_event_stream_after_its_last_event() {
     let ana = member("ana", &[], "").await;
     let mut subscriber = Subscriber::of(&ana, None).await;
@@ -178,7 +178,7 @@ async fn a_client_can_resume_the_event_stream_after_its_last_event() {
     });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_event_id_starts_the_stream_with_a_reset() {
     let ana = member("ana", &[], "").await;
     let mut subscriber = Subscriber::of(&ana, None).await;
@@ -204,20 +204,20 @@ async fn an_unknown_event_id_starts_the_stream_with_a_reset() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_event_stream_does_not_delay_shutdown() {
     let ana = member("ana", &[], "").await;
     let bob = member("bob", &[&ana], "").await;
     wait_for_members(&[&ana, &bob]).await;
     let mut subscriber = Subscriber::of(&bob, None).await;
     subscriber.next().await.unwrap();
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     bob.stop().await;
     while subscriber.next().await.is_some() {}
     assert!(began.elapsed() < Duration::from_secs(8), "{began:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn at_most_64_event_streams_can_be_open() {
     let ana = member("ana", &[], "").await;
     let mut subscribers = Vec::new();
@@ -231,19 +231,17 @@ async fn at_most_64_event_streams_can_be_open() {
     let bob = member("bob", &[&ana], "").await;
     wait_for_members(&[&ana, &bob]).await;
     subscribers.truncate(10);
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while open(&ana, None).await.0.status() != 200 {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "a closed stream still counts towards the limit"
-        );
-    }
+    eventually(
+        "a closed stream no longer counts towards the limit",
+        async || open(&ana, None).await.0.status() == 200,
+    )
+    .await;
     for subscriber in &mut subscribers {
         subscriber.until("joined", "bob").await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_dead_members_can_be_forgotten() {
     let ana = member("ana", &[], "").await;
     let bob = member("bob", &[&ana], "").await;
@@ -288,7 +286,7 @@ async fn only_dead_members_can_be_forgotten() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn mesh_calls_return_503_without_a_mesh_and_405_for_a_wrong_method() {
     let solo = start_node("solo", "").await;
     let ana = member("ana", &[], "").await;

@@ -12,7 +12,7 @@ async fn start(name: &str, detector: &str, seed: Option<&Daemon>) -> Daemon {
     start_node(name, &format!("mesh: {{{mesh}}}")).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_fast_fail_marks_a_killed_node_dead_before_the_dead_timeout() {
     let fixed = start("fixed", "fixed", None).await;
     let fast = start("fast", "fast_fail", Some(&fixed)).await;

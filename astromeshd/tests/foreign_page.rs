@@ -5,8 +5,7 @@ use crate::support::browser::Browser;
 use crate::support::{PATIENCE, QUICK, eventually, get, start_node};
 use astromeshd::Daemon;
 use serde_json::Value;
-use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// A page that tries to remove a node from its mesh and to run an agent, first with forms, then with `fetch`. The query of
 /// the page is the URL of the node. At the end the page reports both statuses to its own server with `/done?`.
@@ -62,9 +61,10 @@ async fn no_page_in_a_real_browser_can_administer_a_node() {
         let rebound = format!("http://rebind.example:{}/v1/models", node.address().port());
         browser.open(&rebound).await;
         let rejection = async {
-            while rejections(&node, "hosts").await == 0 {
-                sleep(Duration::from_millis(20)).await;
-            }
+            eventually("the request is rejected", async || {
+                rejections(&node, "hosts").await != 0
+            })
+            .await;
         };
         timeout(PATIENCE, rejection)
             .await

@@ -4,10 +4,10 @@ use crate::support::{PATIENCE, eventually, start_node};
 use astromeshd::Daemon;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
 
 /// Requests of clients: one is complete, two lack a part of the body, and one has an invalid chunk.
 const COMPLETE: &str = "POST /v1/agents/x/run HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}";
@@ -28,7 +28,7 @@ enum Behavior {
 
 /// Starts a node with this behavior. Also returns the number of its open connections.
 async fn node(behavior: Behavior) -> (String, Arc<AtomicUsize>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let open = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&open);
@@ -82,12 +82,12 @@ async fn limited(threads: usize, url: &str, limits: &str) -> Daemon {
     start_node("gateway", &spec).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forwarded_request_is_cancelled_when_the_client_disconnects() {
     for behavior in [Behavior::Silent, Behavior::Streams] {
         let (url, open) = node(behavior).await;
         let gateway = gateway(1, &url).await;
-        let mut client = TcpStream::connect(gateway.address()).await.unwrap();
+        let mut client = lab::connect(gateway.address()).await;
         client.write_all(COMPLETE.as_bytes()).await.unwrap();
         eventually("the node has a connection", || {
             open.load(Ordering::SeqCst) == 1
@@ -119,26 +119,26 @@ async fn a_forwarded_request_is_cancelled_when_the_client_disconnects() {
 }
 
 /// `printf … | nc` half-closes its connection. The gateway cannot detect a lost client until it writes an answer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_half_closed_client_gets_its_answer() {
     let (url, _) = node(Behavior::AnswersLate).await;
     let gateway = gateway(1, &url).await;
-    let mut client = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut client = lab::connect(gateway.address()).await;
     client.write_all(COMPLETE.as_bytes()).await.unwrap();
     client.shutdown().await.unwrap();
     let mut answer = String::new();
-    // The gateway closes the connection after the answer.
-    let read = timeout(PATIENCE, client.read_to_string(&mut answer)).await;
+    // The gateway closes the connection after the answer, which takes half a second.
+    let read = timeout(Duration::from_secs(1), client.read_to_string(&mut answer)).await;
     read.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     assert!(answer.ends_with("hello"), "{answer}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_to_a_half_closed_client_continues_until_it_disconnects() {
     let (url, open) = node(Behavior::Streams).await;
     let gateway = gateway(1, &url).await;
-    let mut client = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut client = lab::connect(gateway.address()).await;
     client.write_all(COMPLETE.as_bytes()).await.unwrap();
     client.shutdown().await.unwrap();
     let (began, mut buffer) = (Instant::now(), vec![0; 64 * 1_024]);
@@ -184,7 +184,7 @@ async fn no_request_stays_in_flight_after_its_connection_ends() {
 
 /// Sends a request, and returns everything that the gateway sends until it closes the connection.
 async fn raw_answer(gateway: &Daemon) -> String {
-    let mut client = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut client = lab::connect(gateway.address()).await;
     let request = COMPLETE.replace("Host: x", "Host: x\r\nConnection: close");
     client.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
@@ -196,7 +196,7 @@ async fn raw_answer(gateway: &Daemon) -> String {
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_has_first_byte_idle_and_total_timeouts() {
     let (silent, open) = node(Behavior::Silent).await;
     let gateway = limited(1, &silent, "node_first_byte_timeout: 200ms").await;

@@ -33,7 +33,7 @@ fn events(answer: &Answer) -> Vec<Value> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn echo_supports_chat_completions() {
     let node = start_node("solo", "").await;
     let answer = post(&node, CHAT, &hello("echo")).await;
@@ -75,7 +75,7 @@ async fn echo_supports_chat_completions() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn echo_supports_the_messages_api() {
     let node = start_node("solo", "").await;
     let request = json!({
@@ -113,7 +113,7 @@ async fn echo_supports_the_messages_api() {
     assert_eq!(events[5]["usage"]["output_tokens"], 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn errors_have_the_format_of_the_api() {
     let node = start_node("solo", "").await;
     for (path, body, status, named) in [
@@ -184,7 +184,7 @@ async fn errors_have_the_format_of_the_api() {
     assert_eq!(post(&node, "/v1/modelsx", "{}").await.status, 404);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_model_list_has_the_fields_of_openai_and_anthropic() {
     let node = start_node("solo", "").await;
     let list = body_json(&get(&node, "/v1/models").await);
@@ -219,7 +219,7 @@ async fn without_inference(name: &str, seeds: &[&Daemon]) -> Daemon {
     member(name, seeds, "inference: false").await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_inference_forwards_model_requests() {
     let gateway = without_inference("gateway", &[]).await;
     let none = post(&gateway, CHAT, &hello("echo")).await;
@@ -244,7 +244,7 @@ async fn a_node_without_inference_forwards_model_requests() {
 }
 
 /// Chat programs know only models.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn agents_are_models_for_chat_programs() {
     let gateway = member("gateway", &[], "agents: false").await;
     let worker = member("worker", &[&gateway], "api: false").await;
@@ -293,7 +293,7 @@ async fn agents_are_models_for_chat_programs() {
 }
 
 /// Open WebUI asks the model of a chat for its title, its tags and more.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn background_tasks_of_a_chat_program_run_no_agent() {
     let node = start_node("solo", "").await;
     let chat = async |text: &str, stream: bool| {
@@ -326,7 +326,7 @@ async fn background_tasks_of_a_chat_program_run_no_agent() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_for_models_neither_lists_nor_runs_agents() {
     let key = Key::generate();
     let folder = tempfile::TempDir::new().unwrap();

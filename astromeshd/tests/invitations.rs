@@ -40,7 +40,7 @@ fn guess(code: &Code) -> Code {
     guesses.find(is_near).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_code_gives_the_key_and_a_wrong_one_does_not() {
     let key = Key::generate();
     let node = inviting_node(&key).await;
@@ -56,7 +56,7 @@ async fn a_code_gives_the_key_and_a_wrong_one_does_not() {
 }
 
 /// Each answer is a chance to try one code, whether or not the machine calls again.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_exchange_has_another_key_and_a_code_ends_after_ten() {
     let key = Key::generate();
     let node = inviting_node(&key).await;
@@ -80,7 +80,7 @@ async fn each_exchange_has_another_key_and_a_code_ends_after_ten() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_no_message_gets_no_answer() {
     let node = inviting_node(&Key::generate()).await;
     let code = new_code(&node).await;
@@ -104,7 +104,7 @@ async fn what_is_no_message_gets_no_answer() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_short_code_of_release_0_1_2_still_works() {
     let key = Key::generate();
     let node = inviting_node(&key).await;
@@ -123,7 +123,7 @@ async fn a_short_code_of_release_0_1_2_still_works() {
 }
 
 /// A new code is worth nothing to a node that only knows the old way, and the key that the old way derives from it is not shown.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_code_is_never_used_in_the_old_way() {
     let old_node = MockServer::new(|request, _| match request.path.as_str() {
         "/v1/health" => reply_json(

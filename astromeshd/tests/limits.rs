@@ -3,9 +3,10 @@
 use crate::support;
 use crate::support::{eventually, get};
 use astromeshd::Daemon;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -32,17 +33,17 @@ async fn read_until_closed(stream: &mut TcpStream) -> String {
     String::from_utf8(received).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_without_a_request_is_closed() {
     let daemon = start_with_short_timeouts().await;
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     assert_eq!(read_until_closed(&mut stream).await, "");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn incomplete_headers_time_out() {
     let daemon = start_with_short_timeouts().await;
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     stream
         .write_all(b"GET /healthz HTTP/1.1\r\nhost:")
         .await
@@ -65,7 +66,7 @@ async fn incomplete_headers_time_out() {
 }
 
 /// A slow upload must not block complete requests.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_upload_takes_no_slot_before_it_is_complete() {
     let mut settings = support::settings("solo", "");
     (
@@ -73,7 +74,7 @@ async fn an_upload_takes_no_slot_before_it_is_complete() {
         settings.limits.queued_requests,
     ) = (1, 0);
     let daemon = Daemon::start(settings).await.unwrap();
-    let mut slow = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut slow = lab::connect(daemon.address()).await;
     let head = "POST /v1/agents/echo/run HTTP/1.1\r\nhost: x\r\ncontent-length: 60000\r\n\r\n{";
     slow.write_all(head.as_bytes()).await.unwrap();
     // The node can read the two requests in any order, so the test repeats the second one.
@@ -85,11 +86,11 @@ async fn an_upload_takes_no_slot_before_it_is_complete() {
     daemon.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_incomplete_body_times_out() {
     let daemon = start_with_short_timeouts().await;
     for path in ["/v1/agents/echo/run"] {
-        let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+        let mut stream = lab::connect(daemon.address()).await;
         let head = format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{{");
         stream.write_all(head.as_bytes()).await.unwrap();
         assert!(
@@ -101,7 +102,7 @@ async fn an_incomplete_body_times_out() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_is_closed_and_a_used_one_is_not() {
     let daemon = start_with_short_timeouts().await;
     let deadline = Instant::now() + support::PATIENCE;
@@ -117,7 +118,7 @@ async fn an_idle_connection_is_closed_and_a_used_one_is_not() {
 /// Uses one connection for twice the idle timeout. `None` if the machine was so busy that a pause reached this timeout.
 async fn connection_after_ten_requests(daemon: &Daemon) -> Option<TcpStream> {
     let mut last_use = Instant::now();
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     let mut buffer = [0; 4_096];
     for _ in 0..10 {
         let sent = Instant::now();
@@ -138,13 +139,13 @@ async fn connection_after_ten_requests(daemon: &Daemon) -> Option<TcpStream> {
     Some(stream)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn too_many_or_too_long_headers_are_rejected() {
     let daemon = support::start_node("solo", "").await;
     let many = (0..70).map(|n| format!("x-{n}: 1\r\n")).collect::<String>();
     let long = format!("x-long: {}\r\n", "x".repeat(17 * 1_024));
     for extra in [many, long] {
-        let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+        let mut stream = lab::connect(daemon.address()).await;
         let head = format!("GET /healthz HTTP/1.1\r\nhost: x\r\n{extra}\r\n");
         drop(stream.write_all(head.as_bytes()).await);
         assert!(
@@ -155,7 +156,7 @@ async fn too_many_or_too_long_headers_are_rejected() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_requests_are_rejected_or_dropped() {
     let daemon = support::start_node("solo", "").await;
     for request in [
@@ -164,7 +165,7 @@ async fn invalid_requests_are_rejected_or_dropped() {
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
         b"GET /healthz HTTP/9.9\r\n\r\n",
     ] {
-        let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+        let mut stream = lab::connect(daemon.address()).await;
         drop(stream.write_all(request).await);
         drop(stream.shutdown().await);
         let answer = read_until_closed(&mut stream).await;
@@ -176,10 +177,10 @@ async fn invalid_requests_are_rejected_or_dropped() {
     assert_eq!(get(&daemon, "/healthz").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_requests_in_flight() {
     let daemon = support::start_node("solo", "").await;
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     stream
         .write_all(
             b"POST /v1/agents/echo/run HTTP/1.1\r\nhost: x\r\ncontent-length: 17\r\n\r\n{\"query\"",
@@ -200,10 +201,10 @@ async fn shutdown_waits_for_requests_in_flight() {
 }
 
 /// `/proc/self/net/tcp` shows the active timer of each connection: 2 is keepalive.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tcp_keepalive_is_enabled_on_connections() {
     let daemon = support::start_node("solo", "").await;
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     let call = b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n";
     stream.write_all(call).await.unwrap();
     let read = stream.read(&mut [0; 4_096]).await.unwrap();

@@ -12,12 +12,13 @@ use astromesh_core::api::{RunAnswer, SystemStatus};
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
+use lab::ok_if;
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 const MODEL: &str =
     "model: {primary: {provider: openai, model: mock-1, parameters: {temperature: 0.5, model: x}}}";
@@ -56,7 +57,7 @@ fn messages_of(request: &ReceivedRequest) -> Vec<(String, String)> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_sends_prompt_and_query_to_the_model_and_returns_its_answer() {
     let model = MockServer::new(|_, _| text_response("hello there")).await;
     let (node, _folder) = node(&model, "prompts: {system: Be kind.}", "").await;
@@ -88,7 +89,7 @@ async fn an_agent_sends_prompt_and_query_to_the_model_and_returns_its_answer() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tools_are_called_until_the_model_answers() {
     let weather = MockServer::new(|_, _| reply_json(200, &json!({"sky": "blue"}))).await;
     let model = MockServer::new(|_, before| match before {
@@ -155,7 +156,7 @@ async fn tools_are_called_until_the_model_answers() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_tool_loop_stops_at_max_iterations() {
     let model = MockServer::new(|_, _| call_response(&[("datetime_now", json!({}))])).await;
     let agent = "orchestration: {max_iterations: 3}\n  tools: [{name: datetime_now}]";
@@ -190,7 +191,7 @@ async fn a_tool_loop_stops_at_max_iterations() {
     assert_eq!(node.in_flight(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_tool_that_does_not_answer_times_out() {
     let silent = MockServer::new(|_, _| None).await;
     let model = MockServer::new(|_, before| match before {
@@ -212,7 +213,7 @@ async fn a_tool_that_does_not_answer_times_out() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_that_takes_too_long_returns_504() {
     let model = MockServer::new(|_, _| None).await;
     let (node, _folder) = node(&model, "orchestration: {timeout_seconds: 0.3}", "").await;
@@ -228,7 +229,7 @@ async fn a_run_that_takes_too_long_returns_504() {
     eventually("no request is in flight", || node.in_flight() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_returns_the_error_of_the_model_provider() {
     for (provider_status, status, named) in [
         (404, 502, "no such model"),
@@ -280,7 +281,7 @@ async fn a_run_returns_the_error_of_the_model_provider() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_keeps_its_messages_separate_from_other_sessions() {
     let model = MockServer::new(|_, before| text_response(&format!("answer {before}"))).await;
     let (node, _folder) = node(&model, "prompts: {system: Be kind.}", "").await;
@@ -309,7 +310,7 @@ async fn a_session_keeps_its_messages_separate_from_other_sessions() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_client_with_a_token_has_its_own_sessions() {
     let model = MockServer::new(|_, _| text_response("noted")).await;
     let folder = folder_with_agent("ana", MODEL);
@@ -336,7 +337,7 @@ async fn each_client_with_a_token_has_its_own_sessions() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_has_a_message_limit_and_expires() {
     let model = MockServer::new(|_, before| text_response(&format!("answer {before}"))).await;
     let limits = "limits: {session_messages: 4, session_timeout: 1}";
@@ -349,21 +350,17 @@ async fn a_session_has_a_message_limit_and_expires() {
         .map(|(_, text)| text)
         .collect();
     assert_eq!(texts, ["two", "answer 1", "three", "answer 2", "four"]);
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    let status = eventually("the session expires", async || {
         let status: SystemStatus = get(&node, "/v1/system/status").await.json().unwrap();
-        if status.node.sessions.kept == 0 {
-            assert_eq!(status.node.sessions.bytes, 0);
-            break;
-        }
-        assert!(Instant::now() < deadline, "the session does not expire");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        ok_if(status.node.sessions.kept == 0, status)
+    })
+    .await;
+    assert_eq!(status.node.sessions.bytes, 0);
     ask(&node, &json!({"query": "five", "session_id": "s"})).await;
     assert_eq!(messages_of(&model.requests()[4]).len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn plan_and_execute_makes_a_plan_first() {
     let model = MockServer::new(|_, before| match before {
         0 => text_response("1. look"),
@@ -402,7 +399,7 @@ fn events(text: &str) -> Vec<Value> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_contains_text_and_steps() {
     let model = MockServer::new(|request, before| {
         assert_eq!(request.json()["stream"], true);
@@ -455,7 +452,7 @@ async fn a_stream_contains_text_and_steps() {
     assert_eq!(later["messages"][3]["content"], "it is late");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_that_fails_ends_with_the_error() {
     let error = json!({"error": {"message": "no such model"}});
     let model = MockServer::new(move |_, before| match before {
@@ -488,13 +485,13 @@ async fn a_stream_that_fails_ends_with_the_error() {
     assert!(!text.contains("[DONE]"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_is_cancelled_when_the_client_disconnects() {
     for stream in [false, true] {
         let model = MockServer::new(|_, _| None).await;
         let (node, _folder) = node(&model, "", "").await;
         let body = json!({"query": "hi", "stream": stream}).to_string();
-        let mut client = TcpStream::connect(node.address()).await.unwrap();
+        let mut client = lab::connect(node.address()).await;
         let head = format!(
             "POST /v1/agents/ana/run HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
@@ -510,7 +507,7 @@ async fn a_run_is_cancelled_when_the_client_disconnects() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_can_use_a_model_on_another_node() {
     let model = MockServer::new(|_, _| text_response("from afar")).await;
     let folder = folder_with_agent("ana", MODEL);
@@ -565,7 +562,7 @@ async fn run_http_request(allow: &str, arguments: Value) -> Value {
     answered(&ask(&node, &json!({"query": "go"})).await).steps[1].clone()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn http_request_reaches_only_allowed_addresses() {
     let internal = MockServer::new(|request, _| match request.path.as_str() {
         "/moved" => {
@@ -643,7 +640,7 @@ async fn http_request_reaches_only_allowed_addresses() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_long_tool_result_is_truncated() {
     let long = MockServer::new(|_, _| reply(200, "text/plain", "x".repeat(1_000_000))).await;
     let allow = format!("\"127.0.0.1:{}\"", long.address.port());
@@ -654,7 +651,7 @@ async fn a_long_tool_result_is_truncated() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_with_tools_is_withheld_without_the_tools_service() {
     let folder = folder_with_agent(
         "ana",
@@ -675,10 +672,10 @@ async fn an_agent_with_tools_is_withheld_without_the_tools_service() {
     assert_eq!(answered(&answer).answer, "one two");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_is_forwarded_before_it_is_complete() {
     // This model sends one word and keeps the connection open.
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     let task = tokio::spawn(async move {
         let mut connections = Vec::new();
@@ -703,7 +700,7 @@ async fn a_stream_is_forwarded_before_it_is_complete() {
         .await
         .unwrap();
     let body = r#"{"query":"hi","stream":true}"#;
-    let mut client = TcpStream::connect(node.address()).await.unwrap();
+    let mut client = lab::connect(node.address()).await;
     let head = format!(
         "POST /v1/agents/ana/run HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()

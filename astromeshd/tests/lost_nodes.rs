@@ -1,23 +1,21 @@
 //! What clients and operators are told when a node or a server is gone: the reason, broken responses, and lost conversations.
 
 use crate::mock::{KEY, Mock, Step, openai, part, stream};
-use crate::program;
 use crate::support::mock_server::{MockServer, text_response};
 use crate::support::{
-    PATIENCE, QUICK, eventually, folder_with_agent, get, kill_and_wait, post, run, settings_with,
+    QUICK, eventually, folder_with_agent, get, kill_and_wait, post, run, settings_with, settle,
     start_node, wait_for_members,
 };
 use astromesh_core::api::{RunAnswer, SystemStatus};
 use astromesh_core::http::Answer;
 use astromesh_core::mesh_summary::problems;
 use astromeshd::Daemon;
-use lab::{DaemonProcess, within};
-use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use lab::{ok_if, within};
+use serde_json::json;
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::sleep;
+use tokio::net::TcpListener;
 
 const CHAT: &str = "/v1/chat/completions";
 
@@ -40,17 +38,14 @@ async fn start(folder: &TempDir, name: &str, seed: &Daemon, mesh: &str, provider
 
 /// Repeats a request until the response has this status and names this reason.
 async fn wait_for(request: impl AsyncFn() -> Answer, status: u16, reason: &str) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually(reason, async || {
         let answer = request().await;
         let detail = answer.detail();
-        if answer.status == status && detail.contains(reason) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{}: {detail}", answer.status);
-        assert_ne!(answer.status, 404, "{detail}");
-        sleep(Duration::from_millis(20)).await;
-    }
+        let is_expected = answer.status == status && detail.contains(reason);
+        assert!(is_expected || answer.status != 404, "{detail}");
+        ok_if(is_expected, (answer.status, detail))
+    })
+    .await;
 }
 
 async fn answer_checks(listener: TcpListener) {
@@ -60,9 +55,9 @@ async fn answer_checks(listener: TcpListener) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_a_node_had_is_unavailable_and_not_unknown() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     let server = tokio::spawn(answer_checks(listener));
     let agent = format!("http: {{url: 'http://{address}/'}}");
@@ -103,34 +98,22 @@ async fn status_problems(node: &Daemon) -> Vec<String> {
 }
 
 /// With the usual times, a node is suspect only 15 s after its last heartbeat.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_breaks_off_a_response_is_tested_at_once() {
     let models = Mock::with(&["m"]).await;
     models.respond_with(vec![stream(), part("data: {}\n\n"), Step::Await]);
-    let gateway = gateway("gossip_interval: 0.2").await;
-    // A node in this process closes its connections one by one when it is killed, and may answer the health check meanwhile.
-    let port = lab::free_port(&["127.0.0.1"]);
-    let (api, url) = (
-        format!("host: 127.0.0.1, port: {port}"),
-        format!("http://127.0.0.1:{port}"),
-    );
-    let spec = lab::spec("one", &api, "", "gossip_interval: 0.2", &[&gateway.url()]);
-    let spec = format!(
-        "{spec}  providers: [{{name: p, base_url: 'http://{}/v1'}}]\n",
-        models.address
-    );
-    let mut worker = DaemonProcess::start(program(), "one", &url, &spec).await;
-    within(PATIENCE, "the gateway knows the model", async || {
-        let list: Value = get(&gateway, "/v1/models").await.json().unwrap();
-        list["data"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .any(|model| model["id"] == "m")
-    })
+    let (gateway, folder) = (gateway("").await, TempDir::new().unwrap());
+    let worker = start(
+        &folder,
+        "one",
+        &gateway,
+        "gossip_interval: 2",
+        &openai("p", &models),
+    )
     .await;
+    settle(&[&gateway, &worker]).await;
 
-    let mut connection = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut connection = lab::connect(gateway.address()).await;
     let length = HELLO.len();
     let request =
         format!("POST {CHAT} HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n{HELLO}");
@@ -140,25 +123,22 @@ async fn a_node_that_breaks_off_a_response_is_tested_at_once() {
         assert_ne!(connection.read_buf(&mut received).await.unwrap(), 0);
     }
     assert_eq!(status_problems(&gateway).await, [""; 0]);
-    worker.kill();
-    // If the response has paused for a second, a check may be under way already.
-    let reasons = [
-        "it closed the connection during a response",
-        "it does not answer health checks",
-    ];
+    worker.kill().await;
+    // The ordinary health check would begin after a pause of a second, and give another reason.
     let is_tested = |problem: &String| {
-        problem.starts_with("one ejected for ") && reasons.iter().any(|it| problem.contains(it))
+        problem.starts_with("one ejected for ")
+            && problem.contains("it closed the connection during a response")
     };
-    let deadline = Instant::now() + PATIENCE;
-    while !status_problems(&gateway).await.iter().any(is_tested) {
-        let now = status_problems(&gateway).await;
-        assert!(Instant::now() < deadline, "{now:?}");
-        sleep(Duration::from_millis(20)).await;
-    }
+    within(
+        Duration::from_millis(250),
+        "the node is ejected",
+        async || status_problems(&gateway).await.iter().any(is_tested),
+    )
+    .await;
     gateway.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_says_that_the_conversation_is_lost() {
     let model = MockServer::new(|_, _| text_response("hello")).await;
     let gateway = gateway(QUICK).await;

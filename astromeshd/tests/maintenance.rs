@@ -7,8 +7,8 @@ use astromesh_core::api::{ChoiceReason, Drained, History, MeshStatus, SystemStat
 use astromesh_core::http::full;
 use astromeshd::Daemon;
 use hyper::{Method, Request};
+use lab::ok_if;
 use percent_encoding::percent_decode;
-use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 
@@ -19,18 +19,14 @@ async fn mesh_of(daemon: &Daemon) -> MeshStatus {
 
 /// Polls the mesh status of `daemon` until `holds` returns true.
 async fn until(daemon: &Daemon, what: &str, holds: impl Fn(&MeshStatus) -> bool) -> MeshStatus {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually(what, async || {
         let mesh = mesh_of(daemon).await;
-        if holds(&mesh) {
-            return mesh;
-        }
-        assert!(Instant::now() < deadline, "timeout: {what}: {mesh:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        ok_if(holds(&mesh), mesh)
+    })
+    .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drained_node_gets_no_requests_and_stays_listed_after_it_leaves() {
     let gateway = member("gateway", &[], "agents: false").await;
     let one = member("one", &[&gateway], "").await;
@@ -90,7 +86,7 @@ async fn a_drained_node_gets_no_requests_and_stays_listed_after_it_leaves() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_key_a_node_can_drain_only_itself() {
     let one = member("one", &[], "").await;
     let two = member("two", &[&one], "").await;
@@ -116,7 +112,7 @@ async fn without_a_key_a_node_can_drain_only_itself() {
 }
 
 /// The sidecar of Istio forwards the connections of other machines from this address.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_programs_on_its_machine_change_a_node_behind_a_sidecar() {
     let node = member("node", &[], "").await;
     let call = async |from: &str, path: &str, body: &str| {
@@ -152,7 +148,7 @@ async fn only_programs_on_its_machine_change_a_node_behind_a_sidecar() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_choice_of_a_node_is_explained_on_request() {
     let gateway = member("gateway", &[], "agents: false").await;
     let one = member("one", &[&gateway], "").await;

@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::time::Instant;
 
 /// Calls a method with the latest protocol revision.
 async fn call(node: &Daemon, method: &str, params: Value) -> Answer {
@@ -60,7 +60,7 @@ fn text(result: &Value) -> &str {
     result["content"][0]["text"].as_str().unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn agents_of_all_nodes_are_tools_until_their_nodes_are_dead() {
     let gateway = member("gateway", &[], "agents: false").await;
     let other = member("other", &[&gateway], "").await;
@@ -96,7 +96,7 @@ async fn agents_of_all_nodes_are_tools_until_their_nodes_are_dead() {
     gateway.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_tool_runs_its_agent_like_the_run_api() {
     let gateway = member("gateway", &[], "agents: false").await;
     let (one, two) = (
@@ -139,7 +139,7 @@ async fn a_tool_runs_its_agent_like_the_run_api() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_agent_is_a_tool_whose_name_clients_accept() {
     let server = MockServer::new(|request, _| {
         reply(
@@ -241,7 +241,7 @@ fn results(answer: &Answer) -> Vec<String> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_uses_the_tools_of_an_mcp_server() {
     let server = start_node("server", "").await;
     let tools = format!("{{name: mesh, type: mcp, url: '{}/mcp'}}", server.url());
@@ -283,7 +283,7 @@ fn earlier_server(
     response
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn servers_of_earlier_revisions_get_a_handshake() {
     let server = MockServer::new(earlier_server).await;
     let url = server.url("/mcp");
@@ -297,7 +297,7 @@ async fn servers_of_earlier_revisions_get_a_handshake() {
 }
 
 /// Before it answers, a server of an earlier revision may ask whether the client is there, or for a text of its model.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_of_an_mcp_server_are_answered() {
     let server = MockServer::new(|request, before| {
         let message = request.json();
@@ -339,7 +339,7 @@ async fn requests_of_an_mcp_server_are_answered() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_model_gets_the_beginning_of_a_huge_result() {
     let server = MockServer::new(|request, _| {
         let message = request.json();
@@ -367,7 +367,7 @@ async fn the_model_gets_the_beginning_of_a_huge_result() {
 }
 
 /// A server of an earlier revision works on when the connection of a call closes.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_tool_is_told_that_its_call_is_over() {
     let server =
         MockServer::new(
@@ -405,7 +405,7 @@ async fn a_tool_is_told_that_its_call_is_over() {
 }
 
 /// A server knows no session after its restart. Some answer 404, as the specification wants, and some 400.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tools_work_at_once_after_their_server_was_restarted() {
     for status in [400, 404] {
         // The number of the session, or 0 while the server is away and a proxy answers.
@@ -457,7 +457,7 @@ async fn tools_work_at_once_after_their_server_was_restarted() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn secrets_for_tools_are_removed_from_what_their_servers_say() {
     let server = MockServer::new(|request, _| {
         let received = match request.headers.get("authorization") {
@@ -511,7 +511,7 @@ async fn secrets_for_tools_are_removed_from_what_their_servers_say() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn redirects_are_followed_on_the_same_server_only() {
     let other = MockServer::new(|_, _| None).await;
     let elsewhere = other.url("/mcp/?key=1");
@@ -564,7 +564,7 @@ async fn redirects_are_followed_on_the_same_server_only() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_that_calls_itself_ends_after_a_few_runs() {
     let model = MockServer::new(|request, _| {
         let messages = request.json()["messages"].take();
@@ -600,7 +600,7 @@ async fn an_agent_that_calls_itself_ends_after_a_few_runs() {
     gateway.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_server_learns_how_many_runs_led_to_a_request() {
     let server = MockServer::new(|request, _| {
         // Health checks have none.
@@ -628,7 +628,7 @@ async fn an_agent_server_learns_how_many_runs_led_to_a_request() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_gets_as_many_tools_as_servers_accept_with_valid_names() {
     let server = MockServer::new(|request, _| {
         let message = request.json();
@@ -664,7 +664,7 @@ async fn a_model_gets_as_many_tools_as_servers_accept_with_valid_names() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_empty_page_does_not_end_a_list_of_tools() {
     let server = MockServer::new(|request, _| {
         let message = request.json();
@@ -687,12 +687,10 @@ async fn an_empty_page_does_not_end_a_list_of_tools() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_tools_of_an_unreachable_mcp_server_are_missing() {
-    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (silent_addr, closed_addr) = (silent.local_addr().unwrap(), closed.local_addr().unwrap());
-    drop(closed);
+    let silent = lab::listen();
+    let (silent_addr, closed_addr) = (silent.local_addr().unwrap(), lab::free_address());
     let tools = format!(
         "{{name: datetime_now}}, {{name: a, type: mcp, url: 'http://{silent_addr}/mcp'}}, \
          {{name: b, type: mcp, url: 'http://{closed_addr}/mcp'}}"
@@ -727,7 +725,7 @@ async fn only_the_tools_of_an_unreachable_mcp_server_are_missing() {
 }
 
 /// In earlier revisions a client cancels a call with a notification, and keeps its connection. A balancer may lead it to another node.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_call_ends_its_run() {
     let server = MockServer::new(|request, _| match request.method.as_str() {
         "GET" => reply_json(200, &json!({})),
@@ -765,7 +763,7 @@ async fn a_cancelled_call_ends_its_run() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_gets_an_answer_for_each_request() {
     let node = start_node("node", "").await;
     let batch = json!([

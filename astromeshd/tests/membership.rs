@@ -1,25 +1,27 @@
 //! Tests that requests are forwarded only to verified members, and run only on the node they are addressed to.
 
+mod timing;
+
 use crate::support::mock_server::{MockServer, reply};
 use crate::support::{QUICK, member, post, post_with, run, start_node, wait_for_members};
+use astromesh_core::clock;
 use hyper::HeaderMap;
 use hyper::StatusCode;
 use maia::wire::{MESH_HEADER, RECIPIENT_HEADER};
 use serde_json::json;
-use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 const GATEWAY: &str = "agents: false, inference: false, memory: false, tools: false, rag: false";
 const RUN: &str = "/v1/agents/echo/run";
 
 /// Any client can register a member with the URL of any server. That server must not get requests for agents or models.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_is_not_a_node_gets_no_forwarded_requests() {
     let server =
         MockServer::new(|_, _| reply(200, "application/json", r#"{"inner":"secret"}"#)).await;
     let gateway = member("gateway", &[], GATEWAY).await;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let now = clock::unix_time();
     let record = json!({
         "node_id": "invented", "name": "invented", "url": server.url(""),
         "agents": ["peek"], "services": ["inference"],
@@ -46,7 +48,7 @@ async fn a_server_that_is_not_a_node_gets_no_forwarded_requests() {
 }
 
 /// A new node can reuse an address while other members still consider the previous node alive.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_for_another_node_or_mesh_is_rejected() {
     let gateway = member("gateway", &[], GATEWAY).await;
     let worker = member("worker", &[&gateway], "").await;
@@ -70,15 +72,15 @@ async fn a_request_for_another_node_or_mesh_is_rejected() {
 
 /// The simulator of `maia` counts 175 bytes for the headers of each message and of each answer. When a node joins, there are two
 /// more headers.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_headers_of_messages_are_as_long_as_in_the_simulator() {
     let seed = member("seed", &[], "").await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     let mesh = format!("mesh: {{enabled: true, {QUICK}, seeds: ['http://{address}']}}");
     let _node = start_node("node", &mesh).await;
     let (mut node, _) = listener.accept().await.unwrap();
-    let mut seed = TcpStream::connect(seed.address()).await.unwrap();
+    let mut seed = lab::connect(seed.address()).await;
     let (request, head_bytes) = read_message(&mut node).await;
     assert!((140..=230).contains(&head_bytes), "{head_bytes} bytes");
     seed.write_all(&request).await.unwrap();

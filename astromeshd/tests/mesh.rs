@@ -4,18 +4,16 @@ use crate::support;
 use crate::support::mock_server::{MockServer, reply};
 use crate::support::{
     QUICK, alive, eventually, folder_with_agent, get, kill_and_wait, member, node_that_ran, post,
-    post_with, run, settings_in, wait_for_members,
+    post_with, run, settings_in, steady_member, wait_for_members,
 };
 use astromesh_core::api::{AgentList, HOPS_HEADER, Readiness, SystemStatus};
 use astromeshd::Daemon;
 use hyper::HeaderMap;
-use lab::{PATIENCE, within};
 use maia::wire::NODE_ID_HEADER;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 
 const GATEWAY: &str = "agents: false, inference: false, memory: false, tools: false, rag: false";
 
@@ -27,7 +25,7 @@ async fn gateway_and_workers() -> (Daemon, Daemon, Daemon) {
     (gateway, one, two)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gateway_sends_requests_to_its_workers() {
     let (gateway, one, two) = gateway_and_workers().await;
     let mut nodes = BTreeSet::new();
@@ -63,7 +61,7 @@ async fn a_gateway_sends_requests_to_its_workers() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_request_fails_when_one_worker_is_killed() {
     let (gateway, one, two) = gateway_and_workers().await;
     kill_and_wait(one).await;
@@ -88,7 +86,7 @@ async fn no_request_fails_when_one_worker_is_killed() {
     assert_eq!(gateway.in_flight(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_that_no_node_hosts_is_not_found() {
     let (gateway, one, _two) = gateway_and_workers().await;
     for daemon in [&gateway, &one] {
@@ -100,7 +98,7 @@ async fn an_agent_that_no_node_hosts_is_not_found() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_left_gets_no_requests_and_can_rejoin() {
     let (gateway, one, two) = gateway_and_workers().await;
     let left = post(&one, "/v1/mesh/leave", r#"{"node_id":"self"}"#).await;
@@ -146,22 +144,18 @@ async fn a_node_that_left_gets_no_requests_and_can_rejoin() {
     assert_eq!(get(&one, "/readyz").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stopped_worker_leaves_the_mesh_before_it_stops() {
     let (gateway, one, two) = gateway_and_workers().await;
     one.stop().await;
     // A node that only fell silent would become suspect and dead.
-    within(
-        PATIENCE,
-        "the gateway knows that the worker has left",
-        async || {
-            let status: SystemStatus = get(&gateway, "/v1/system/status").await.json().unwrap();
-            let departed = status.mesh.unwrap().departed;
-            departed
-                .iter()
-                .any(|node| node.name == "worker-1" && node.status == "left")
-        },
-    )
+    eventually("the gateway knows that the worker has left", async || {
+        let status: SystemStatus = get(&gateway, "/v1/system/status").await.json().unwrap();
+        let departed = status.mesh.unwrap().departed;
+        departed
+            .iter()
+            .any(|node| node.name == "worker-1" && node.status == "left")
+    })
     .await;
     for _ in 0..5 {
         assert_eq!(
@@ -172,7 +166,7 @@ async fn a_stopped_worker_leaves_the_mesh_before_it_stops() {
     drop(two);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_forwarded_by_a_member_is_not_forwarded_again() {
     let (gateway, one, _two) = gateway_and_workers().await;
     let headers = |hops: &str, id: &str| {
@@ -199,7 +193,7 @@ async fn a_request_forwarded_by_a_member_is_not_forwarded_again() {
     assert_eq!(node_that_ran(&answer), "worker-1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_api_answers_only_other_nodes() {
     let gateway = member("gateway", &[], GATEWAY).await;
     let worker = member("worker", &[&gateway], "api: false").await;
@@ -215,7 +209,7 @@ async fn a_node_without_api_answers_only_other_nodes() {
     assert_eq!(get(&worker, "/v1/mesh/state").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_system_status_lists_members_and_seeds() {
     let (gateway, one, two) = gateway_and_workers().await;
     let status: SystemStatus = get(&one, "/v1/system/status").await.json().unwrap();
@@ -228,7 +222,7 @@ async fn the_system_status_lists_members_and_seeds() {
     drop(two);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn readiness_names_an_unreachable_seed_until_it_answers() {
     let seed = member("seed", &[], "").await;
     let mut settings = support::settings(
@@ -270,15 +264,19 @@ async fn readiness_names_an_unreachable_seed_until_it_answers() {
     assert_eq!(get(&late, "/readyz").await.status, 200);
 }
 
+// On the real clock: the clients never pause.
 #[tokio::test]
 async fn no_request_fails_during_a_rolling_restart() {
-    let (gateway, mut one, two) = gateway_and_workers().await;
+    let gateway = steady_member("gateway", &[], GATEWAY).await;
+    let mut one = steady_member("worker-1", &[&gateway], "").await;
+    let two = steady_member("worker-2", &[&gateway], "").await;
+    wait_for_members(&[&gateway, &one, &two]).await;
     let (url, done) = (gateway.url(), Arc::new(AtomicBool::new(false)));
-    let clients: Vec<_> = (0..4)
-        .map(|_| {
+    let counts = [(); 4].map(|()| Arc::new(AtomicUsize::new(0)));
+    let clients: Vec<_> = (counts.iter().cloned())
+        .map(|answered| {
             let (url, done) = (url.clone(), Arc::clone(&done));
             tokio::spawn(async move {
-                let mut answered = 0;
                 while !done.load(Ordering::Relaxed) {
                     let answer = post_with(
                         &url,
@@ -288,28 +286,34 @@ async fn no_request_fails_during_a_rolling_restart() {
                     )
                     .await;
                     assert_eq!(answer.status, 200, "{}", answer.detail());
-                    answered += 1;
+                    answered.fetch_add(1, Ordering::Relaxed);
                 }
-                answered
             })
         })
         .collect();
     for _ in 0..2 {
         one.stop().await;
-        one = member("worker-1", &[&gateway], "").await;
+        one = steady_member("worker-1", &[&gateway], "").await;
         wait_for_members(&[&gateway, &one, &two]).await;
+        counts
+            .iter()
+            .for_each(|count| count.store(0, Ordering::Relaxed));
+        eventually("each client gets answers", || {
+            counts.iter().all(|count| count.load(Ordering::Relaxed) > 5)
+        })
+        .await;
     }
     done.store(true, Ordering::Relaxed);
     for client in clients {
-        assert!(client.await.unwrap() > 10);
+        client.await.unwrap();
     }
     assert_eq!(gateway.in_flight(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gateway_learns_the_load_of_its_workers() {
     let (gateway, one, _two) = gateway_and_workers().await;
-    let mut stream = TcpStream::connect(one.address()).await.unwrap();
+    let mut stream = lab::connect(one.address()).await;
     // The chunked body never ends, so the request stays in flight.
     let head = "POST /v1/agents/echo/run HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n1\r\n{\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -338,7 +342,7 @@ async fn a_gateway_learns_the_load_of_its_workers() {
 }
 
 /// Workers report their load once per gossip round, so a gateway can choose a worker that has just become full.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_request_fails_if_one_worker_is_full_and_another_idle() {
     let server = MockServer::new(|request, _| match request.body.contains("wait") {
         true => None,

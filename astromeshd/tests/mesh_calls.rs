@@ -5,7 +5,6 @@ use crate::support::{client, get, member, post, start_node};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 const CALLS: [(&str, &str); 6] = [
     ("GET", "/v1/mesh/state"),
@@ -35,7 +34,7 @@ fn modified(field: &str, value: Option<Value>) -> Value {
     record
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_mesh_call_returns_503_if_the_mesh_is_disabled() {
     let daemon = start_node("solo", "").await;
     for (method, path) in CALLS {
@@ -50,7 +49,7 @@ async fn every_mesh_call_returns_503_if_the_mesh_is_disabled() {
         );
     }
     // The node must answer without the body, which is never sent here.
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     stream
         .write_all(b"POST /v1/mesh/gossip HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n")
         .await
@@ -60,7 +59,7 @@ async fn every_mesh_call_returns_503_if_the_mesh_is_disabled() {
     assert_eq!(&answer, b"HTTP/1.1 503");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_response_names_the_node_that_sent_it() {
     let daemon = member("ana", &[], "").await;
     for (path, status) in [
@@ -87,7 +86,7 @@ async fn every_response_names_the_node_that_sent_it() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_input_is_rejected_and_changes_nothing() {
     let daemon = member("ana", &[], "").await;
     let long = "x".repeat(65);
@@ -163,14 +162,14 @@ async fn invalid_input_is_rejected_and_changes_nothing() {
     assert_eq!(daemon.view().unwrap().members.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_mesh_request_over_the_size_limit_is_rejected() {
     let daemon = member("ana", &[], "").await;
     for (path, length) in [
         ("/v1/mesh/join", 64 * 1_024 + 1),
         ("/v1/mesh/gossip", 8 * 1_024 * 1_024 + 1),
     ] {
-        let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+        let mut stream = lab::connect(daemon.address()).await;
         let head = format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
         let mut answer = [0; 12];
@@ -178,7 +177,7 @@ async fn a_mesh_request_over_the_size_limit_is_rejected() {
         assert_eq!(&answer, b"HTTP/1.1 413", "{path}");
     }
     // A chunked body has no declared length.
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     let chunk = format!("10000\r\n{}\r\n", "x".repeat(0x10000));
     stream
         .write_all(b"POST /v1/mesh/join HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
@@ -193,7 +192,7 @@ async fn a_mesh_request_over_the_size_limit_is_rejected() {
     assert_eq!(&answer, b"HTTP/1.1 413");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_election_call_returns_the_leader_known_to_the_node() {
     let daemon = member("ana", &[], "").await;
     let answer = post(
@@ -211,14 +210,14 @@ async fn an_election_call_returns_the_leader_known_to_the_node() {
 }
 
 /// A request counts for `concurrent_gossip` only after its body has arrived.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slowly_sent_exchange_does_not_block_other_gossip() {
     let mesh = format!(
         "mesh: {{enabled: true, {}}}\nlimits: {{concurrent_gossip: 1}}",
         support::QUICK
     );
     let daemon = start_node("ana", &mesh).await;
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     let head = b"POST /v1/mesh/exchange HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 12\r\n\r\n";
     stream.write_all(head).await.unwrap();
     // The node sends `100 Continue` when it starts to read the body.

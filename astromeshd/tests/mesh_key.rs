@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -63,7 +62,7 @@ async fn rejection(node: &Daemon) -> String {
     reason().unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_nodes_with_the_key_form_a_mesh() {
     let (right, wrong) = (Key::generate(), Key::generate());
     let (right_text, wrong_text) = (right.expose(), wrong.expose());
@@ -130,7 +129,7 @@ async fn load(client: Client, gateway: maia::Url, progress: Arc<Progress>) {
 }
 
 /// Each key file first gets both keys, then only the new key. The order of the nodes differs between the two steps.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_is_replaced_in_files_while_requests_run() {
     let (old, new) = (Key::generate(), Key::generate());
     let folder = TempDir::new().unwrap();
@@ -182,7 +181,7 @@ async fn a_key_is_replaced_in_files_while_requests_run() {
 /// Repeats the first message of a handshake until it is stopped.
 async fn repeat(hello: Vec<u8>, to: SocketAddr, progress: Arc<Progress>) {
     while !progress.stop.load(Ordering::Relaxed) {
-        let mut stream = TcpStream::connect(to).await.unwrap();
+        let mut stream = lab::connect(to).await;
         stream.write_all(&hello).await.unwrap();
         if matches!(stream.read(&mut [0; 4_096]).await, Ok(1..)) {
             progress.answers.fetch_add(1, Ordering::Relaxed);
@@ -200,7 +199,7 @@ async fn handshakes_without_the_key_do_not_disturb_the_mesh() {
     let worker = node("worker", Some(&gateway), "", variable).await;
     wait_for_members(&[&gateway, &worker]).await;
 
-    let recorder = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let recorder = lab::listen();
     let url = format!("http://{}", recorder.local_addr().unwrap());
     let (to_recorder, recorder_url) = (member.clone(), url.parse().unwrap());
     tokio::spawn(async move { to_recorder.get::<SystemStatus>(&recorder_url, "/").await });

@@ -1,18 +1,18 @@
 //! Tests `/metrics`: the values are correct, and clients cannot create new label values.
 
 use crate::support::{
-    PATIENCE, QUICK, get, kill_and_wait, member, node_that_ran, post, post_with, run, settings_in,
-    start_node, wait_for_members,
+    eventually, get, kill_and_wait, member, node_that_ran, post, post_with, run, start_node,
+    wait_for_members,
 };
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use hyper::header::CONTENT_TYPE;
+use lab::ok_if;
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Instant;
-use tempfile::TempDir;
 
 /// The metrics of a node at one moment.
+#[derive(Debug)]
 struct Scraped(String);
 
 impl Scraped {
@@ -44,15 +44,11 @@ impl Scraped {
 
 /// Scrapes `daemon` until `holds` returns true.
 async fn until(daemon: &Daemon, what: &str, holds: impl Fn(&Scraped) -> bool) -> Scraped {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually(what, async || {
         let scraped = Scraped::of(daemon).await;
-        if holds(&scraped) {
-            return scraped;
-        }
-        assert!(Instant::now() < deadline, "timeout: {what}\n{}", scraped.0);
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+        ok_if(holds(&scraped), scraped)
+    })
+    .await
 }
 
 const GATEWAY: &str = "agents: false, inference: false";
@@ -80,9 +76,9 @@ fn promtool_check(scraped: &Scraped) {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_duration_includes_a_failed_first_attempt() {
-    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let silent = lab::listen();
     let url = format!("http://{}", silent.local_addr().unwrap());
     let spec = format!(
         "services: {{agents: false}}\npeers: [{{name: a, url: \"{url}\"}}]\n\
@@ -96,7 +92,7 @@ async fn request_duration_includes_a_failed_first_attempt() {
 }
 
 /// Alerts find a restart by a change of this value.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_start_time_is_the_same_in_each_scrape() {
     let node = start_node("node", "services: {agents: false}").await;
     let start_time = async || Scraped::of(&node).await.sum("start_time_seconds", &[]);
@@ -107,25 +103,25 @@ async fn the_start_time_is_the_same_in_each_scrape() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_count_requests_members_and_mesh_events() {
     count_requests_and_events(|_| ()).await;
 }
 
 async fn count_requests_and_events(lint: fn(&Scraped)) {
-    // The folder stays, because after a second the node would count a missing file as a refused configuration.
-    let folder = TempDir::new().unwrap();
-    let spec = format!("mesh: {{enabled: true, {QUICK}}}\nservices: {{{GATEWAY}}}");
-    let gateway = Daemon::start(settings_in(&folder, "gateway", &spec))
-        .await
-        .unwrap();
+    let gateway = member("gateway", &[], GATEWAY).await;
     let worker = member("worker", &[&gateway], "").await;
     wait_for_members(&[&gateway, &worker]).await;
     for _ in 0..3 {
-        assert_eq!(
-            node_that_ran(&run(&gateway, "echo", "hello").await),
-            "worker"
-        );
+        // On the paused clock, a request would take no time.
+        let take_time = async {
+            while gateway.in_flight() == 0 {
+                tokio::task::yield_now().await;
+            }
+            tokio::time::advance(std::time::Duration::from_millis(5)).await;
+        };
+        let (answer, ()) = tokio::join!(run(&gateway, "echo", "hello"), take_time);
+        assert_eq!(node_that_ran(&answer), "worker");
     }
     assert_eq!(run(&gateway, "nobody", "hello").await.status, 404);
 
@@ -194,11 +190,9 @@ async fn count_requests_and_events(lint: fn(&Scraped)) {
     gateway.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_ejection_of_an_unreachable_peer_is_counted() {
-    let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", closed.local_addr().unwrap());
-    drop(closed);
+    let url = format!("http://{}", lab::free_address());
     let spec = format!("services: {{agents: false}}\npeers: [{{name: a, url: \"{url}\"}}]");
     let gateway = start_node("gateway", &spec).await;
     assert_eq!(run(&gateway, "x", "hello").await.status, 503);
@@ -208,7 +202,7 @@ async fn the_ejection_of_an_unreachable_peer_is_counted() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_inference_node_counts_tokens_and_first_token_latency() {
     count_tokens(|_| ()).await;
 }
@@ -240,7 +234,7 @@ async fn count_tokens(lint: fn(&Scraped)) {
 }
 
 /// Label values from requests would let a client create any number of series.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_cannot_create_label_values() {
     send_made_up_labels(|_| ()).await;
 }
@@ -270,7 +264,7 @@ async fn send_made_up_labels(lint: fn(&Scraped)) {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "needs promtool"]
 async fn metrics_follow_the_rules_of_prometheus() {
     count_requests_and_events(promtool_check).await;
@@ -278,7 +272,7 @@ async fn metrics_follow_the_rules_of_prometheus() {
     send_made_up_labels(promtool_check).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_return_404_if_observability_is_disabled() {
     let node = start_node("node", "services: {observability: false}").await;
     assert_eq!(get(&node, "/metrics").await.status, 404);

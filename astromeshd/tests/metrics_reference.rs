@@ -5,7 +5,7 @@
 use crate::mesh_key;
 use crate::support::collector::collector;
 use crate::support::model_servers::ModelServer;
-use crate::support::{PATIENCE, get, post, settings_with, start_node, wait_for_members};
+use crate::support::{eventually, get, post, settings_with, start_node, wait_for_members};
 use astromeshd::Daemon;
 use maia::key::Key;
 use serde_json::{Value, json};
@@ -13,10 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 
 const PREFIX: &str = "astromesh_";
 
@@ -179,7 +177,7 @@ async fn export_all(names: &BTreeSet<&str>) -> (Metrics, Metrics) {
     });
     let answer = post(&node, "/v1/chat/completions", &chat.to_string()).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
-    let mut unreadable = TcpStream::connect(node.address()).await.unwrap();
+    let mut unreadable = lab::connect(node.address()).await;
     unreadable.write_all(b"no HTTP\r\n\r\n").await.unwrap();
 
     let folders = [TempDir::new().unwrap(), TempDir::new().unwrap()];
@@ -192,22 +190,22 @@ async fn export_all(names: &BTreeSet<&str>) -> (Metrics, Metrics) {
     let answer = member.post(&url, "/v1/mesh/sleep", &announcement).await;
     let _: Value = answer.unwrap();
 
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    let what =
+        "all metrics are exported: bring that about in `export_all`, and say when in `CONDITIONS`";
+    let metrics = eventually(what, async || {
         let metrics = scrape(&node).await;
         let exported: BTreeSet<_> = metrics.keys().map(|name| registered_name(name)).collect();
         let unknown: Vec<_> = exported.difference(names).collect();
         assert!(unknown.is_empty(), "not found in the sources: {unknown:?}");
         let missing: Vec<_> = names.difference(&exported).collect();
         if missing.is_empty() {
-            return (at_start, metrics);
+            Ok(metrics)
+        } else {
+            Err(format!("{missing:?} are missing"))
         }
-        assert!(
-            Instant::now() < deadline,
-            "the node does not export {missing:?}: bring that about in `export_all`, and say when in `CONDITIONS`"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    })
+    .await;
+    (at_start, metrics)
 }
 
 fn condition(name: &str) -> Option<&'static str> {
@@ -323,7 +321,7 @@ fn check_names(file: &str, text: &str, metrics: &Metrics) {
     assert!(count > 0, "{file} names no metric");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_page_has_all_metrics_and_queries_name_only_those() {
     let mut sources = sources(&repository().join("astromesh-core"));
     sources.extend(self::sources(&repository().join("astromeshd/src")));

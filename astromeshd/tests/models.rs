@@ -4,17 +4,19 @@ use crate::mock::{KEY, Mock, Step, answer, answer_with, openai, settings};
 use crate::support;
 use crate::support::model_servers::ModelServer;
 use crate::support::{
-    PATIENCE, QUICK, STEADY, eventually, get, kill_and_wait, post, post_with, wait_for_members,
+    PATIENCE, QUICK, STEADY, eventually, get, kill_and_wait, post, post_with, settle,
+    wait_for_members,
 };
 use astromesh_core::api::{self, ServerList};
 use astromesh_core::http::Answer;
 use astromesh_core::session_owner::hmac_digits;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
+use lab::ok_if;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
-use tokio::net::TcpListener;
+use std::time::Duration;
+use tokio::time::Instant;
 
 const CHAT: &str = "/v1/chat/completions";
 
@@ -56,17 +58,13 @@ async fn model_ids(node: &Daemon) -> Vec<String> {
 /// Waits until `node` knows `count` healthy model servers for which `holds` is true. A member is known before its servers are, and on a
 /// busy machine its first list may lack their models.
 async fn wait_for_servers(node: &Daemon, count: usize, holds: impl Fn(&api::ModelServer) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the node knows the servers", async || {
         let list: ServerList = get(node, "/v1/mesh/servers").await.json().unwrap();
         let servers = list.nodes.iter().flat_map(|node| &node.models);
         let servers = servers.filter(|server| server.trouble.is_none() && holds(server));
-        if servers.count() == count {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{}: {list:?}", node.name());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        ok_if(servers.count() == count, list)
+    })
+    .await;
 }
 
 fn has_model(id: &str) -> impl Fn(&api::ModelServer) -> bool {
@@ -83,7 +81,7 @@ async fn wait_until_idle(nodes: &[&Daemon]) {
     eventually("all nodes are idle", || nodes.iter().all(is_idle)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_goes_straight_to_a_node_that_has_the_model() {
     let (red, blue) = (
         provider_of(&["red", "both"]).await,
@@ -122,7 +120,7 @@ async fn a_request_goes_straight_to_a_node_that_has_the_model() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_of_another_node_is_found_without_its_tag() {
     let server = ModelServer::Ollama.start(&["llama3.2:latest"]).await;
     let gateway = member("gateway", &[], &[]).await;
@@ -148,7 +146,7 @@ async fn a_model_of_another_node_is_found_without_its_tag() {
 }
 
 /// Programs tell models apart by their digests, and `ollama list` and `ollama ps` print the beginning.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ollama_lists_have_the_digests_of_their_servers() {
     let server = ModelServer::Ollama.start(&["a:latest", "b:8b"]).await;
     let without_digests = provider_of(&["c"]).await;
@@ -173,30 +171,26 @@ async fn ollama_lists_have_the_digests_of_their_servers() {
         json!(["fast", of_b, 2]),
     ];
     for path in ["/api/tags", "/api/ps"] {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
+        let list = eventually(path, async || {
             let list: Value = get(&gateway, path).await.json().unwrap();
             let models = list["models"].as_array().unwrap();
             let fields = |model: &Value| json!([model["name"], model["digest"], model["size"]]);
-            if models.iter().map(fields).eq(expected.clone()) {
-                let until = (path == "/api/ps").then_some("2318-10-02T00:00:00-07:00");
-                assert_eq!(models[0]["expires_at"].as_str(), until);
-                break;
-            }
-            assert!(Instant::now() < deadline, "{path}: {list}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            ok_if(models.iter().map(fields).eq(expected.clone()), list)
+        })
+        .await;
+        let models = &list["models"];
+        let until = (path == "/api/ps").then_some("2318-10-02T00:00:00-07:00");
+        assert_eq!(models[0]["expires_at"].as_str(), until);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_request_is_retried_on_another_node_if_a_provider_fails() {
     let (first, second) = (provider_of(&["m"]).await, provider_of(&["m"]).await);
     let gateway = member("gateway", &[], &[]).await;
     let one = member("one", &[&gateway], &[openai("p", &first)]).await;
     let two = member("two", &[&gateway], &[openai("p", &second)]).await;
-    wait_for_members(&[&gateway, &one, &two]).await;
-    wait_for_servers(&gateway, 2, has_model("m")).await;
+    settle(&[&gateway, &one, &two]).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
     first.respond_with(vec![answer(
         404,
@@ -232,7 +226,7 @@ async fn a_model_request_is_retried_on_another_node_if_a_provider_fails() {
     assert_eq!(gateway.in_flight(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_breaks_its_servers_breaks_at_most_two() {
     let gateway = member("gateway", &[], &[]).await;
     let (mut nodes, mut servers) = (Vec::new(), Vec::new());
@@ -243,8 +237,7 @@ async fn a_request_that_breaks_its_servers_breaks_at_most_two() {
         servers.push(server);
     }
     let all: Vec<&Daemon> = nodes.iter().chain([&gateway]).collect();
-    wait_for_members(&all).await;
-    wait_for_servers(&gateway, 4, has_model("m")).await;
+    settle(&all).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
     let answer = ask(&gateway, "m").await;
     assert_eq!(answer.status, 502, "{}", answer.detail());
@@ -255,7 +248,7 @@ async fn a_request_that_breaks_its_servers_breaks_at_most_two() {
     assert_eq!(broken.count(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_added_later_is_found() {
     let mock = provider_of(&["old"]).await;
     let gateway = member("gateway", &[], &[]).await;
@@ -264,22 +257,19 @@ async fn a_model_added_later_is_found() {
     assert_eq!(ask(&gateway, "old").await.status, 200);
     assert_eq!(ask(&gateway, "new").await.status, 404);
     mock.lists(&["old", "new"]);
-    let deadline = Instant::now() + PATIENCE;
-    while ask(&gateway, "new").await.status != 200 {
-        assert!(Instant::now() < deadline, "the new model is never found");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    eventually("the new model is found", async || {
+        ask(&gateway, "new").await.status == 200
+    })
+    .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_whose_only_node_was_killed_returns_503_instead_of_404() {
     let (red, blue) = (provider_of(&["red"]).await, provider_of(&["blue"]).await);
     let gateway = member_with(QUICK, "gateway", &[], &[]).await;
     let one = member_with(QUICK, "one", &[&gateway], &[openai("p", &red)]).await;
     let two = member_with(QUICK, "two", &[&gateway], &[openai("p", &blue)]).await;
-    wait_for_members(&[&gateway, &one, &two]).await;
-    wait_for_servers(&gateway, 1, has_model("red")).await;
-    wait_for_servers(&gateway, 1, has_model("blue")).await;
+    settle(&[&gateway, &one, &two]).await;
     assert_eq!(model_ids(&gateway).await, ["blue", "red"]);
     kill_and_wait(one).await;
     assert_eq!(ask(&gateway, "red").await.status, 503);
@@ -287,7 +277,7 @@ async fn a_model_whose_only_node_was_killed_returns_503_instead_of_404() {
     eventually("the killed node is dead", || support::alive(&gateway) == 2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn model_requests_reach_static_peers_at_most_two_hops_away() {
     let mock = provider_of(&["m"]).await;
     let spec = |peers: &str| format!("services: {{inference: false}}\npeers: [{peers}]");
@@ -326,7 +316,7 @@ async fn model_requests_reach_static_peers_at_most_two_hops_away() {
     assert_eq!(model_ids(&front).await, [""; 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_provider_is_rate_limited_is_tried_last() {
     let (limited, free) = (provider_of(&["m"]).await, provider_of(&["m"]).await);
     let quota = r#"{"error":{"message":"no quota left"}}"#;
@@ -334,8 +324,7 @@ async fn a_node_whose_provider_is_rate_limited_is_tried_last() {
     let gateway = member("gateway", &[], &[]).await;
     let one = member("one", &[&gateway], &[openai("p", &limited)]).await;
     let two = member("two", &[&gateway], &[openai("p", &free)]).await;
-    wait_for_members(&[&gateway, &one, &two]).await;
-    wait_for_servers(&gateway, 2, has_model("m")).await;
+    settle(&[&gateway, &one, &two]).await;
     let mut retries = 0;
     for _ in 0..20 {
         let answer = ask(&gateway, "m").await;
@@ -353,15 +342,14 @@ async fn a_node_whose_provider_is_rate_limited_is_tried_last() {
     assert!(answer.headers.contains_key("retry-after"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_goes_to_a_node_that_supports_its_api() {
     let (chats, embeds) = (provider_of(&["m"]).await, provider_of(&["m"]).await);
     let only = |api: &str, mock| openai("p", mock).replace('}', &format!(", apis: [{api}]}}"));
     let gateway = member("gateway", &[], &[]).await;
     let one = member("one", &[&gateway], &[only("chat/completions", &chats)]).await;
     let two = member("two", &[&gateway], &[only("embeddings", &embeds)]).await;
-    wait_for_members(&[&gateway, &one, &two]).await;
-    wait_for_servers(&gateway, 2, has_model("m")).await;
+    settle(&[&gateway, &one, &two]).await;
     let body = r#"{"model":"m","input":"hello"}"#;
     for _ in 0..5 {
         let answer = post(&gateway, "/v1/embeddings", body).await;
@@ -376,7 +364,7 @@ async fn a_request_goes_to_a_node_that_supports_its_api() {
     assert!(message.contains("/v1/responses") && message.contains("\"m\""));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_conversation_stays_at_its_node_at_any_gateway() {
     let mocks = [provider_of(&["m"]).await, provider_of(&["m"]).await];
     let gateway = member("gateway", &[], &[]).await;
@@ -409,7 +397,7 @@ async fn a_conversation_stays_at_its_node_at_any_gateway() {
     assert!(mocks.iter().all(|mock| !mock.requests().is_empty()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_is_retried_if_its_node_dies_before_the_model_answers() {
     let mocks = [provider_of(&["m"]).await, provider_of(&["m"]).await];
     let gateway = member("gateway", &[], &[]).await;
@@ -418,8 +406,7 @@ async fn a_request_is_retried_if_its_node_dies_before_the_model_answers() {
         nodes.push(member(name, &[&gateway], &[openai("p", mock)]).await);
         mock.respond_with(vec![Step::Hang]);
     }
-    wait_for_members(&[&gateway, &nodes[0], &nodes[1]]).await;
-    wait_for_servers(&gateway, 2, has_model("m")).await;
+    settle(&[&gateway, &nodes[0], &nodes[1]]).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
     let kill = async {
         eventually("a provider has the request", || {
@@ -435,7 +422,7 @@ async fn a_request_is_retried_if_its_node_dies_before_the_model_answers() {
     assert_eq!(answer.headers["x-astromesh-attempts"], "2");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_has_the_model_in_memory_is_preferred_until_it_is_busy() {
     let (cold, warm) = (provider_of(&["m"]).await, provider_of(&["m"]).await);
     cold.has_loaded(vec![answer(200, r#"{"models":[]}"#)]);
@@ -480,7 +467,7 @@ async fn a_node_that_has_the_model_in_memory_is_preferred_until_it_is_busy() {
 }
 
 /// Model servers store conversations: only the one that answered last can go on.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stored_conversation_goes_on_where_it_is() {
     let mocks = [provider_of(&["m"]).await, provider_of(&["m"]).await];
     for (number, mock) in mocks.iter().enumerate() {
@@ -490,8 +477,7 @@ async fn a_stored_conversation_goes_on_where_it_is() {
     let both = [openai("p0", &mocks[0]), openai("p1", &mocks[1])];
     let one = member("one", &[&gateway], &both).await;
     let two = member("two", &[&gateway], &[]).await;
-    wait_for_members(&[&gateway, &one, &two]).await;
-    wait_for_servers(&gateway, 2, has_model("m")).await;
+    settle(&[&gateway, &one, &two]).await;
     let ask = async |input: &str, previous: Option<&str>| {
         let body = json!({"model": "m", "input": input, "previous_response_id": previous});
         let answer = post(&gateway, "/v1/responses", &body.to_string()).await;
@@ -511,21 +497,20 @@ async fn a_stored_conversation_goes_on_where_it_is() {
 
 /// A provider of the model `lost` whose server is off, at the address that is returned.
 async fn server_that_is_off() -> (String, SocketAddr) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     let provider = format!("{{name: off, base_url: 'http://{address}/v1', models: [lost]}}");
     (provider, address)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_server_for_one_model_still_gets_requests_for_others() {
     let (off, _) = server_that_is_off().await;
     let mocks = [provider_of(&["m"]).await, provider_of(&["m"]).await];
     let gateway = member("gateway", &[], &[]).await;
     let one = member("one", &[&gateway], &[off, openai("p", &mocks[0])]).await;
     let two = member("two", &[&gateway], &[openai("p", &mocks[1])]).await;
-    wait_for_members(&[&gateway, &one, &two]).await;
-    wait_for_servers(&gateway, 2, has_model("m")).await;
+    settle(&[&gateway, &one, &two]).await;
     assert_eq!(model_ids(&gateway).await, ["lost", "m"]);
     // More failures in a row than a healthy node may have.
     for _ in 0..8 {
@@ -539,7 +524,7 @@ async fn a_node_without_a_server_for_one_model_still_gets_requests_for_others() 
     assert!(!mocks[0].requests().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_is_back_gets_requests_again() {
     let (off, address) = server_that_is_off().await;
     let other = provider_of(&["lost"]).await;
@@ -556,17 +541,16 @@ async fn a_server_that_is_back_gets_requests_again() {
         assert_eq!(provider(number).await, "other");
     }
     let _back = Mock::at(address).await;
-    let deadline = Instant::now() + PATIENCE;
-    for number in 10.. {
-        if provider(number).await == "off" {
-            break;
-        }
-        assert!(Instant::now() < deadline, "it gets no requests");
-    }
+    let mut number = 9;
+    eventually("it gets requests", async || {
+        number += 1;
+        provider(number).await == "off"
+    })
+    .await;
 }
 
 /// Four servers behind one node, or spread over two: each gets its share.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_server_of_a_model_gets_its_share() {
     let mut mocks = Vec::new();
     for _ in 0..4 {
@@ -580,8 +564,7 @@ async fn each_server_of_a_model_gets_its_share() {
     let gateway = member("gateway", &[], &[]).await;
     let three = member("three", &[&gateway], &providers).await;
     let one = member("one", &[&gateway], &[openai("p", &mocks[3])]).await;
-    wait_for_members(&[&gateway, &three, &one]).await;
-    wait_for_servers(&gateway, 4, has_model("m")).await;
+    settle(&[&gateway, &three, &one]).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
     let requests = || mocks.iter().map(|mock| mock.requests().len());
     let mut clients = tokio::task::JoinSet::new();
@@ -606,7 +589,7 @@ async fn each_server_of_a_model_gets_its_share() {
     assert!(clients.join_all().await.iter().all(|status| *status == 200));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_large_model_does_not_affect_routing_to_a_small_model() {
     let large = Mock::with(&["large"]).await;
     let wait = Step::Wait(Duration::from_millis(40));
@@ -621,9 +604,7 @@ async fn a_slow_large_model_does_not_affect_routing_to_a_small_model() {
     let one = member("one", &[&gateway], &both).await;
     let two = member("two", &[&gateway], &[openai("p", &small[1])]).await;
     let three = member("three", &[&gateway], &[openai("p", &small[2])]).await;
-    wait_for_members(&[&gateway, &one, &two, &three]).await;
-    wait_for_servers(&gateway, 1, has_model("large")).await;
-    wait_for_servers(&gateway, 3, has_model("small")).await;
+    settle(&[&gateway, &one, &two, &three]).await;
     assert_eq!(model_ids(&gateway).await, ["large", "small"]);
     let ask = async |model: &str, number: usize| {
         let text = format!("question {number}");

@@ -3,15 +3,16 @@
 use crate::mock::{KEY, node};
 use crate::support::mock_server::{MockServer, ReceivedRequest, reply_json, text_response};
 use crate::support::model_servers::{ModelServer, model_requests};
-use crate::support::{PATIENCE, QUICK, get, post, post_with, wait_for_members};
+use crate::support::{QUICK, eventually, get, post, post_with, wait_for_members};
 use astromesh_core::http::{Answer, Body, Client};
 use astromeshd::Daemon;
 use hyper::{HeaderMap, Method, Response};
+use lab::ok_if;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::JoinSet;
 
 const CHAT: &str = "/v1/chat/completions";
@@ -25,7 +26,7 @@ fn provider_of(answer: &Answer) -> String {
     name.to_str().unwrap().to_owned()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_leaves_moves_only_its_own_next_try() {
     // Whichever server gets the first question thinks about it for ever.
     let thinks = Arc::new(AtomicBool::new(true));
@@ -51,20 +52,15 @@ async fn a_client_that_leaves_moves_only_its_own_next_try() {
         true => "two",
         false => "one",
     };
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    let server = eventually("the request is cancelled", async || {
         let list: Value = get(&node, "/v1/mesh/servers").await.json().unwrap();
         let servers = list["nodes"][0]["models"].as_array().unwrap().iter();
         let mut servers = servers.filter(|server| server["name"] == first);
         let server = servers.next().unwrap();
-        if server["active_requests"] == 0 {
-            // Other nodes read these as well.
-            assert_eq!(server["pauses"], json!([]), "{server}");
-            break;
-        }
-        assert!(Instant::now() < deadline, "the request is never cancelled");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        ok_if(server["active_requests"] == 0, server.clone())
+    })
+    .await; // Other nodes read these as well.
+    assert_eq!(server["pauses"], json!([]), "{server}");
     let again = post(&node, CHAT, &question("never mind")).await;
     assert_eq!(again.status, 200);
     assert_ne!(provider_of(&again), first, "the next try goes elsewhere");
@@ -80,7 +76,7 @@ fn vectors(vector: f64) -> Option<Response<Body>> {
     reply_json(200, &json!({"object": "list", "data": [item]}))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn vectors_of_servers_without_a_list_need_the_name_of_their_model() {
     let (one, two) = (embedder(0.1).await, embedder(0.2).await);
     let provider = |name, server: &MockServer, more: &str| {
@@ -89,20 +85,17 @@ async fn vectors_of_servers_without_a_list_need_the_name_of_their_model() {
     let body = json!({"model": "bge", "input": "a text"}).to_string();
     let uncertain = [provider("one", &one, ""), provider("two", &two, "")];
     let uncertain = node(&uncertain, &[]).await;
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    let answer = eventually("the request is ambiguous", async || {
         // Until both have said that they have no list, one of them may answer.
         let answer = post(&uncertain, "/v1/embeddings", &body).await;
-        if answer.status == 400 {
-            let text = String::from_utf8_lossy(&answer.body);
-            assert!(
-                text.contains("one, two") && text.contains("set `models`"),
-                "{text}"
-            );
-            break;
-        }
-        assert!(Instant::now() < deadline, "{}", answer.status);
-    }
+        ok_if(answer.status == 400, answer)
+    })
+    .await;
+    let text = String::from_utf8_lossy(&answer.body);
+    assert!(
+        text.contains("one, two") && text.contains("set `models`"),
+        "{text}"
+    );
     let named = [
         provider("one", &one, ", models: [e5]"),
         provider("two", &two, ", models: [bge]"),
@@ -131,7 +124,7 @@ async fn with_ollama(name: &str, models: &[&str], seeds: &[&Daemon]) -> (Daemon,
     (crate::support::start_node(name, &spec).await, server)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_index_gets_vectors_of_one_file_on_all_nodes() {
     let (one, _first) = with_ollama("one", &["embedder:latest"], &[]).await;
     let (two, _second) = with_ollama("two", &["other", "embedder:latest"], &[&one]).await;
@@ -154,14 +147,11 @@ async fn an_index_gets_vectors_of_one_file_on_all_nodes() {
         });
         nodes.collect::<BTreeSet<String>>()
     };
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("both nodes choose the same server", async || {
         let (at_one, at_two) = (answered_by(&one).await, answered_by(&two).await);
-        if at_one == at_two && at_one.len() == 1 {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{at_one:?} {at_two:?}");
-    }
+        ok_if(at_one == at_two && at_one.len() == 1, (at_one, at_two))
+    })
+    .await;
     // From now on it stays like this.
     let nodes = &answered_by(&one).await | &answered_by(&two).await;
     assert_eq!(nodes.len(), 1, "{nodes:?}");

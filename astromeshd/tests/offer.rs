@@ -2,18 +2,17 @@
 
 use crate::support::mock_server::{MockServer, reply, reply_json};
 use crate::support::{
-    PATIENCE, QUICK, eventually, folder_with_agent, get, member, node_that_ran, run, settings_in,
+    QUICK, eventually, folder_with_agent, get, member, node_that_ran, run, settings_in,
     wait_for_members, write_agent,
 };
 use astromesh_core::api::{AgentList, SystemStatus};
 use astromeshd::Daemon;
+use lab::ok_if;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::time::Instant;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
 
 const ECHO: &str = "model: {primary: {provider: echo}}";
 
@@ -39,18 +38,11 @@ async fn status(node: &Daemon) -> SystemStatus {
 
 /// Waits until `node` lists exactly these agents.
 async fn wait_for_agents(node: &Daemon, agents: &[&str]) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually(&format!("the node offers {agents:?}"), async || {
         let offered = offered(node).await;
-        if offered == agents {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "expected {agents:?}, found {offered:?}"
-        );
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+        ok_if(offered == agents, offered)
+    })
+    .await;
 }
 
 /// Number of rejections for this reason.
@@ -59,7 +51,7 @@ async fn rejected(node: &Daemon, reason: &str) -> u64 {
     rejected.get(reason).copied().unwrap_or_default()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn added_changed_and_removed_agent_files_are_applied_and_announced() {
     let folder = TempDir::new().unwrap();
     let (worker, gateway) = worker_and_gateway(&folder, "").await;
@@ -70,53 +62,47 @@ async fn added_changed_and_removed_agent_files_are_applied_and_announced() {
     let server = MockServer::new(|_, _| reply_json(200, &json!({"answer": "served"}))).await;
     let served = format!("http: {{url: \"{}\"}}", server.url("/run"));
     write_agent(folder.path(), "ana", &served);
-    let deadline = Instant::now() + PATIENCE;
-    while run(&gateway, "ana", "hi")
-        .await
-        .json::<serde_json::Value>()
-        .unwrap()["answer"]
-        != "served"
-    {
-        assert!(Instant::now() < deadline, "the change is never applied");
-    }
+    eventually("the change is applied", async || {
+        run(&gateway, "ana", "hi")
+            .await
+            .json::<serde_json::Value>()
+            .unwrap()["answer"]
+            == "served"
+    })
+    .await;
     assert_eq!(node_that_ran(&run(&gateway, "ana", "hi").await), "worker");
 
     fs::remove_file(folder.path().join("agents/ana.agent.yaml")).unwrap();
     wait_for_agents(&gateway, &["echo"]).await;
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the agent is unknown", async || {
         let status = run(&gateway, "ana", "hi").await.status;
-        if status == 404 {
-            break;
-        }
         // A node publishes its next list two seconds after the last one. Until then it has an agent that it cannot run.
-        assert_eq!(status, 503);
-        assert!(Instant::now() < deadline, "the agent is never unknown");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+        assert!(status == 404 || status == 503, "{status}");
+        status == 404
+    })
+    .await;
     for daemon in [worker, gateway] {
         daemon.kill().await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_file_that_becomes_invalid_is_counted_and_the_agent_stays() {
     let folder = folder_with_agent("ana", ECHO);
     let node = Daemon::start(settings_in(&folder, "solo", ""))
         .await
         .unwrap();
     fs::write(folder.path().join("agents/ana.agent.yaml"), "kind: [").unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    while rejected(&node, "agent_files").await == 0 {
-        assert!(Instant::now() < deadline, "the error is never counted");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually("the error is counted", async || {
+        rejected(&node, "agent_files").await != 0
+    })
+    .await;
     assert_eq!(offered(&node).await, ["ana", "echo"]);
     write_agent(folder.path(), "bob", ECHO);
     wait_for_agents(&node, &["ana", "bob", "echo"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_file_that_is_not_used_is_named_wherever_its_agent_is_looked_for() {
     let folder = folder_with_agent("ana", ECHO);
     let agents = folder.path().join("agents");
@@ -129,15 +115,11 @@ async fn an_agent_file_that_is_not_used_is_named_wherever_its_agent_is_looked_fo
 
     write_agent(folder.path(), "coder", "modle: {}");
     fs::write(agents.join("ana.agent.yaml"), "kind: [").unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    let files = loop {
+    let files = eventually("the errors are shown", async || {
         let files = status(&node).await.node.rejected_files;
-        if files.len() == 3 {
-            break files;
-        }
-        assert!(Instant::now() < deadline, "the errors are never shown");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    };
+        ok_if(files.len() == 3, files)
+    })
+    .await;
     let list: AgentList = get(&node, "/v1/agents").await.json().unwrap();
     assert_eq!(list.rejected_files, files);
     assert!(files[0].reason.ends_with("stays in use"), "{files:?}");
@@ -155,7 +137,7 @@ async fn an_agent_file_that_is_not_used_is_named_wherever_its_agent_is_looked_fo
     assert!(!other.contains("agents/"), "{other}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn agents_over_the_record_size_limit_are_not_loaded() {
     let folder = folder_with_agent("ana", ECHO);
     let (worker, gateway) = worker_and_gateway(&folder, "limits: {record_bytes: 1200}").await;
@@ -164,11 +146,10 @@ async fn agents_over_the_record_size_limit_are_not_loaded() {
     for number in 10..20 {
         write_agent(folder.path(), &format!("{long}-{number}"), ECHO);
     }
-    let deadline = Instant::now() + PATIENCE;
-    while status(&worker).await.node.rejected_files.is_empty() {
-        assert!(Instant::now() < deadline, "the agents are never rejected");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually("the agents are rejected", async || {
+        !status(&worker).await.node.rejected_files.is_empty()
+    })
+    .await;
     assert!(rejected(&worker, "record_bytes").await > 0);
     assert_eq!(offered(&worker).await, ["ana", "echo"]);
     for number in 10..20 {
@@ -191,11 +172,11 @@ async fn server(address: SocketAddr) -> MockServer {
 }
 
 async fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     listener.local_addr().unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_is_offered_while_its_server_answers() {
     let address = free_address().await;
     let folder = folder_with_agent("ana", &format!("http: {{url: \"http://{address}/run\"}}"));
@@ -225,7 +206,7 @@ async fn an_agent_is_offered_while_its_server_answers() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_is_retried_on_another_node_if_the_agent_server_is_down() {
     let (address, other) = (
         free_address().await,
@@ -260,7 +241,7 @@ async fn a_run_is_retried_on_another_node_if_the_agent_server_is_down() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_is_offered_after_its_health_check_succeeds() {
     let server = MockServer::new(|request, before| match request.path.as_str() {
         "/healthz" => reply(if before < 2 { 503 } else { 200 }, "text/plain", "so it is"),
@@ -285,7 +266,7 @@ async fn an_agent_is_offered_after_its_health_check_succeeds() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_health_check_without_a_response_does_not_withdraw_an_agent() {
     let server = MockServer::new(|_, before| match before {
         1 => None,

@@ -1,12 +1,12 @@
 //! Tests that daemons form one mesh with nodes of release 0.40.
 
 use crate::older_node::{Behavior, OlderDaemon};
-use crate::support::{PATIENCE, eventually, get, start_node};
+use crate::support::{eventually, get, start_node};
 use astromeshd::Daemon;
 use maia::view::Status;
 use maia::{NodeId, Url};
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Short timeouts, but long enough that no member becomes suspect on a busy machine.
 const TIMEOUTS: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 2, dead_timeout: 4, stable_after: 1";
@@ -63,28 +63,24 @@ fn is_leader(daemons: &[&Daemon], id: &NodeId) -> bool {
 
 /// Polls `holds` for `PAST_DEAD_TIMEOUT`, and fails with `what` as soon as it returns false.
 async fn stays_true(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while start.elapsed() < PAST_DEAD_TIMEOUT {
-        assert!(holds(), "false after {:?}: {what}", start.elapsed());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    lab::throughout(PAST_DEAD_TIMEOUT, what, async || holds()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_daemon_joins_through_an_older_seed() {
     let old = OlderDaemon::start("old", None, Behavior::default()).await;
     let ana = daemon("ana", &[old.url()]).await;
     eventually("both see each other", || one_mesh(&[&ana], &[&old])).await;
     assert!(ana.view().unwrap().joined);
     // An older node contacts a new member only in its next gossip round.
-    let deadline = Instant::now() + PATIENCE;
-    while get(&ana, "/readyz").await.status != 200 {
-        assert!(Instant::now() < deadline, "ana is never ready");
-    }
+    eventually("ana is ready", async || {
+        get(&ana, "/readyz").await.status == 200
+    })
+    .await;
     stays_true("both see each other", || one_mesh(&[&ana], &[&old])).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_older_node_joins_through_a_daemon() {
     let ana = daemon("ana", &[]).await;
     let old = OlderDaemon::start("old", Some(ana.url()), Behavior::default()).await;
@@ -92,7 +88,7 @@ async fn an_older_node_joins_through_a_daemon() {
     stays_true("both see each other", || one_mesh(&[&ana], &[&old])).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn three_older_nodes_and_two_daemons_form_one_mesh() {
     let ana = daemon("ana", &[]).await;
     let one = OlderDaemon::start("old-1", Some(ana.url()), Behavior::default()).await;
@@ -106,7 +102,7 @@ async fn three_older_nodes_and_two_daemons_form_one_mesh() {
     stays_true("one mesh of five", || one_mesh(&daemons, &older)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_advertises_0_0_0_0_is_reached_at_its_source_address() {
     let ana = daemon("ana", &[]).await;
     let bob = daemon("bob", &[ana.url()]).await;
@@ -128,7 +124,7 @@ async fn a_node_that_advertises_0_0_0_0_is_reached_at_its_source_address() {
     assert!(advertised.is_unspecified(), "the URL must stay unchanged");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn false_reports_and_wrong_clocks_do_not_affect_the_mesh() {
     const HOUR: i64 = 3_600_000;
     let ana = daemon("ana", &[]).await;
@@ -161,7 +157,7 @@ async fn false_reports_and_wrong_clocks_do_not_affect_the_mesh() {
     eventually("the greatest id leads", || is_leader(&daemons, behind.id())).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn older_nodes_do_not_bring_back_a_daemon_that_left() {
     let ana = daemon("ana", &[]).await;
     let bob = daemon("bob", &[ana.url()]).await;

@@ -1,7 +1,7 @@
 //! A node that runs as a service gets a mesh, and is a member also after its next start.
 
 use crate::program;
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, eventually};
 use astromesh_core::api::{BeginAnswer, BeginRequest, SystemStatus};
 use astromesh_core::http::{CallError, Client};
 use lab::free_port;
@@ -10,8 +10,9 @@ use maia::key::Keys;
 use maia::tokio::Tls;
 use std::path::Path;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 /// A service with the package's configuration, as systemd starts it. It ends when it is dropped.
 struct ServiceProcess(Child);
@@ -37,15 +38,11 @@ impl Drop for ServiceProcess {
 /// Waits for the status of the node with this key, once it has a mesh.
 async fn wait_for_mesh(url: &Url, keys: &Keys) {
     let client = Client::with_key(Duration::from_secs(2), Some(Tls::new(keys)));
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the node has a mesh", async || {
         let status = client.get::<SystemStatus>(url, "/v1/system/status").await;
-        if status.is_ok_and(|status| status.mesh.is_some()) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "the node has no mesh");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        status.is_ok_and(|status| status.mesh.is_some())
+    })
+    .await;
 }
 
 #[tokio::test]

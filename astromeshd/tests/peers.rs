@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 const NO_AGENTS: &str = "services: {agents: false}";
 
@@ -35,7 +35,7 @@ async fn with_agent(name: &str, agent: &str) -> (Daemon, TempDir) {
     (daemon.unwrap(), folder)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn peers_are_used_in_turn() {
     let (one, two, three) = (
         start_node("one", "").await,
@@ -68,7 +68,7 @@ async fn peers_are_used_in_turn() {
     assert_eq!(gateway.in_flight(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_is_retried_if_a_peer_lacks_the_agent() {
     let (one, _red) = with_agent("one", "red").await;
     let (two, _blue) = with_agent("two", "blue").await;
@@ -90,7 +90,7 @@ async fn a_request_is_retried_if_a_peer_lacks_the_agent() {
     assert_eq!(listed, [("blue", "b"), ("red", "a")]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_prefers_its_own_agents_to_those_of_peers() {
     let one = start_node("one", "").await;
     let gateway = start_node(
@@ -104,7 +104,7 @@ async fn a_node_prefers_its_own_agents_to_those_of_peers() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_with_too_many_hops_is_rejected() {
     let mut one = support::settings("one", NO_AGENTS);
     let two = start_node("two", NO_AGENTS).await;
@@ -129,16 +129,16 @@ async fn a_request_with_too_many_hops_is_rejected() {
     assert_eq!(answer.status, 508);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn headers_are_rewritten_and_bodies_are_forwarded_unchanged() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let gateway = start_node(
         "gateway",
         &format!("{NO_AGENTS}\npeers: [{{name: a, url: \"{url}\"}}]"),
     )
     .await;
-    let mut client = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut client = lab::connect(gateway.address()).await;
     client
         .write_all(
             b"POST /v1/agents/x/run?a=b HTTP/1.1\r\nhost: x\r\nconnection: keep-alive, x-drop\r\nx-drop: 1\r\nte: trailers\r\n\
@@ -183,9 +183,9 @@ async fn headers_are_rewritten_and_bodies_are_forwarded_unchanged() {
     assert!(received.contains("two"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_a_peer_may_have_run_is_not_retried() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -220,7 +220,7 @@ async fn read_until(stream: &mut TcpStream, received: &mut String, end: &str) {
 }
 
 /// The gateway retries a request after a 404 only if the peer lacks the agent.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_404_from_the_agent_itself_is_not_retried() {
     let runs = Arc::new(AtomicUsize::new(0));
     let server = agent_that_returns_404(Arc::clone(&runs)).await;
@@ -239,11 +239,11 @@ async fn a_404_from_the_agent_itself_is_not_retried() {
 }
 
 /// The gateway must not report the error of the client as an error of the peer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_malformed_request_body_returns_400() {
     let worker = start_node("worker", "").await;
     let gateway = gateway(&[("worker", &worker)]).await;
-    let mut stream = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut stream = lab::connect(gateway.address()).await;
     let head =
         "POST /v1/agents/echo/run HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -254,7 +254,7 @@ async fn a_malformed_request_body_returns_400() {
 
 /// Starts an agent server that returns 404 for each run, and counts the runs.
 async fn agent_that_returns_404(runs: Arc<AtomicUsize>) -> std::net::SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {

@@ -55,8 +55,7 @@ fn start_on(port: &str) -> (ChildProcess, String, TempDir) {
 }
 
 fn free_port() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port().to_string()
+    lab::free_address().port().to_string()
 }
 
 fn signal(child: &Child, name: &str) {

@@ -4,7 +4,6 @@ use crate::mock::{
     KEY, Mock, Step, answer, answer_with, anthropic, end, node, node_with, openai, part, stream,
 };
 use crate::program;
-use crate::support;
 use crate::support::model_servers::{ModelServer, model_requests};
 use crate::support::{client, eventually, get, open, post, post_with, start_node};
 use astromesh_core::http::{Answer, Body, full};
@@ -14,10 +13,12 @@ use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method, Request, Response};
-use lab::{DaemonProcess, PATIENCE, free_port, within};
+use lab::{DaemonProcess, free_port};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio::time::timeout;
 
 const CHAT: &str = "/v1/chat/completions";
 const MESSAGES: &str = "/v1/messages";
@@ -44,7 +45,7 @@ async fn frame(response: &mut Response<Body>) -> String {
     String::from_utf8(frame.into_data().unwrap().to_vec()).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_kind_of_model_server_answers_by_the_names_that_it_takes() {
     for (kind, listed, path, requested) in [
         (ModelServer::Ollama, "llama3.2:latest", CHAT, "llama3.2"),
@@ -70,7 +71,7 @@ async fn each_kind_of_model_server_answers_by_the_names_that_it_takes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_404_about_one_request_changes_nothing_for_others() {
     let with_tools = json!({"model": "deepseek/deepseek-r1", "messages": [], "tools": [{}]});
     let follow_up =
@@ -91,7 +92,7 @@ async fn a_404_about_one_request_changes_nothing_for_others() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follow_up_goes_to_the_server_that_stores_the_conversation() {
     let without = ModelServer::Vllm.start(&["m"]).await;
     let with = Mock::with(&["m"]).await;
@@ -107,7 +108,7 @@ async fn a_follow_up_goes_to_the_server_that_stores_the_conversation() {
     assert_eq!(answer.headers["x-astromesh-provider"], "with");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_can_have_the_same_name_at_all_providers() {
     let ollama = ModelServer::Ollama.start(&["gpt-oss:120b"]).await;
     let vllm = ModelServer::Vllm.start(&["openai/gpt-oss-120b"]).await;
@@ -135,7 +136,7 @@ async fn a_model_can_have_the_same_name_at_all_providers() {
     assert_eq!(alias.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_and_responses_pass_byte_for_byte() {
     let mock = Mock::with(&["m"]).await;
     let response_body = COMPLETION.replacen('{', "{ \"new\": [1.50, {\"z\":1,\"a\":2}],\n", 1);
@@ -177,7 +178,7 @@ async fn requests_and_responses_pass_byte_for_byte() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_stream_event_is_forwarded_immediately_and_unchanged() {
     for (path, model) in [(CHAT, "m"), (MESSAGES, "claude-x")] {
         let mock = Mock::with(&[model]).await;
@@ -211,7 +212,7 @@ async fn each_stream_event_is_forwarded_immediately_and_unchanged() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn path_and_query_string_are_forwarded_for_each_api() {
     let mock = Mock::with(&["m"]).await;
     mock.respond_with(vec![answer(200, "{}")]);
@@ -230,7 +231,7 @@ async fn path_and_query_string_are_forwarded_for_each_api() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn anthropic_gets_x_api_key_for_messages_and_a_bearer_token_for_chat() {
     let mock = Mock::with(&["claude-x"]).await;
     mock.respond_with(vec![answer(200, COMPLETION)]);
@@ -253,7 +254,7 @@ async fn anthropic_gets_x_api_key_for_messages_and_a_bearer_token_for_chat() {
 }
 
 /// As OpenAI's own clients send them, with the recording before the name of the model.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recordings_pass_unread_to_a_server_that_has_the_model() {
     let mock = Mock::with(&["whisper-1"]).await;
     mock.respond_with(vec![answer(200, r#"{"text":"hello"}"#)]);
@@ -289,7 +290,7 @@ async fn recordings_pass_unread_to_a_server_that_has_the_model() {
 }
 
 /// Some programs know only Ollama's own API.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_of_ollama_clients_pass_to_an_ollama_server() {
     let (ollama, other) = (
         Mock::with(&["m:latest"]).await,
@@ -342,7 +343,7 @@ async fn requests_of_ollama_clients_pass_to_an_ollama_server() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_provider_gets_the_headers_that_its_proxy_wants() {
     let mock = Mock::with(&["m"]).await;
     mock.respond_with(vec![answer(200, COMPLETION)]);
@@ -363,7 +364,7 @@ async fn offer(node: &Daemon, method: Method, path: &str, protocols: &str) -> An
     client().send_request(&node.url(), request).await.unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_websocket_is_refused_with_the_status_that_clients_know() {
     let node = start_node("solo", "").await;
     for protocols in ["websocket", "h2c, WebSocket"] {
@@ -375,7 +376,7 @@ async fn a_websocket_is_refused_with_the_status_that_clients_know() {
 }
 
 /// Java's client offers HTTP/2 with each first request.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offers_of_other_protocols_are_ignored() {
     let node = start_node("solo", "").await;
     for path in [CHAT, MESSAGES, "/v1/agents/echo/run"] {
@@ -385,7 +386,7 @@ async fn offers_of_other_protocols_are_ignored() {
 }
 
 /// Official clients repeat a request only if that can help, and Claude Code says at once that its token is wrong.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_requests_that_can_never_succeed_are_not_to_be_repeated() {
     let mock = Mock::with(&["m"]).await;
     mock.respond_with(vec![answer(403, r#"{"error":{"message":"flagged"}}"#)]);
@@ -417,7 +418,7 @@ async fn only_requests_that_can_never_succeed_are_not_to_be_repeated() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_api_that_no_provider_of_the_model_supports_returns_400() {
     let (claude, local) = (Mock::with(&["claude-x"]).await, Mock::with(&["m"]).await);
     let local_only_chat = openai("local", &local).replace('}', ", apis: [chat/completions]}");
@@ -436,7 +437,7 @@ async fn an_api_that_no_provider_of_the_model_supports_returns_400() {
     assert_eq!((claude.requests().len(), local.requests().len()), (0, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_provider_is_tried_last_for_an_api_that_it_does_not_support() {
     for (status, body) in [
         (404, r#"{"detail":"Not Found"}"#),
@@ -465,7 +466,7 @@ async fn a_provider_is_tried_last_for_an_api_that_it_does_not_support() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_errors_of_a_provider_are_returned_unchanged() {
     let both = [Mock::with(&["m"]).await, Mock::with(&["m"]).await];
     let node = node(&[openai("a", &both[0]), openai("b", &both[1])], &[KEY]).await;
@@ -492,7 +493,7 @@ async fn client_errors_of_a_provider_are_returned_unchanged() {
     assert_eq!(refused.sum::<u64>(), 8);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rate_limited_provider_is_skipped_during_its_retry_after_time() {
     let (limited, free) = (Mock::with(&["m"]).await, Mock::with(&["m"]).await);
     let quota = r#"{"error":{"message":"no quota left"}}"#;
@@ -527,7 +528,7 @@ async fn a_rate_limited_provider_is_skipped_during_its_retry_after_time() {
     assert_eq!(limited.requests().len(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rate_limited_provider_without_retry_after_is_tried_last() {
     let (limited, free) = (Mock::with(&["m"]).await, Mock::with(&["m"]).await);
     limited.respond_with(vec![answer(429, r#"{"error":{"message":"slow down"}}"#)]);
@@ -540,7 +541,7 @@ async fn a_rate_limited_provider_without_retry_after_is_tried_last() {
     assert_eq!((limited.requests().len(), free.requests().len()), (1, 20));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_times_out_is_not_retried_at_another_provider() {
     let (slow, other) = (Mock::with(&["m"]).await, Mock::with(&["m"]).await);
     slow.respond_with(vec![Step::Hang]);
@@ -574,13 +575,13 @@ async fn the_log_names_the_setting_that_cut_off_a_stream() {
     let answer = node.client.send(&node.url, Method::POST, CHAT, body).await;
     let answer = String::from_utf8(answer.unwrap().body).unwrap();
     assert!(answer.contains("broke off this answer"), "{answer}");
-    within(PATIENCE, "the log names the setting", async || {
+    eventually("the log names the setting", async || {
         node.logged("inference_idle_timeout").len() == 1
     })
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_closed_by_the_provider_loses_no_request() {
     let mock = Mock::with(&["m"]).await;
     // The provider closes the connection right after the end of the stream.
@@ -592,7 +593,7 @@ async fn a_connection_closed_by_the_provider_loses_no_request() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_compressed_response_keeps_its_content_encoding_header() {
     let mock = Mock::with(&["m"]).await;
     mock.respond_with(vec![answer_with(
@@ -606,22 +607,27 @@ async fn a_compressed_response_keeps_its_content_encoding_header() {
     assert_eq!(answer.body, b"zipped");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_provider_that_hangs_does_not_delay_the_model_list() {
     let (near, hung) = (Mock::with(&["m"]).await, Mock::with(&[]).await);
     hung.respond_to_list_with(vec![Step::Hang]);
     let both = [openai("near", &near), openai("hung", &hung)];
     let node = node(&both, &[KEY]).await;
-    for models in [&["m"][..], &["m", "n"]] {
-        near.lists(models);
-        within(support::PATIENCE, "the models are listed", async || {
-            let list: Value = get(&node, "/v1/models").await.json().unwrap();
-            list["incomplete"] == true && list["data"].as_array().unwrap().len() == models.len()
-        })
-        .await;
-    }
+    // The first list waits a second for the first answer of each provider.
+    let listed = async |limit: Duration| {
+        let list = timeout(limit, get(&node, "/v1/models")).await;
+        let list: Value = list.expect("the list does not wait").json().unwrap();
+        assert_eq!(list["incomplete"], true);
+        list["data"].as_array().unwrap().len()
+    };
+    assert_eq!(listed(Duration::from_millis(1_100)).await, 1);
     eventually("the request to the provider is cancelled", || {
         hung.closed() > 0
+    })
+    .await;
+    near.lists(&["m", "n"]);
+    eventually("the new model is listed", async || {
+        listed(Duration::from_millis(100)).await == 2
     })
     .await;
 
@@ -637,7 +643,7 @@ async fn a_provider_that_hangs_does_not_delay_the_model_list() {
     assert!(providers.refresh().now_or_never().is_some(), "it waits");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_placeholder_api_key_is_not_redacted_in_responses() {
     let mock = Mock::with(&["m"]).await;
     let body = r#"{"error":{"message":"exceeds the context"}}"#;
@@ -648,7 +654,7 @@ async fn a_placeholder_api_key_is_not_redacted_in_responses() {
     assert_eq!(answer.headers["content-type"], "application/json");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ollama_requests_use_the_v1_path_and_no_api_key() {
     let mock = Mock::with(&["qwen3:8b"]).await;
     mock.respond_with(vec![answer(200, COMPLETION)]);
@@ -660,7 +666,7 @@ async fn ollama_requests_use_the_v1_path_and_no_api_key() {
     assert!(!received.headers.contains_key("authorization"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_request_is_retried_at_the_next_provider() {
     for steps in [
         vec![answer(500, r#"{"error":{"message":"out of memory"}}"#)],
@@ -707,7 +713,7 @@ async fn a_failed_request_is_retried_at_the_next_provider() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_provider_that_failed_is_tried_last() {
     let (bad, good) = (Mock::with(&["m"]).await, Mock::with(&["m"]).await);
     bad.respond_with(vec![answer(500, "")]);
@@ -737,7 +743,7 @@ async fn ask_until_visited(node: &Daemon, visited: &Mock) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_go_only_to_providers_that_list_the_model() {
     let (near, far) = (Mock::with(&["m"]).await, Mock::with(&["n"]).await);
     near.respond_with(vec![answer(200, COMPLETION)]);
@@ -761,11 +767,10 @@ async fn requests_go_only_to_providers_that_list_the_model() {
 
     // A model that was added to the provider is found when the list is loaded again.
     near.lists(&["m", "new"]);
-    let deadline = Instant::now() + support::PATIENCE;
-    while post(&node, CHAT, &hello("new")).await.status != 200 {
-        assert!(Instant::now() < deadline, "the new model is never found");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually("the new model is found", async || {
+        post(&node, CHAT, &hello("new")).await.status == 200
+    })
+    .await;
     let mut headers = HeaderMap::new();
     headers.insert("x-astromesh-provider", "far".parse().unwrap());
     let answer = post_with(&node.url(), CHAT, &hello("m"), headers).await;
@@ -775,7 +780,7 @@ async fn requests_go_only_to_providers_that_list_the_model() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_first_requests_load_the_model_list_once() {
     let mock = Mock::with(&["m"]).await;
     let list = answer(200, r#"{"data":[{"id":"m"}]}"#);
@@ -792,7 +797,7 @@ async fn concurrent_first_requests_load_the_model_list_once() {
     assert!(mock.listed() < 5, "{}", mock.listed());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_provider_gets_requests_although_its_model_list_is_unavailable() {
     let provider = Mock::with(&[]).await;
     provider.respond_with(vec![answer(200, COMPLETION)]);
@@ -828,7 +833,7 @@ async fn a_provider_gets_requests_although_its_model_list_is_unavailable() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_stream_ends_with_an_error() {
     let mock = Mock::with(&["m"]).await;
     mock.respond_with(vec![stream(), part("data: {}\n\n"), Step::Cut]);
@@ -840,7 +845,7 @@ async fn an_interrupted_stream_ends_with_an_error() {
     assert!(response.body_mut().frame().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_disconnect_cancels_the_provider_request() {
     for (path, steps) in [
         (CHAT, vec![Step::Hang]),
@@ -875,7 +880,7 @@ async fn a_client_disconnect_cancels_the_provider_request() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_body_over_the_limit_is_rejected_and_counted() {
     let mock = Mock::with(&["m"]).await;
     let node = node_with(
@@ -897,7 +902,7 @@ async fn a_request_body_over_the_limit_is_rejected_and_counted() {
     assert_eq!(status["requests"]["turned_away"]["inference_body_bytes"], 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_has_the_model_in_memory_is_preferred() {
     let (cold, warm) = (Mock::with(&["m"]).await, Mock::with(&["m"]).await);
     cold.has_loaded(vec![answer(200, r#"{"models":[{"name":"other:latest"}]}"#)]);
@@ -912,14 +917,14 @@ async fn a_server_that_has_the_model_in_memory_is_preferred() {
         mock.respond_with(vec![answer(200, COMPLETION)]);
     }
     let node = node(&[ollama("cold", &cold), ollama("warm", &warm)], &[]).await;
-    let deadline = Instant::now() + support::PATIENCE;
-    while warm.requests().is_empty() {
-        assert!(
-            Instant::now() < deadline,
-            "the provider with the loaded model never gets a request"
-        );
-        assert_eq!(post(&node, CHAT, &hello("m")).await.status, 200);
-    }
+    eventually(
+        "the provider with the loaded model gets a request",
+        async || {
+            assert_eq!(post(&node, CHAT, &hello("m")).await.status, 200);
+            !warm.requests().is_empty()
+        },
+    )
+    .await;
     let before = cold.requests().len();
     post(&node, CHAT, &hello("m")).await;
     assert_eq!(cold.requests().len(), before);

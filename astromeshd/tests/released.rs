@@ -45,8 +45,7 @@ fn releases() -> Vec<PathBuf> {
 }
 
 fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
+    lab::free_address().port()
 }
 
 /// Loads the settings of a release. Its servers have other ports here.

@@ -3,20 +3,18 @@
 use crate::support::mock_server::{
     MockServer, ReceivedRequest, call_response, reply_json, text_response,
 };
-use crate::support::{PATIENCE, get, post, run, settings_with, write_agent};
+use crate::support::{eventually, get, post, run, settings_with, write_agent};
 use astromesh_core::api::SystemStatus;
 use astromeshd::Daemon;
+use lab::ok_if;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::sleep;
 use tokio_rustls::TlsConnector;
 
 /// Replaces a file as Kubernetes and `mv` do: nobody reads half of it.
@@ -28,15 +26,15 @@ fn replace(path: &Path, text: &str) {
 
 /// Repeats a request until its status is 200. Returns the body.
 async fn until_ok(what: &str, send: impl AsyncFn() -> astromesh_core::http::Answer) -> Value {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually(what, async || {
         let answer = send().await;
         if answer.status == 200 {
-            return answer.json().unwrap();
+            Ok(answer.json().unwrap())
+        } else {
+            Err(answer.detail())
         }
-        assert!(Instant::now() < deadline, "{what}: {}", answer.detail());
-        sleep(Duration::from_millis(50)).await;
-    }
+    })
+    .await
 }
 
 /// A server that accepts only the key that is in the file.
@@ -45,7 +43,7 @@ fn is_current(request: &ReceivedRequest, key: &Path) -> bool {
     request.headers.get("authorization").unwrap().as_bytes() == expected.as_bytes()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replaced_secret_is_used_although_the_settings_have_an_error() {
     let folder = TempDir::new().unwrap();
     let key = folder.path().join("key");
@@ -97,18 +95,14 @@ async fn a_replaced_secret_is_used_although_the_settings_have_an_error() {
     fs::write(folder.path().join("runtime.yaml"), "kind: [").unwrap();
     replace(&key, "the-second-key");
     until_ok("the second key", ask).await;
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the run uses the new tool", async || {
         let answer = until_ok("a run", work).await;
-        if answer["steps"].to_string().contains("42 tickets") {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{answer}");
-        sleep(Duration::from_millis(50)).await;
-    }
+        ok_if(answer["steps"].to_string().contains("42 tickets"), answer)
+    })
+    .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_status_names_the_settings_that_need_a_restart() {
     let folder = TempDir::new().unwrap();
     let node = Daemon::start(settings_with(
@@ -128,15 +122,14 @@ async fn the_status_names_the_settings_that_need_a_restart() {
         (text, &[]),
     ] {
         replace(&path, &text);
-        let deadline = Instant::now() + PATIENCE;
-        loop {
+        eventually("the node asks for a restart", async || {
             let status: SystemStatus = get(&node, "/v1/system/status").await.json().unwrap();
-            if status.node.needs_restart == expected {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{:?}", status.node.needs_restart);
-            sleep(Duration::from_millis(50)).await;
-        }
+            ok_if(
+                status.node.needs_restart == expected,
+                status.node.needs_restart,
+            )
+        })
+        .await;
     }
 }
 
@@ -157,7 +150,7 @@ async fn by_https(node: &Daemon, trusted: &CertificateDer<'static>) -> Option<St
     let config = ClientConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().unwrap();
     let config = config.with_root_certificates(roots).with_no_client_auth();
-    let tcp = TcpStream::connect(node.address()).await.unwrap();
+    let tcp = lab::connect(node.address()).await;
     let name = ServerName::try_from("localhost").unwrap();
     let connector = TlsConnector::from(Arc::new(config));
     let mut stream = connector.connect(name, tcp).await.ok()?;
@@ -168,7 +161,7 @@ async fn by_https(node: &Daemon, trusted: &CertificateDer<'static>) -> Option<St
     Some(response)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_port_speaks_https_beside_http_with_the_present_certificate() {
     let folder = TempDir::new().unwrap();
     let place = folder.path().display();
@@ -183,13 +176,9 @@ async fn a_port_speaks_https_beside_http_with_the_present_certificate() {
         assert_eq!(get(&node, "/healthz").await.status, 200);
 
         let second = renew(folder.path());
-        let deadline = Instant::now() + PATIENCE;
-        while by_https(&node, &second).await.is_none() {
-            assert!(
-                Instant::now() < deadline,
-                "the new certificate is never used"
-            );
-            sleep(Duration::from_millis(50)).await;
-        }
+        eventually("the new certificate is used", async || {
+            by_https(&node, &second).await.is_some()
+        })
+        .await;
     }
 }

@@ -6,14 +6,13 @@ use astromesh_core::api::{JoinCode, JoinCodeRequest, Removal, RemovalRequest, Sy
 use astromesh_core::http::{CallError, Client};
 use astromeshd::invitation_code::Code;
 use astromeshd::join_request::request_key;
-use lab::free_port;
+use lab::{free_port, ok_if};
 use maia::Url;
 use maia::key::{Key, Keys};
 use maia::tokio::Tls;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// A machine whose node has joined with a code. It is off when it is dropped.
@@ -68,8 +67,7 @@ impl Machine {
 
     /// Waits until the node sees that these machines are alive, and no others.
     async fn wait_for(&self, expected: &[&str]) {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
+        eventually(&format!("{expected:?} are alive"), async || {
             let client = self.client();
             let status = client.get::<SystemStatus>(&self.url, "/v1/system/status");
             let mesh = status.await.ok().and_then(|status| status.mesh);
@@ -77,12 +75,9 @@ impl Machine {
             let alive = members.iter().filter(|member| member.status == "alive");
             let mut alive: Vec<&str> = alive.map(|member| &*member.name).collect();
             alive.sort_unstable();
-            if alive == expected {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{alive:?}, not {expected:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            ok_if(alive == expected, alive.join(", "))
+        })
+        .await;
     }
 
     /// Asks the node to remove a machine.

@@ -4,15 +4,14 @@ use crate::mock::{KEY, Mock, Step, answer, node, openai, settings};
 use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
 use crate::support::mock_server::{MockServer, reply_json};
 use crate::support::{
-    PATIENCE, QUICK, eventually, get, node_that_ran, post, run, start_node, wait_for_members,
+    QUICK, eventually, get, node_that_ran, post, run, start_node, wait_for_members,
 };
 use astromesh_core::api::{MeshStatus, SystemStatus};
 use astromesh_core::mesh_summary::problems;
 use astromeshd::Daemon;
 use hyper::Method;
 use serde_json::json;
-use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use std::time::Duration;
 
 /// A server that passes its health check. It answers each run with `status`, and the query `bad` with 400.
 async fn server(status: u16) -> MockServer {
@@ -34,16 +33,14 @@ async fn status(node: &Daemon) -> SystemStatus {
 
 /// Waits until the status has a problem that begins with `start`, and returns it.
 async fn problem(node: &Daemon, start: &str) -> String {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually(start, async || {
         let mesh: MeshStatus = status(node).await.mesh.unwrap();
         let mut problems = problems(&mesh).into_iter().map(|problem| problem.text);
-        if let Some(text) = problems.find(|text| text.starts_with(start)) {
-            return text;
-        }
-        assert!(Instant::now() < deadline, "{:?}", mesh.members);
-        sleep(Duration::from_millis(50)).await;
-    }
+        problems
+            .find(|text| text.starts_with(start))
+            .ok_or(mesh.members)
+    })
+    .await
 }
 
 async fn failed_runs(node: &Daemon, count: usize) -> usize {
@@ -74,7 +71,7 @@ async fn model_server(status: u16) -> Mock {
     mock
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_worker_that_refuses_each_run_is_ejected_and_named() {
     for code in [401, 404, 429] {
         let (gateway, good, bad) = (gateway().await, server(200).await, server(code).await);
@@ -94,7 +91,7 @@ async fn a_worker_that_refuses_each_run_is_ejected_and_named() {
 }
 
 /// The node that gets a run wins each tie.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_own_agent_refuses_each_run_uses_another_node() {
     let (good, bad) = (server(200).await, server(401).await);
     let seed = gateway().await;
@@ -105,7 +102,7 @@ async fn a_node_whose_own_agent_refuses_each_run_uses_another_node() {
     assert!(failed <= 25, "{failed}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_static_peer_that_refuses_each_run_is_avoided() {
     let (good, bad) = (server(200).await, server(401).await);
     let (good, bad) = (
@@ -118,7 +115,7 @@ async fn a_static_peer_that_refuses_each_run_is_avoided() {
     assert!(failed <= 25, "{failed}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_sends_bad_requests_ejects_nobody() {
     let (gateway, server) = (gateway().await, server(200).await);
     let _one = worker("one", Some(&gateway), &server).await;
@@ -143,7 +140,7 @@ async fn a_client_that_sends_bad_requests_ejects_nobody() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_a_failing_agent_still_runs_its_other_agents() {
     let (gateway, good, bad) = (gateway().await, server(200).await, server(500).await);
     let agents = [
@@ -169,7 +166,7 @@ async fn a_node_with_a_failing_agent_still_runs_its_other_agents() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_server_that_refuses_each_request_is_ejected_and_named() {
     for code in [400, 403, 415, 422] {
         let (good, bad) = (model_server(200).await, model_server(code).await);
@@ -187,7 +184,7 @@ async fn a_model_server_that_refuses_each_request_is_ejected_and_named() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_model_server_refuses_each_request_is_ejected_for_that_model() {
     let gateway = gateway().await;
     let servers = [model_server(200).await, model_server(200).await];
@@ -208,17 +205,16 @@ async fn a_node_whose_model_server_refuses_each_request_is_ejected_for_that_mode
     assert!(text.contains("model \"m\""), "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_model_server_may_take_two_seconds_for_its_health_check() {
     let server = model_server(200).await;
     server.respond_to_list_with(vec![answer(503, "{}")]);
     let node = node(&[openai("p", &server)], &[KEY]).await;
-    let deadline = Instant::now() + PATIENCE;
     let wait_for_trouble = async |has_trouble| {
-        while status(&node).await.providers[0].trouble.is_some() != has_trouble {
-            assert!(Instant::now() < deadline, "never {has_trouble}");
-            sleep(Duration::from_millis(50)).await;
-        }
+        eventually("the provider's state changes", async || {
+            status(&node).await.providers[0].trouble.is_some() == has_trouble
+        })
+        .await;
     };
     eventually("several checks have failed", || server.listed() >= 5).await;
     wait_for_trouble(true).await;

@@ -1,7 +1,7 @@
 //! Tests that a rolling restart of worker processes under load loses no request.
 
 use crate::program;
-use lab::{DaemonProcess, PATIENCE, RequestLoad, free_port, spec, wait_for_members, within};
+use lab::{DaemonProcess, RequestLoad, eventually, free_port, spec, wait_for_members};
 use maia::key::Key;
 use std::time::Instant;
 
@@ -53,7 +53,7 @@ async fn restart_workers(
     let begun = Instant::now();
     for variables in steps {
         for index in 1..nodes.len() {
-            within(PATIENCE, "the worker gets requests", async || {
+            eventually("the worker gets requests", async || {
                 node_that_ran(&nodes[index]).await > 5
             })
             .await;
@@ -65,7 +65,7 @@ async fn restart_workers(
             wait_for_members(&nodes).await;
         }
     }
-    within(PATIENCE, "the last worker gets requests", async || {
+    eventually("the last worker gets requests", async || {
         node_that_ran(&nodes[3]).await > 5
     })
     .await;

@@ -13,11 +13,11 @@ use maia::Url;
 use std::net::SocketAddr;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 /// A server that passes health checks, and answers each run with `answer`. It closes the connection after one request.
 async fn agent_server(answer: &'static str) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -38,7 +38,7 @@ async fn agent_server(answer: &'static str) -> SocketAddr {
 }
 
 /// The HTTP agent stores the conversation by session id, so its first request must have one.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_http_agent_receives_the_session_id_and_the_request_id() {
     let server =
         MockServer::new(|_, _| reply(200, "application/json", r#"{"answer":"yes"}"#)).await;
@@ -66,7 +66,7 @@ async fn node_with_server(server: SocketAddr) -> (Daemon, TempDir) {
     (daemon.unwrap(), folder)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn echo_answers_with_the_query() {
     let daemon = start_node("sölo 1", "").await;
     let body = r#"{"query":"what is this","session_id":"s-1","context":{"a":1},"unknown":true}"#;
@@ -88,7 +88,7 @@ async fn echo_answers_with_the_query() {
     assert_eq!(list.agents.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn echo_streams_events_if_stream_is_true() {
     let daemon = start_node("solo", "").await;
     let answer = post(
@@ -110,7 +110,7 @@ async fn echo_streams_events_if_stream_is_true() {
     assert!(events.len() > 3, "{events:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_run_request_returns_4xx_with_the_reason() {
     let daemon = start_node("solo", "").await;
     let nul = "\0".repeat(100);
@@ -159,7 +159,7 @@ async fn an_invalid_run_request_returns_4xx_with_the_reason() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_body_may_have_the_byte_order_mark_of_windows() {
     let node = start_node("solo", "").await;
     for (path, body) in [
@@ -175,12 +175,12 @@ async fn a_body_may_have_the_byte_order_mark_of_windows() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_request_that_is_too_large_returns_413() {
     let daemon = start_node("solo", "").await;
     let body = format!("{{\"query\":\"{}\"}}", "x".repeat(9 * 1_024 * 1_024));
     // The gateway may respond and close the connection while the body is still being sent, so only the head is sent.
-    let mut stream = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut stream = lab::connect(daemon.address()).await;
     let head = format!(
         "POST /v1/agents/echo/run HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n",
         body.len()
@@ -191,7 +191,7 @@ async fn a_run_request_that_is_too_large_returns_413() {
     assert_eq!(&answer, b"HTTP/1.1 413");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_response_of_an_http_agent_is_returned_with_all_fields() {
     let server = agent_server(
         "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 28\r\n\r\n{\"answer\":\"yes\",\"extra\":[1]}",
@@ -205,7 +205,7 @@ async fn the_response_of_an_http_agent_is_returned_with_all_fields() {
     assert_eq!(answer.json::<serde_json::Value>().unwrap()["extra"][0], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_4xx_response_of_an_http_agent_is_returned_to_the_client() {
     let server = agent_server(
         "HTTP/1.1 422 Unprocessable\r\ncontent-type: application/json\r\ncontent-length: 16\r\n\r\n{\"detail\":\"hmm\"}",
@@ -221,7 +221,7 @@ async fn a_4xx_response_of_an_http_agent_is_returned_to_the_client() {
     assert_eq!(named.unwrap(), format!("http://{server}/ask"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_http_agent_returns_a_5xx_status_with_the_reason() {
     for (answer, expected) in [
         (
@@ -247,11 +247,7 @@ async fn a_failed_http_agent_returns_a_5xx_status_with_the_reason() {
         assert_eq!(answer.status, 502);
         assert!(answer.detail().contains(expected), "{}", answer.detail());
     }
-    let closed = TcpListener::bind("127.0.0.1:0")
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let closed = lab::free_address();
     let answer = run(&node_with_server(closed).await.0, "served", "hello").await;
     assert!(
         answer.status == 503 && answer.detail().contains("refused"),
@@ -260,7 +256,7 @@ async fn a_failed_http_agent_returns_a_5xx_status_with_the_reason() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_request_stays_in_flight_after_its_client_disconnects() {
     // It answers health checks, and no run.
     let answer = |request: &ReceivedRequest| {
@@ -283,7 +279,7 @@ async fn no_request_stays_in_flight_after_its_client_disconnects() {
     );
     let mut clients = Vec::new();
     for _ in 0..100 {
-        let mut stream = TcpStream::connect(gateway.address()).await.unwrap();
+        let mut stream = lab::connect(gateway.address()).await;
         stream.write_all(request.as_bytes()).await.unwrap();
         clients.push(stream);
     }
@@ -303,7 +299,7 @@ async fn no_request_stays_in_flight_after_its_client_disconnects() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_error_for_a_port_in_use_names_the_address_and_the_program() {
     let daemon = start_node("solo", "").await;
     let mut settings = support::settings("other", "");

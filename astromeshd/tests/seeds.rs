@@ -3,17 +3,15 @@
 use crate::program;
 use crate::support;
 use crate::support::dns::Dns;
-use crate::support::{PATIENCE, QUICK, alive, eventually, get, run, settings, wait_for_members};
+use crate::support::{QUICK, alive, eventually, get, run, settings, wait_for_members};
 use astromesh_core::api::{Readiness, SeedStatus, SystemStatus};
 use astromeshd::Daemon;
-use lab::{DaemonProcess, free_port, wrap};
+use lab::{DaemonProcess, free_port, ok_if, wrap};
 use maia::Url;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
-use std::time::{Duration, Instant};
 use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::sleep;
+use tokio::net::TcpStream;
 
 const SERVICE: &str = "_maia._tcp.mesh.test";
 const SEED: &str = "srv://_maia._tcp.mesh.test";
@@ -49,7 +47,7 @@ async fn wait_until_joined(daemon: &Daemon) {
     eventually("the node has joined", || daemon.view().unwrap().joined).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_is_not_ready_until_its_seed_name_resolves() {
     let dns = Dns::start().await;
     let ana = node_with_service_seed("ana", &dns).await;
@@ -77,7 +75,7 @@ async fn a_node_is_not_ready_until_its_seed_name_resolves() {
 }
 
 /// Otherwise a load balancer has no server left if the last of several machines is restarted.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_seeds_are_off_is_ready_and_says_that_others_may_have_more() {
     let gone = free_port(&["127.0.0.1"]);
     let seed = format!("http://127.0.0.1:{gone}");
@@ -85,14 +83,11 @@ async fn a_node_whose_seeds_are_off_is_ready_and_says_that_others_may_have_more(
     assert_eq!(readiness(&ana).await.0, 503);
     assert_eq!(run(&ana, "echo", "hello").await.status, 200);
     assert_eq!(run(&ana, "coder", "hello").await.status, 503);
-    let deadline = Instant::now() + PATIENCE;
-    let detail = loop {
-        match readiness(&ana).await {
-            (200, detail) => break detail,
-            (_, detail) => assert!(Instant::now() < deadline, "{detail}"),
-        }
-        sleep(Duration::from_millis(100)).await;
-    };
+    let (_, detail) = eventually("ana is ready", async || {
+        let readiness = readiness(&ana).await;
+        ok_if(readiness.0 == 200, readiness)
+    })
+    .await;
     assert!(detail.starts_with("alone; trying to join"), "{detail}");
 
     let bob = node("bob", "127.0.0.1", gone, &seed, &[]).await;
@@ -101,7 +96,7 @@ async fn a_node_whose_seeds_are_off_is_ready_and_says_that_others_may_have_more(
     drop(bob);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_a_dead_seed_joins_once_dns_lists_a_live_one() {
     let dns = Dns::start().await;
     let ana = node_with_service_seed("ana", &dns).await;
@@ -134,7 +129,7 @@ async fn a_node_with_a_dead_seed_joins_once_dns_lists_a_live_one() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn separate_meshes_merge_once_dns_lists_all_nodes() {
     let (one, other) = (Dns::start().await, Dns::start().await);
     let (ana, bob) = (
@@ -151,7 +146,7 @@ async fn separate_meshes_merge_once_dns_lists_all_nodes() {
     wait_for_members(&[&ana, &bob]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_address_of_a_name_is_a_seed() {
     let dns = Dns::start().await;
     let hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
@@ -172,7 +167,7 @@ async fn each_address_of_a_name_is_a_seed() {
     assert_eq!(shown.addresses.len(), 4, "{:?}", shown.addresses);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dns_server_that_does_not_answer_is_skipped() {
     let dns = Dns::start().await;
     let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -182,7 +177,7 @@ async fn a_dns_server_that_does_not_answer_is_skipped() {
     wait_until_joined(&ana).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_link_local_address_from_dns_is_not_used_as_a_seed() {
     let dns = Dns::start().await;
     let metadata = "169.254.169.254:80".parse().unwrap();
@@ -195,7 +190,7 @@ async fn a_link_local_address_from_dns_is_not_used_as_a_seed() {
     assert_eq!(ana.view().unwrap().seeds, []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_uses_at_most_16_addresses_of_a_seed_name() {
     let dns = Dns::start().await;
     let many: Vec<IpAddr> = (1..=40).map(|n| IpAddr::from([127, 9, 9, n])).collect();
@@ -208,7 +203,7 @@ async fn a_node_uses_at_most_16_addresses_of_a_seed_name() {
     assert_ne!(anas, bobs, "each node picks its own addresses");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_system_resolver_is_used_if_no_name_server_is_set() {
     let first = support::member("first", &[], "").await;
     let seed = format!("http://localhost:{}", first.address().port());
@@ -247,7 +242,7 @@ async fn nodes_that_advertise_the_name_of_their_machine_find_each_other() {
 
 /// A load balancer that forwards connections to `nodes` in turn.
 async fn balancer(nodes: Vec<SocketAddr>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         for node in nodes.iter().cycle() {
@@ -264,7 +259,7 @@ async fn balancer(nodes: Vec<SocketAddr>) -> SocketAddr {
 }
 
 /// A Docker Swarm service or a ClusterIP may connect a node to any node, including itself.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_whose_only_seed_is_a_load_balancer_find_each_other() {
     let ports = [0; 3].map(|_| free_port(&["127.0.0.1"]));
     let addresses = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));

@@ -21,7 +21,7 @@ async fn wait_for_address(seed: &Daemon, file: &Path) {
     eventually("the file has the address", has_address).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_leaves_forgets_the_members_until_it_joins_again() {
     let (seed, folder) = (member("staging", &[], "").await, TempDir::new().unwrap());
     let file = folder.path().join("members");
@@ -35,7 +35,7 @@ async fn a_node_that_leaves_forgets_the_members_until_it_joins_again() {
     wait_for_address(&seed, &file).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_only_stops_keeps_the_members() {
     let (seed, folder) = (member("staging", &[], "").await, TempDir::new().unwrap());
     let file = folder.path().join("members");

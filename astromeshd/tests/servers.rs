@@ -2,15 +2,14 @@
 
 use crate::mock::{KEY, Mock, Step, answer, openai};
 use crate::support::{
-    PATIENCE, QUICK, eventually, folder_with_agent, get, post, settings_with, steady_member,
-    wait_for_members,
+    QUICK, eventually, folder_with_agent, get, post, settings_with, steady_member, wait_for_members,
 };
 use astromesh_core::api::{ServerList, SystemStatus};
 use astromeshd::Daemon;
+use lab::ok_if;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
 
 const CHAT: &str = "/v1/chat/completions";
 
@@ -41,22 +40,21 @@ async fn troubles(node: &Daemon) -> Vec<String> {
 }
 
 async fn wait_for_troubles(node: &Daemon, expected: &[&str]) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually(&format!("{} knows {expected:?}", node.name()), async || {
         let found = troubles(node).await;
         let is_expected = |(found, expected): (&String, &&str)| found.contains(*expected);
-        if found.len() == expected.len() && found.iter().zip(expected).all(is_expected) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{}: {found:?}", node.name());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        ok_if(
+            found.len() == expected.len() && found.iter().zip(expected).all(is_expected),
+            found,
+        )
+    })
+    .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_fails_is_named_on_every_node_without_a_request() {
     let (hung, loading) = (Mock::with(&["a"]).await, Mock::with(&["b"]).await);
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let gone = lab::listen();
     let address = gone.local_addr().unwrap();
     let agent = format!("http: {{url: 'http://{address}/run'}}");
     let (folder, empty) = (folder_with_agent("yes", &agent), TempDir::new().unwrap());
@@ -83,7 +81,7 @@ async fn a_server_that_fails_is_named_on_every_node_without_a_request() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_hangs_during_a_request_is_named() {
     let mock = Mock::with(&["a"]).await;
     mock.respond_with(vec![Step::Await, answer(200, "{}")]);
@@ -104,7 +102,7 @@ async fn a_server_that_hangs_during_a_request_is_named() {
     assert_eq!(answer.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_node_lists_the_servers_with_their_requests_in_flight() {
     let mock = Mock::with(&["a"]).await;
     mock.respond_with(vec![Step::Await, answer(200, "{}")]);
@@ -126,18 +124,17 @@ async fn every_node_lists_the_servers_with_their_requests_in_flight() {
     let hello = hello.to_string();
     let look = async {
         eventually("the server has the request", || mock.requests().len() == 1).await;
-        let deadline = Instant::now() + PATIENCE;
-        while servers().await != ["a one/p (1 running)"] {
-            assert!(Instant::now() < deadline, "{:?}", servers().await);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        eventually("the request is listed", async || {
+            servers().await == ["a one/p (1 running)"]
+        })
+        .await;
         mock.go_on();
     };
     let (answer, ()) = tokio::join!(post(&gateway, CHAT, &hello), look);
     assert_eq!(answer.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_servers_of_a_dead_node_are_not_listed_as_healthy() {
     let mock = Mock::with(&["a"]).await;
     let [empty, folder] = [(); 2].map(|()| TempDir::new().unwrap());
@@ -145,26 +142,24 @@ async fn the_servers_of_a_dead_node_are_not_listed_as_healthy() {
     let one = start(&folder, "one", &spec(&[&gateway], &[openai("p", &mock)])).await;
     wait_for_members(&[&gateway, &one]).await;
     let wait_for = async |expected: Option<&str>| {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
+        eventually("the server has that state", async || {
             let list: ServerList = get(&gateway, "/v1/mesh/servers").await.json().unwrap();
             let models = list.by_model();
-            if models
-                .get("a")
-                .is_some_and(|servers| servers[0].trouble == expected)
-            {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{list:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            ok_if(
+                models
+                    .get("a")
+                    .is_some_and(|servers| servers[0].trouble == expected),
+                format!("{list:?}"),
+            )
+        })
+        .await;
     };
     wait_for(None).await;
     one.kill().await;
     wait_for(Some("its node is dead")).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn changed_providers_are_used_without_a_restart() {
     let (old, new) = (Mock::with(&["a"]).await, Mock::with(&["b"]).await);
     for mock in [&old, &new] {
@@ -182,29 +177,24 @@ async fn changed_providers_are_used_without_a_restart() {
     let valid = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, valid.replace("providers", "provider")).unwrap();
     let mut both = spec(&[], &[openai("old", &old), openai("new", &new)]);
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the file is read", async || {
         let metrics = get(&node, "/metrics").await.body;
         let metrics = String::from_utf8(metrics).unwrap();
-        if metrics.contains("configuration_loads_total{result=\"refused\"} 1") {
-            break;
-        }
-        assert!(Instant::now() < deadline, "the file is never read");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        metrics.contains("configuration_loads_total{result=\"refused\"} 1")
+    })
+    .await;
     assert_eq!(status("a").await.status, 200);
     both = both.replace('\n', "\n  ");
     let head = valid.split("spec:\n").next().unwrap();
     std::fs::write(&file, format!("{head}spec:\n  {both}\n")).unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    while status("b").await.status != 200 {
-        assert!(Instant::now() < deadline, "the new provider is never used");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the new provider is used", async || {
+        status("b").await.status == 200
+    })
+    .await;
     assert_eq!(status("a").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_misspelled_name_is_answered_with_a_similar_one() {
     let mock = Mock::with(&["llama3.2:3b", "phi4:latest"]).await;
     let agent = "model: {primary: {provider: p, model: m}}";
@@ -251,7 +241,7 @@ async fn lists_asked_for(nodes: &[Daemon]) -> [usize; 2] {
     asked
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_node_gets_the_lists_of_many_members_from_a_few() {
     const MEMBERS: usize = 12;
     let mut nodes = vec![steady_member("node-0", &[], "").await];
@@ -262,28 +252,24 @@ async fn a_new_node_gets_the_lists_of_many_members_from_a_few() {
     let before = lists_asked_for_until_all_are_known(&nodes, &nodes).await;
 
     let new = [steady_member("new", &[&nodes[0]], "").await];
-    let deadline = Instant::now() + PATIENCE;
-    while lists_asked_for(&nodes).await[1] == before[1] {
-        assert!(Instant::now() < deadline, "it asks nobody for all lists");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("it asks for all lists", async || {
+        lists_asked_for(&nodes).await[1] != before[1]
+    })
+    .await;
     let after = lists_asked_for_until_all_are_known(&new, &nodes).await;
     assert!(after[0] - before[0] < MEMBERS / 2, "{before:?} {after:?}");
 }
 
 /// How often the `asked` nodes have been asked for lists when the `asking` ones know all.
 async fn lists_asked_for_until_all_are_known(asking: &[Daemon], asked: &[Daemon]) -> [usize; 2] {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("they stop asking", async || {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let before = lists_asked_for(asked).await;
         // For this, a node asks for what it does not know.
         for node in asking {
             assert_eq!(get(node, "/v1/system/status").await.status, 200);
         }
-        if lists_asked_for(asked).await == before {
-            return before;
-        }
-        assert!(Instant::now() < deadline, "they ask for ever: {before:?}");
-    }
+        ok_if(lists_asked_for(asked).await == before, before)
+    })
+    .await
 }

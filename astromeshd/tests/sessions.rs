@@ -40,7 +40,7 @@ async fn kill_all(daemons: impl IntoIterator<Item = Daemon>) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_gateways_route_a_generated_session_id_to_its_node() {
     let (workers, first) = mesh().await;
     let second = gateway("second", &workers[0]).await;
@@ -58,7 +58,7 @@ async fn all_gateways_route_a_generated_session_id_to_its_node() {
     kill_all(workers.into_iter().chain([first, second])).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_gateways_route_a_session_id_from_a_client_to_the_same_node() {
     let (workers, first) = mesh().await;
     let second = gateway("second", &workers[0]).await;
@@ -92,7 +92,7 @@ async fn all_gateways_route_a_session_id_from_a_client_to_the_same_node() {
     kill_all(workers.into_iter().chain([second, third])).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sessions_stay_on_their_node_when_another_node_joins() {
     let (workers, gateway) = mesh().await;
     let mut nodes = Vec::new();
@@ -122,7 +122,7 @@ async fn sessions_stay_on_their_node_when_another_node_joins() {
     kill_all(workers.into_iter().chain([gateway, more])).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_sessions_of_a_killed_node_move() {
     let (mut workers, gateway) = mesh().await;
     let mut nodes = Vec::new();
@@ -154,7 +154,7 @@ async fn only_the_sessions_of_a_killed_node_move() {
     kill_all(workers.into_iter().chain([gateway])).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_large_request_is_routed_by_its_session_header() {
     let (workers, gateway) = mesh().await;
     let (node, _) = run(&gateway, Some("mine")).await;

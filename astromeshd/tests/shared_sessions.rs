@@ -8,8 +8,9 @@ use crate::support::{
 use astromeshd::Daemon;
 use redis_server::RedisServer;
 use serde_json::json;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 /// A worker that hosts the agent `ana`.
 async fn worker(name: &str, model: &MockServer, seeds: &str, memory: &str) -> (Daemon, TempDir) {
@@ -64,7 +65,7 @@ async fn a_session_survives_the_worker_that_ran_it() {
     other.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_redis_runs_fail_unless_the_history_is_optional() {
     let model = MockServer::new(|_, _| text_response("hello")).await;
     // No server listens at this address.

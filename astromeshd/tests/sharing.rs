@@ -67,7 +67,7 @@ fn tokens(usage: &UsageList) -> Vec<(String, u64, u64)> {
     rows
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_question_is_next_however_many_another_client_has_sent() {
     let (server, tokens) = (Mock::with(&["m"]).await, Tokens::new());
     server.respond_with(vec![Step::Await, answer(200, ANSWER)]);
@@ -89,14 +89,16 @@ async fn one_question_is_next_however_many_another_client_has_sent() {
         async move { post_with(&url, CHAT, &question("ana"), headers).await }
     });
     let flood: JoinSet<Answer> = requests.collect();
-    while queued().await[0].now() != "4 running, 16 queued" {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the requests are queued", async || {
+        queued().await[0].now() == "4 running, 16 queued"
+    })
+    .await;
     assert_eq!(server.requests().len(), 4);
     let bob = async {
-        while queued().await[1].queued == 0 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        eventually("the other request is queued", async || {
+            queued().await[1].queued != 0
+        })
+        .await;
         tokio::time::sleep(Duration::from_millis(2)).await; // the response says how many whole milliseconds
         server.go_on();
         eventually("the next request comes", || server.requests().len() == 5).await;
@@ -113,7 +115,7 @@ async fn one_question_is_next_however_many_another_client_has_sent() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_usage_of_all_clients_is_known_wherever_they_ask() {
     let (server, tokens) = (Mock::with(&["m"]).await, Tokens::new());
     server.respond_with(vec![answer(200, ANSWER)]);
@@ -195,7 +197,7 @@ async fn the_usage_of_all_clients_is_known_wherever_they_ask() {
 }
 
 /// Each program calls the node on its own machine, and all of them the same address.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_machine_is_a_client_also_if_two_have_one_name() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(vec![answer(200, ANSWER)]);
@@ -237,7 +239,7 @@ async fn each_machine_is_a_client_also_if_two_have_one_name() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn streams_are_counted_and_look_as_the_client_asked() {
     let usage = json!({"prompt_tokens": 100, "completion_tokens": 20});
     let server = Mock::with(&["m"]).await;
@@ -260,7 +262,7 @@ async fn streams_are_counted_and_look_as_the_client_asked() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_does_not_know_the_option_gets_it_once() {
     let server = MockServer::new(|request, _| match request.json()["stream_options"] {
         Value::Null => reply_json(200, &json!({"choices": []})),
@@ -288,7 +290,7 @@ async fn a_server_that_does_not_know_the_option_gets_it_once() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn usage_outlives_a_restart_and_says_what_is_missing() {
     // Releases know no usage, or only that of 31 days.
     let old = MockServer::new(|request, _| {
@@ -335,7 +337,7 @@ async fn usage_outlives_a_restart_and_says_what_is_missing() {
 }
 
 /// A machine that is off has counted requests that nobody else knows.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_has_left_is_missing_from_the_usage_also_after_a_restart() {
     let (server, folder) = (Mock::with(&["m"]).await, TempDir::new().unwrap());
     server.respond_with(vec![answer(200, ANSWER)]);

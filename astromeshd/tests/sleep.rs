@@ -3,16 +3,17 @@
 use crate::continuity::{ask, beginning, hear_two, in_order, provider, read, read_on, rest};
 use crate::mesh_key::{assert_never_suspected, client, node};
 use crate::mock::{Mock, Step, answer};
-use crate::support::{PATIENCE, eventually, wait_for_members};
+use crate::support::{eventually, wait_for_members};
 use astromesh_core::api::{MeshStatus, ModelList, SleepAnswer, SleepRequest, SystemStatus};
 use astromesh_core::http::{Body, Client};
 use astromesh_core::mesh_summary::{Severity, problems, tally};
 use astromeshd::Daemon;
 use hyper::Response;
+use lab::ok_if;
 use maia::key::Key;
 use maia::view::Status;
 use serde_json::{Value, json};
-use std::time::Instant;
+use tokio::time::Instant;
 
 async fn mesh_of(client: &Client, daemon: &Daemon) -> MeshStatus {
     let url = daemon.url();
@@ -27,16 +28,15 @@ const ASLEEP: SleepRequest = SleepRequest {
 
 /// Waits until `daemon` sees so many machines asleep.
 async fn wait_for_sleepers(client: &Client, daemon: &Daemon, count: usize) -> MeshStatus {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the nodes are asleep", async || {
         let mesh = mesh_of(client, daemon).await;
         let departed = mesh.departed.iter();
-        if departed.filter(|node| node.status == "asleep").count() == count {
-            return mesh;
-        }
-        assert!(Instant::now() < deadline, "{mesh:?}");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+        ok_if(
+            departed.filter(|node| node.status == "asleep").count() == count,
+            mesh,
+        )
+    })
+    .await
 }
 
 /// A gateway, and two nodes with the same model. One of them answers.
@@ -85,7 +85,7 @@ impl Talk {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_goes_on_when_its_machine_falls_asleep_and_nobody_takes_it_for_dead() {
     let key = Key::generate();
     let (text, member) = (key.expose(), client(&[&key]));
@@ -126,16 +126,12 @@ async fn an_answer_goes_on_when_its_machine_falls_asleep_and_nobody_takes_it_for
     assert_eq!(mesh_of(&member, &gateway).await.members.len(), 2);
     assert_never_suspected(&member, &gateway).await;
     second.lists(&["other"]);
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the model is listed as asleep", async || {
         let list: ModelList = member.get(&gateway.url(), "/v1/models").await.unwrap();
         let is_listed = list.data.iter().any(|model| model.id == "m");
-        if is_listed && list.asleep.iter().eq(["m"]) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{list:?}");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+        ok_if(is_listed && list.asleep.iter().eq(["m"]), list)
+    })
+    .await;
 
     // It wakes up.
     let sleeper = node(&name, Some(&gateway), "", key).await;
@@ -146,7 +142,7 @@ async fn an_answer_goes_on_when_its_machine_falls_asleep_and_nobody_takes_it_for
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_that_its_user_needs_is_free_until_it_is_given_back() {
     let key = Key::generate();
     let (text, member) = (key.expose(), client(&[&key]));
@@ -177,7 +173,7 @@ async fn a_machine_that_its_user_needs_is_free_until_it_is_given_back() {
 }
 
 /// Ollama keeps a model in the memory for five minutes after a question.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn models_leave_the_memory_of_a_machine_that_its_user_needs() {
     let key = Key::generate();
     let (text, member) = (key.expose(), client(&[&key]));
@@ -200,7 +196,7 @@ async fn models_leave_the_memory_of_a_machine_that_its_user_needs() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_that_is_awake_gets_requests_again_unless_somebody_has_drained_it() {
     let key = Key::generate();
     let (text, member) = (key.expose(), client(&[&key]));

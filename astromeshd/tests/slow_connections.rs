@@ -1,4 +1,6 @@
 //! Nodes and agents whose connections open slowly, because a packet is lost or they are far away.
+//!
+//! These tests run on the real clock, because it is the kernel that sends a lost packet again.
 
 use crate::support::{
     PATIENCE, alive, eventually, folder_with_agent, get, node_that_ran, run, settings_in,
@@ -7,7 +9,6 @@ use crate::support::{
 use astromesh_core::api::{RunAnswer, SystemStatus};
 use astromesh_core::http::Client;
 use astromeshd::Daemon;
-use lab::within;
 use maia::key::Key;
 use maia::tokio::Tls;
 use serde_json::json;
@@ -70,7 +71,7 @@ impl Gate {
             while let Ok((client, _)) = listener.accept().await {
                 let target = *target.get().unwrap();
                 connections.spawn(async move {
-                    let server = TcpStream::connect(target).await.unwrap();
+                    let server = lab::connect(target).await;
                     let (from_client, to_client) = client.into_split();
                     let (from_server, to_server) = server.into_split();
                     tokio::join!(
@@ -226,7 +227,7 @@ async fn while_a_request_waits_for_a_node_a_new_one_can_run_it() {
             let status: SystemStatus = get(&gateway, "/v1/system/status").await.json().unwrap();
             status.requests.forwarded > 0
         };
-        within(PATIENCE, "the request waits", is_waiting).await;
+        eventually("the request waits", is_waiting).await;
         start_node("new", &format!("{mesh}}}")).await
     };
     let (answer, _new) = tokio::join!(waiting, join);

@@ -1,13 +1,12 @@
 //! Tests protection against request smuggling: bytes that a proxy takes for a body must never run as a separate request.
 
 use crate::support;
-use crate::support::{get, run, start_node};
+use crate::support::{eventually, get, run, start_node};
 use astromeshd::Daemon;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 /// A server that answers each read with 200 and records all received bytes.
 struct Backend {
@@ -17,7 +16,7 @@ struct Backend {
 
 impl Backend {
     async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = lab::listen();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let received = Arc::new(Mutex::new(Vec::new()));
         let all = Arc::clone(&received);
@@ -50,7 +49,7 @@ async fn gateway(backend: &Backend) -> Daemon {
 
 /// Sends `bytes` and returns everything that the gateway sends until it closes the connection.
 async fn send(gateway: &Daemon, bytes: &[u8]) -> String {
-    let mut stream = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut stream = lab::connect(gateway.address()).await;
     stream.write_all(bytes).await.unwrap();
     let mut answer = Vec::new();
     let closes = timeout(support::PATIENCE, stream.read_to_end(&mut answer)).await;
@@ -185,7 +184,7 @@ const INVALID: &[(&str, &str)] = &[
     ),
 ];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_or_ambiguous_request_returns_400_and_closes_the_connection() {
     let backend = Backend::start().await;
     let gateway = gateway(&backend).await;
@@ -232,7 +231,7 @@ async fn an_invalid_or_ambiguous_request_returns_400_and_closes_the_connection()
     assert_eq!(gateway.in_flight(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_with_content_length_and_chunks_closes_the_connection() {
     let backend = Backend::start().await;
     let gateway = gateway(&backend).await;
@@ -250,7 +249,7 @@ async fn a_request_with_content_length_and_chunks_closes_the_connection() {
     assert!(!received.contains("content-length: 5"), "{received}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unusual_but_valid_framing_is_normalized_when_forwarded() {
     for rest in UNUSUAL {
         let backend = Backend::start().await;
@@ -269,22 +268,17 @@ async fn unusual_but_valid_framing_is_normalized_when_forwarded() {
 }
 
 /// The gateway forwards valid chunks before it reads the invalid one, so the node has received a part of the request.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_chunk_never_completes_the_forwarded_request() {
     let backend = Backend::start().await;
     let gateway = gateway(&backend).await;
-    let mut stream = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut stream = lab::connect(gateway.address()).await;
     let head = format!("{START}Transfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
-    let deadline = tokio::time::Instant::now() + support::PATIENCE;
-    while !backend.received().contains("first") {
-        assert!(
-            tokio::time::Instant::now() < deadline,
-            "{}",
-            backend.received()
-        );
-        sleep(Duration::from_millis(5)).await;
-    }
+    eventually("the server has the first request", || {
+        backend.received().contains("first")
+    })
+    .await;
     stream.write_all(b"zz\r\n").await.unwrap();
     drop(timeout(support::PATIENCE, stream.read_to_end(&mut Vec::new())).await);
     assert!(
@@ -296,7 +290,7 @@ async fn an_invalid_chunk_never_completes_the_forwarded_request() {
 }
 
 /// Clients send an absolute URL to a proxy. The gateway forwards only its path and query.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_host_in_an_absolute_request_target_is_not_forwarded() {
     let backend = Backend::start().await;
     let gateway = gateway(&backend).await;

@@ -11,11 +11,11 @@ use maia::view::Status;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const RUN: &str = "POST /v1/agents/echo/run HTTP/1.1\r\nhost: x\r\ncontent-length: 16\r\n\r\n{\"query\":\"once\"}";
 
@@ -33,15 +33,15 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
 }
 
 /// For a short time, the node still accepts requests on open connections, whether they were used before or not.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_during_shutdown_is_answered_before_its_connection_closes() {
     let daemon = start_node("worker", "").await;
     let address = daemon.address();
-    let mut idle = TcpStream::connect(address).await.unwrap();
+    let mut idle = lab::connect(address).await;
     idle.write_all(RUN.as_bytes()).await.unwrap();
     let answer = read_until(&mut idle, "\"node\"").await;
     assert!(!answer.contains("connection: close"), "{answer}");
-    let mut fresh = TcpStream::connect(address).await.unwrap();
+    let mut fresh = lab::connect(address).await;
 
     let stopping = tokio::spawn(daemon.stop());
     sleep(Duration::from_millis(100)).await;
@@ -62,7 +62,7 @@ async fn a_request_during_shutdown_is_answered_before_its_connection_closes() {
 
 /// Opens a connection and uses it once, as a client with a pool does.
 async fn idle_connection(daemon: &Daemon) -> TcpStream {
-    let mut idle = TcpStream::connect(daemon.address()).await.unwrap();
+    let mut idle = lab::connect(daemon.address()).await;
     idle.write_all(RUN.as_bytes()).await.unwrap();
     read_until(&mut idle, "\"node\"").await;
     idle
@@ -77,7 +77,7 @@ async fn assert_closed(mut idle: TcpStream) {
     assert!(read.is_ok() && !response.contains("HTTP/1.1"), "{response}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stopping_member_closes_idle_connections_before_it_rejects_requests() {
     let staying = member("staying", &[], "").await;
     let stopping = member("stopping", &[&staying], "").await;
@@ -93,7 +93,7 @@ async fn a_stopping_member_closes_idle_connections_before_it_rejects_requests() 
     stopped.await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_leaves_closes_idle_connections() {
     let node = member("leaving", &[], "").await;
     let idle = idle_connection(&node).await;
@@ -130,9 +130,9 @@ async fn accept_run_request(listener: &TcpListener) -> TcpStream {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_open_streams() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let agent = format!(
         "http: {{url: \"http://{}/\"}}",
         listener.local_addr().unwrap()
@@ -141,7 +141,7 @@ async fn shutdown_waits_for_open_streams() {
     let worker = Daemon::start(settings_in(&folder, "worker", ""))
         .await
         .unwrap();
-    let mut client = TcpStream::connect(worker.address()).await.unwrap();
+    let mut client = lab::connect(worker.address()).await;
     let request = RUN.replace("echo", "slow");
     client.write_all(request.as_bytes()).await.unwrap();
     let mut server = accept_run_request(&listener).await;
@@ -158,6 +158,7 @@ async fn shutdown_waits_for_open_streams() {
 }
 
 /// The gateway has idle connections to the node, and learns of the shutdown only from the responses.
+// On the real clock: the clients never pause.
 #[tokio::test]
 async fn a_graceful_shutdown_under_load_loses_no_request() {
     let (one, two) = (start_node("one", "").await, start_node("two", "").await);
@@ -199,7 +200,7 @@ async fn a_graceful_shutdown_under_load_loses_no_request() {
     assert_eq!(gateway.in_flight(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_load_balancer_notices_the_end_of_a_node_before_requests_fail() {
     let delay = Duration::from_millis(1_500);
     let node = start_node("solo", "limits: {stop_delay: 1500ms}").await;
@@ -224,6 +225,7 @@ async fn a_load_balancer_notices_the_end_of_a_node_before_requests_fail() {
         let ready = ask(Method::GET, "/readyz", None).await.unwrap();
         // The first request may come before the node is told to stop.
         assert!(ready.status == 503 || runs == 1, "{}", ready.status);
+        sleep(Duration::from_millis(50)).await;
     }
     stopping.await.unwrap();
     assert!(began.elapsed() >= delay);
@@ -231,7 +233,7 @@ async fn a_load_balancer_notices_the_end_of_a_node_before_requests_fail() {
 
 /// A server of an agent that answers each request after a fifth of a second.
 async fn slow_server() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -248,7 +250,7 @@ async fn slow_server() -> SocketAddr {
 }
 
 /// The gateway has static peers, so it does not know that one of them stops.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_stops_although_another_one_always_has_a_request_for_it() {
     let server = slow_server().await;
     let mut peers = Vec::new();

@@ -2,7 +2,7 @@
 
 use crate::mock::{Mock, answer};
 use crate::program;
-use crate::support::PATIENCE;
+use crate::support::eventually;
 use lab::{DaemonProcess, free_port, spec};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::ServerConfig;
@@ -10,9 +10,7 @@ use rustls::crypto::ring;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde_json::Value;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
-use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 const REQUEST: &str = r#"{"model":"m","messages":[{"role":"user","content":"hello"}]}"#;
@@ -93,12 +91,8 @@ async fn a_new_authority_is_trusted_without_a_restart() {
     assert_eq!(answer.status, 503);
 
     std::fs::copy(authority.path(), trusted.path()).unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    while node.post("/v1/chat/completions", REQUEST).await.status != 200 {
-        assert!(
-            Instant::now() < deadline,
-            "the new authority is never trusted"
-        );
-        sleep(Duration::from_millis(100)).await;
-    }
+    eventually("the new authority is trusted", async || {
+        node.post("/v1/chat/completions", REQUEST).await.status == 200
+    })
+    .await;
 }

@@ -1,10 +1,10 @@
 //! Tests clients whose tokens are no longer accepted while the node runs.
 
-use crate::support::{PATIENCE, QUICK, settings_with};
+use crate::support::{PATIENCE, QUICK, eventually, settings_with};
 use astromeshd::Daemon;
+use lab::ok_if;
 use maia::key::{Key, Keys, Scope};
 use std::fs;
-use std::time::Instant;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -17,7 +17,7 @@ struct Response {
 }
 
 async fn get(node: &Daemon, path: &str, token: &str) -> Response {
-    let mut stream = TcpStream::connect(node.address()).await.unwrap();
+    let mut stream = lab::connect(node.address()).await;
     let request = format!(
         "GET {path} HTTP/1.1\r\nhost: x\r\nx-api-key: {token}\r\nconnection: close\r\n\r\n"
     );
@@ -41,19 +41,15 @@ impl Response {
 
 /// Asks for the metrics until `holds` is true for the response.
 async fn until(node: &Daemon, token: &str, holds: impl Fn(&str, &str) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the token has that effect", async || {
         let response = get(node, "/metrics", token).await;
         let status = response.status.clone();
-        if holds(&status, &response.text().await) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "still {status}");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+        ok_if(holds(&status, &response.text().await), status)
+    })
+    .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_loses_its_access_when_it_is_revoked_or_its_key_is_removed() {
     let (old, new) = (Key::generate(), Key::generate());
     let folder = TempDir::new().unwrap();

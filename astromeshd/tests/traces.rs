@@ -4,7 +4,7 @@ use crate::support::child_process::ChildProcess;
 use crate::support::collector::{Span, collector, spans};
 use crate::support::mock_server::{MockServer, call_response, reply_json, text_response};
 use crate::support::{
-    PATIENCE, QUICK, eventually, folder_with_agent, get, post_with, settings_with, wait_for_members,
+    QUICK, eventually, folder_with_agent, get, post_with, settings_with, wait_for_members,
 };
 use astromesh_core::api::RunAnswer;
 use astromesh_core::http::{Answer, Body};
@@ -13,9 +13,8 @@ use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Response};
 use maia::Url;
 use serde_json::json;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::Command;
-use std::time::Instant;
 use tempfile::TempDir;
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
@@ -258,9 +257,7 @@ async fn each_attempt_is_a_span_and_the_parent_of_the_span_it_causes() {
     let collector = collector().await;
     let url = collector.url("");
     let worker = node(&TempDir::new().unwrap(), "worker", "", Some(&url)).await;
-    let free = TcpListener::bind("127.0.0.1:0").unwrap();
-    let dead = free.local_addr().unwrap();
-    drop(free);
+    let dead = lab::free_address();
     let spec = format!(
         "services: {{agents: false}}\npeers: [{{name: a, url: \"http://{dead}\"}}, {{name: b, url: \"{}\"}}]",
         worker.url()
@@ -432,9 +429,7 @@ async fn standard_variables_set_headers_service_and_sampling() {
     let config = "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {name: test}\nspec: {api: {host: 127.0.0.1}}\n";
     std::fs::write(&path, config).unwrap();
     for sampler in ["always_off", "always_on"] {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = free.local_addr().unwrap();
-        drop(free);
+        let address = lab::free_address();
         let mut process = ChildProcess::spawn(
             Command::new(env!("CARGO_BIN_EXE_astromeshd"))
                 .args(["--port", &address.port().to_string(), "--config"])
@@ -488,11 +483,10 @@ async fn span_count(node: &Daemon, result: &str) -> u64 {
 }
 
 async fn wait_for_lost_spans(node: &Daemon, count: u64) {
-    let deadline = Instant::now() + PATIENCE;
-    while span_count(node, "lost").await < count {
-        assert!(Instant::now() < deadline, "{count} spans are never lost");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually(&format!("{count} spans are lost"), async || {
+        span_count(node, "lost").await >= count
+    })
+    .await;
     assert_eq!(span_count(node, "sent").await, 0);
 }
 
@@ -513,9 +507,7 @@ async fn a_full_span_queue_drops_spans_and_loses_no_request() {
 
 #[tokio::test]
 async fn an_unreachable_or_failing_collector_loses_no_request() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap();
-    let unreachable = format!("http://{}", free.local_addr().unwrap());
-    drop(free);
+    let unreachable = format!("http://{}", lab::free_address());
     let failing = MockServer::with_list(|_, _| reply_json(503, &json!({}))).await;
     for url in [unreachable, failing.url("")] {
         let node = node(&TempDir::new().unwrap(), "solo", "", Some(&url)).await;

@@ -2,9 +2,8 @@
 
 use super::{Mesh, form, requests, results_file};
 use crate::support::mock_server::{MockServer, reply_json, text_response};
-use crate::support::{kill_and_wait, post_with, wait_for_members};
+use crate::support::{eventually, kill_and_wait, post_with, wait_for_members};
 use hyper::Method;
-use lab::{PATIENCE, within};
 use serde_json::{Value, json};
 use std::fs;
 use tempfile::TempDir;
@@ -13,7 +12,7 @@ fn file_path(state: &Value, name: &str) -> String {
     format!("/v1/files/{}", state[name].as_str().unwrap())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_batch_and_its_errors_stay_if_the_output_is_deleted() {
     let model = MockServer::new(|request, _| {
         if request.json()["messages"][0]["content"] == 1 {
@@ -42,7 +41,7 @@ async fn the_batch_and_its_errors_stay_if_the_output_is_deleted() {
         results_file(&homes[0], "desk", &batch),
         results_file(&homes[1], "pi", &batch),
     ];
-    within(PATIENCE, "both disks lack the answers", async || {
+    eventually("both disks lack the answers", async || {
         let has_answers = |file| fs::read_to_string(file).unwrap().contains("a secret");
         !files.iter().any(has_answers)
     })
@@ -66,7 +65,7 @@ async fn the_batch_and_its_errors_stay_if_the_output_is_deleted() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_output_expires_after_its_own_time_and_the_batch_stays() {
     // The retries make the batch last for longer than its output is kept.
     let model = MockServer::new(|_, earlier| match earlier {
@@ -91,7 +90,7 @@ async fn the_output_expires_after_its_own_time_and_the_batch_stays() {
         output["expires_at"],
         state["completed_at"].as_u64().unwrap() + 4
     );
-    within(PATIENCE, "the output has expired", async || {
+    eventually("the output has expired", async || {
         mesh.call("ana", &node, Method::GET, &path).await.status == 404
     })
     .await;
@@ -99,7 +98,7 @@ async fn the_output_expires_after_its_own_time_and_the_batch_stays() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_upload_is_read_in_each_form_in_which_editors_save_it() {
     let mesh = Mesh::new(MockServer::new(|_, _| text_response("yes")).await);
     let home = TempDir::new().unwrap();
@@ -122,7 +121,7 @@ async fn an_upload_is_read_in_each_form_in_which_editors_save_it() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_fields_of_a_form_have_a_limit() {
     let mesh = Mesh::new(MockServer::new(|_, _| None).await);
     let home = TempDir::new().unwrap();
@@ -151,7 +150,7 @@ async fn the_fields_of_a_form_have_a_limit() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batches_take_no_more_disk_space_than_the_limit() {
     let mut mesh = Mesh::new(MockServer::new(|_, _| None).await);
     mesh.spec = "limits: {batch_disk_bytes: 150000}".to_owned();

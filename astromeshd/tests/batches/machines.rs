@@ -2,7 +2,7 @@
 
 use super::{Mesh, form, id_in, lines_of, requests, results_file};
 use crate::support::mock_server::{MockServer, text_response};
-use crate::support::{PATIENCE, client, eventually, get, kill_and_wait, post, wait_for_members};
+use crate::support::{client, eventually, get, kill_and_wait, post, wait_for_members};
 use astromesh_core::api::{SystemStatus, UsageList};
 use astromesh_core::client_name::{MachineClient, NameClaim};
 use astromesh_core::http::full;
@@ -10,7 +10,6 @@ use astromesh_core::mesh_summary::problems;
 use astromeshd::Daemon;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Method, Request};
-use lab::within;
 use serde_json::{Value, json};
 use std::fs;
 use tempfile::TempDir;
@@ -32,7 +31,7 @@ async fn complete_local_batch(node: &Daemon) -> String {
     let file = id_in(&client().send_request(&node.url(), upload).await.unwrap());
     let batch = json!({"input_file_id": file, "endpoint": "/v1/chat/completions"});
     let batch = id_in(&post(node, "/v1/batches", &batch.to_string()).await);
-    within(PATIENCE, "the batch is completed", async || {
+    eventually("the batch is completed", async || {
         let state = get(node, &format!("/v1/batches/{batch}")).await;
         state.json::<Value>().unwrap()["status"] == "completed"
     })
@@ -59,7 +58,7 @@ async fn wait_for_tags(nodes: &[&Daemon], count: usize) {
     eventually("the machines have their names", || nodes.iter().all(knows)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn answers_survive_the_replacement_of_all_machines() {
     let (mesh, homes) = (answering_mesh().await, homes::<6>());
     let mut nodes = vec![mesh.start("old0", &homes[0], &[]).await];
@@ -97,7 +96,7 @@ async fn answers_survive_the_replacement_of_all_machines() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_stops_hands_its_batches_over_first() {
     let (mesh, homes) = (answering_mesh().await, homes::<5>());
     let mut nodes = vec![mesh.start("n0", &homes[0], &[]).await];
@@ -121,7 +120,7 @@ async fn a_node_that_stops_hands_its_batches_over_first() {
     last.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_status_says_what_only_this_machine_has() {
     let (mesh, homes) = (answering_mesh().await, homes::<2>());
     let desk = mesh.start("desk", &homes[0], &[]).await;
@@ -136,16 +135,13 @@ async fn the_status_says_what_only_this_machine_has() {
     };
     assert!(says_so().await);
     let pi = mesh.start("pi", &homes[1], &[&desk]).await;
-    within(PATIENCE, "the other node has replicas", async || {
-        !says_so().await
-    })
-    .await;
+    eventually("the other node has replicas", async || !says_so().await).await;
     pi.stop().await;
-    within(PATIENCE, "the other node is gone", says_so).await;
+    eventually("the other node is gone", says_so).await;
     desk.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_was_running_at_three_crashes_fails_and_no_other_does() {
     let model = MockServer::new(|request, _| {
         let is_poison = request.json()["messages"][0]["content"] == 0;
@@ -162,7 +158,7 @@ async fn a_request_that_was_running_at_three_crashes_fails_and_no_other_does() {
     };
     let path = format!("/v1/batches/{batch}");
     for crash in 1..=3 {
-        within(PATIENCE, "only the poison request runs", async || {
+        eventually("only the poison request runs", async || {
             let state: Value = mesh
                 .call("ana", &node, Method::GET, &path)
                 .await
@@ -192,7 +188,7 @@ async fn a_request_that_was_running_at_three_crashes_fails_and_no_other_does() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stop_is_no_crash() {
     let model = MockServer::new(|_, earlier| text_response("yes").filter(|_| earlier >= 4));
     let (mesh, [home]) = (Mesh::new(model.await), homes());
@@ -216,7 +212,7 @@ async fn a_stop_is_no_crash() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_keeps_its_batches_and_its_usage_when_a_namesake_joins() {
     let (mesh, homes) = (answering_mesh().await, homes::<2>());
     let first = mesh.start("pi", &homes[0], &[]).await;
@@ -238,7 +234,7 @@ async fn a_machine_keeps_its_batches_and_its_usage_when_a_namesake_joins() {
     second.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn namesakes_that_began_alone_each_keep_their_batches_and_their_usage() {
     let (mesh, homes) = (answering_mesh().await, homes::<2>());
     let one = mesh.start("pi", &homes[0], &[]).await;
@@ -256,7 +252,7 @@ async fn namesakes_that_began_alone_each_keep_their_batches_and_their_usage() {
     wait_for_tags(&[&one, &two], 1).await;
     assert_eq!(local_batches(&one).await, [of_one]);
     assert_eq!(local_batches(&two).await, [of_two]);
-    within(PATIENCE, "each machine has a row", async || {
+    eventually("each machine has a row", async || {
         let usage: UsageList = get(&one, "/v1/mesh/usage").await.json().unwrap();
         usage.totals().iter().map(|row| row.requests).eq([2, 2])
     })
@@ -266,7 +262,7 @@ async fn namesakes_that_began_alone_each_keep_their_batches_and_their_usage() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_container_that_replaces_one_with_its_name_finds_its_batches() {
     let (mesh, homes) = (answering_mesh().await, homes::<3>());
     let worker = mesh.start("worker", &homes[0], &[]).await;
@@ -282,7 +278,7 @@ async fn a_container_that_replaces_one_with_its_name_finds_its_batches() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_machine_with_a_copied_disk_is_a_replica_and_a_client_of_its_own() {
     let (mesh, homes) = (answering_mesh().await, homes::<2>());
     let original = mesh.start("pi", &homes[0], &[]).await;

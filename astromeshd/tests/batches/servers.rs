@@ -22,7 +22,7 @@ fn prompt(request: &ReceivedRequest) -> u64 {
     request.json()["messages"][0]["content"].as_u64().unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn indented_answers_that_an_earlier_release_has_stored_are_recovered() {
     let mesh = Mesh::new(MockServer::new(|_, _| text_response("yes")).await);
     let home = TempDir::new().unwrap();
@@ -44,7 +44,7 @@ async fn indented_answers_that_an_earlier_release_has_stored_are_recovered() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_goes_on_while_tokens_come() {
     // Without a stream, the answer takes longer than the node waits.
     let model = MockServer::new(|request, _| {
@@ -73,7 +73,7 @@ async fn an_answer_goes_on_while_tokens_come() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_refuses_streams_gets_the_request_as_it_is() {
     let model = MockServer::new(|request, _| {
         if request.json()["stream"] == true {
@@ -93,7 +93,7 @@ async fn a_server_that_refuses_streams_gets_the_request_as_it_is() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_background_request_keeps_the_order_of_its_keys() {
     let model = MockServer::new(|_, _| reply_json(200, &json!({"status": "completed"})));
     let mesh = Mesh::new(model.await);
@@ -108,7 +108,7 @@ async fn a_background_request_keeps_the_order_of_its_keys() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_times_out_among_others_has_not_failed() {
     // All five requests wait in the queue for longer than the node does, and one of them twice.
     let model = MockServer::new(|_, earlier| text_response("yes").filter(|_| earlier >= 6));
@@ -122,7 +122,7 @@ async fn a_request_that_times_out_among_others_has_not_failed() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_poison_job_fails_after_two_attempts() {
     let model = MockServer::new(|request, _| match prompt(request) {
         3 => reply_json(
@@ -145,7 +145,7 @@ async fn a_poison_job_fails_after_two_attempts() {
     node.kill().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_requests_beside_a_poison_job_do_not_fail() {
     // The poison job breaks off all answers that have begun, or begin soon after it.
     let crashes = Arc::new(Crashes::default());
@@ -191,7 +191,7 @@ fn delayed(body: Body, work: impl Future<Output = bool> + Send + 'static) -> Bod
     Body::new(StreamBody::new(stream::once(frame)))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_ollama_server_gets_one_request_of_a_batch_at_a_time() {
     let running = Arc::new(AtomicUsize::new(0));
     let most = Arc::new(AtomicUsize::new(0));

@@ -5,7 +5,6 @@ use crate::mock::{Mock, Step, answer, end, node, node_with, part, stream};
 use crate::support::{eventually, get, member, open, post, wait_for_members};
 use astromeshd::Daemon;
 use futures_util::future::join_all;
-use lab::{PATIENCE, within};
 use serde_json::{Value, json};
 
 const CHAT: &str = "/v1/chat/completions";
@@ -32,10 +31,7 @@ async fn metric(node: &Daemon, parts: &[&str]) -> u64 {
 /// Waits until so many chats are counted, and returns those with 200 and those with 502.
 async fn counted_chats(node: &Daemon, all: u64) -> (u64, u64) {
     let count = async |code| metric(node, &["astromesh_requests_total{", CHAT, code]).await;
-    within(PATIENCE, "the chats are counted", async || {
-        count("").await == all
-    })
-    .await;
+    eventually("the chats are counted", async || count("").await == all).await;
     (count("code=\"200\"").await, count("code=\"502\"").await)
 }
 
@@ -49,7 +45,7 @@ async fn mesh_of(servers: &[&Mock]) -> Vec<Daemon> {
         nodes.push(member(&format!("worker-{number}"), &[&nodes[0]], &services).await);
     }
     wait_for_members(&nodes.iter().collect::<Vec<_>>()).await;
-    within(PATIENCE, "the gateway knows all models", async || {
+    eventually("the gateway knows all models", async || {
         let list: Value = get(&nodes[0], "/v1/mesh/servers").await.json().unwrap();
         let has_model = |node: &&Value| node["models"][0]["models"][0]["id"] == "m";
         list["nodes"]
@@ -64,7 +60,7 @@ async fn mesh_of(servers: &[&Mock]) -> Vec<Daemon> {
     nodes
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_with_an_unfinished_choice_ends_with_an_error() {
     let server = Mock::with(&["m"]).await;
     let node = node(&[provider("a", &server)], &[]).await;
@@ -82,7 +78,7 @@ async fn an_answer_with_an_unfinished_choice_ends_with_an_error() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_that_is_closed_early_ends_with_an_error_in_each_api() {
     let text = json!({"choices": [{"delta": {"content": "One"}}]});
     let checks = [
@@ -132,7 +128,7 @@ async fn a_stream_that_is_closed_early_ends_with_an_error_in_each_api() {
     join_all(checks).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_last_event_without_its_line_break_is_no_error() {
     let server = Mock::with(&["m"]).await;
     let node = node(&[provider("a", &server)], &[]).await;
@@ -145,7 +141,7 @@ async fn a_last_event_without_its_line_break_is_no_error() {
     assert_eq!(counted_chats(&node, 3).await, (3, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_ends_with_an_error_if_its_request_could_not_be_kept() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(beginning(end()));
@@ -157,7 +153,7 @@ async fn an_answer_ends_with_an_error_if_its_request_could_not_be_kept() {
     assert!(got.error.contains("limits.all_bodies_bytes"), "{got:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_answer_counts_as_failed_on_each_node() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(beginning(Step::Cut));
@@ -171,7 +167,7 @@ async fn a_lost_answer_counts_as_failed_on_each_node() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_tokens_of_a_client_that_hangs_up_count() {
     let server = Mock::with(&["m"]).await;
     let word = |word: &str| event(&json!({"choices": [{"delta": {"content": word}}]}));
@@ -186,7 +182,7 @@ async fn the_tokens_of_a_client_that_hangs_up_count() {
     assert_eq!(metric(&node, &tokens).await, 250);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_node_gets_a_request_that_is_too_large_for_a_server_or_whose_model_it_lacks() {
     let (refusing, other) = (Mock::with(&["m"]).await, Mock::with(&["m"]).await);
     let nodes = mesh_of(&[&refusing, &other]).await;
@@ -203,7 +199,7 @@ async fn another_node_gets_a_request_that_is_too_large_for_a_server_or_whose_mod
         let error = json!({"error": {"message": message}}).to_string();
         refusing.respond_with(vec![answer(status, &error)]);
         let before = refusing.requests().len();
-        within(PATIENCE, "the first server is asked", async || {
+        eventually("the first server is asked", async || {
             let answer = post(&nodes[0], CHAT, HELLO).await;
             assert_eq!(answer.status, 200, "{status} {message}");
             refusing.requests().len() > before
@@ -212,7 +208,7 @@ async fn another_node_gets_a_request_that_is_too_large_for_a_server_or_whose_mod
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_server_gets_a_request_whose_size_is_refused_in_a_stream() {
     let servers = [Mock::with(&["m"]).await, Mock::with(&["m"]).await];
     let refusal = event(&json!({"error": {"message": "the context length is too small"}}));
@@ -232,7 +228,7 @@ async fn another_server_gets_a_request_whose_size_is_refused_in_a_stream() {
     assert!(got.is_complete && got.text == "three", "{got:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_is_too_large_for_all_servers_gets_their_refusal() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(vec![answer(413, r#"{"error":"too large"}"#)]);
@@ -242,7 +238,7 @@ async fn a_request_that_is_too_large_for_all_servers_gets_their_refusal() {
     assert_eq!(refused.body, br#"{"error":"too large"}"#);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn photos_wait_for_the_memory_of_earlier_ones() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(vec![Step::Await, answer(200, "{}")]);
@@ -263,7 +259,7 @@ async fn photos_wait_for_the_memory_of_earlier_ones() {
     assert_eq!(statuses, [200; 6]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reranker_answers_at_the_paths_of_all_its_clients() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(vec![answer(200, "{}")]);
@@ -279,7 +275,7 @@ async fn a_reranker_answers_at_the_paths_of_all_its_clients() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn llama_cpp_offers_only_the_models_that_it_has_downloaded() {
     let server = Mock::with(&[]).await;
     let states = [
@@ -295,7 +291,7 @@ async fn llama_cpp_offers_only_the_models_that_it_has_downloaded() {
     server.respond_with(vec![answer(404, "{}")]);
     let node = node(&[provider("a", &server)], &[]).await;
     let mut described = Value::Null;
-    within(PATIENCE, "the node knows what is in memory", async || {
+    eventually("the node knows what is in memory", async || {
         let mut list: Value = get(&node, "/v1/mesh/servers").await.json().unwrap();
         described = list["nodes"][0]["models"][0].take();
         !described["unloaded"][0].is_null()

@@ -1,11 +1,12 @@
 //! A mock model provider with scripted responses. It can also delay, interrupt and corrupt them.
 
+use crate::support::{adapt_to_test, keep_until_the_test_ends};
 use astromesh_core::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use lab::untidy;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,8 +15,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
-
-const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// One action of the provider. Each request runs a list of them.
 #[derive(Clone, Debug)]
@@ -62,7 +61,7 @@ pub(crate) struct Mock {
 impl Mock {
     /// A provider that lists these models.
     pub(crate) async fn with(models: &[&str]) -> Self {
-        Self::serving(Self::bound(models, ANY_PORT).await)
+        Self::serving(Self::bound(models, lab::free_address()).await)
     }
 
     /// A provider at this address, which answers all requests.
@@ -84,7 +83,7 @@ impl Mock {
 
     /// Like `with`, over TLS.
     pub(crate) async fn with_tls(models: &[&str], tls: TlsAcceptor) -> Self {
-        let (mock, listener) = Self::bound(models, ANY_PORT).await;
+        let (mock, listener) = Self::bound(models, lab::free_address()).await;
         let serving = mock.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -100,7 +99,7 @@ impl Mock {
     }
 
     async fn bound(models: &[&str], address: SocketAddr) -> (Self, TcpListener) {
-        let listener = TcpListener::bind(address).await.unwrap();
+        let listener = lab::listen_at(address);
         let mock = Self {
             address: listener.local_addr().unwrap(),
             shared: Arc::default(),
@@ -297,9 +296,8 @@ pub(crate) fn settings(name: &str, spec: &str, variables: &[(&str, &str)]) -> Se
         .iter()
         .fold(named, |all, (name, value)| all.with(name, value));
     let mut settings = Settings::load(&flags, &environment).unwrap();
-    settings.api.host = Ipv4Addr::LOCALHOST.into();
-    settings.api.port = 0;
-    settings.api.threads = crate::support::threads(name);
+    adapt_to_test(&mut settings, name, &spec);
+    keep_until_the_test_ends(folder);
     settings
 }
 

@@ -3,6 +3,7 @@
 //! It sends no header or field that was added later. Its clock runs ten times faster than real time, so that its gossip
 //! interval of 2 s fits the short timeouts in these tests.
 
+use astromesh_core::clock;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONTENT_TYPE, HOST};
@@ -22,7 +23,7 @@ use serde_json::Value;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -74,7 +75,8 @@ struct Inside {
 impl OlderDaemon {
     /// Starts a node that joins through `seed`. Its id is `name`.
     pub(crate) async fn start(name: &str, seed: Option<Url>, behavior: Behavior) -> Self {
-        let listener = TcpListener::bind((behavior.host, 0)).await.unwrap();
+        let port = lab::free_port(&[&behavior.host.to_string()]);
+        let listener = lab::listen_at((behavior.host, port).into());
         let address = listener.local_addr().unwrap();
         let said = match behavior.advertises_nowhere {
             true => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -121,7 +123,7 @@ impl Inside {
     }
 
     fn wall(&self) -> UnixTime {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let since_1970 = clock::unix_time();
         let millis = u64::try_from(since_1970.as_millis()).unwrap();
         let off = self.behavior.clock_off_millis;
         UnixTime::from_unix_millis(millis.saturating_add_signed(off))

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 /// A server with one fixed response. It records the last request.
 pub(crate) struct Backend {
@@ -12,7 +12,7 @@ pub(crate) struct Backend {
 
 impl Backend {
     pub(crate) async fn with_response(answer: &'static str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = lab::listen();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let asked = Arc::new(Mutex::new(String::new()));
         let last = Arc::clone(&asked);

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 /// A received request.
@@ -52,7 +51,7 @@ impl MockServer {
     pub(crate) async fn new(
         script: impl Fn(&ReceivedRequest, usize) -> Option<Response<Body>> + Send + Sync + 'static,
     ) -> Self {
-        Self::at("127.0.0.1:0".parse().unwrap(), script).await
+        Self::at(lab::free_address(), script).await
     }
 
     /// A model server that lists its models.
@@ -60,7 +59,7 @@ impl MockServer {
         answers: impl Fn(&ReceivedRequest, usize) -> Option<Response<Body>> + Send + Sync + 'static,
     ) -> Self {
         let (answers, has_list) = (Box::new(answers), true);
-        Self::start("127.0.0.1:0".parse().unwrap(), Script { answers, has_list }).await
+        Self::start(lab::free_address(), Script { answers, has_list }).await
     }
 
     pub(crate) async fn at(
@@ -72,7 +71,7 @@ impl MockServer {
     }
 
     async fn start(address: SocketAddr, script: Script) -> Self {
-        let listener = TcpListener::bind(address).await.unwrap();
+        let listener = lab::listen_at(address);
         let address = listener.local_addr().unwrap();
         let requests = Arc::new(Mutex::new(Vec::new()));
         let (script, log) = (Arc::new(script), Arc::clone(&requests));
@@ -80,8 +79,6 @@ impl MockServer {
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                // Otherwise each part of a response waits for the acknowledgement of the one before.
-                drop(stream.set_nodelay(true));
                 let (script, log) = (Arc::clone(&script), Arc::clone(&log));
                 let service = service_fn(move |request| {
                     let (script, log) = (Arc::clone(&script), Arc::clone(&log));

@@ -18,15 +18,17 @@ use http_body_util::BodyExt;
 use hyper::{HeaderMap, Method, Request, Response};
 use maia::Url;
 use maia::view::Status;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
+use tokio::time::Instant;
 
-/// A timeout that is long enough on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) use lab::{PATIENCE, eventually};
 
-/// Mesh settings with timeouts that are ten times shorter than the defaults.
+/// Mesh settings with timeouts that are ten times shorter than the defaults. Only for a paused clock: a busy machine reaches them.
 pub(crate) const QUICK: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 1.5, dead_timeout: 3, stable_after: 1";
 
 /// Mesh settings with short intervals, and with timeouts that a busy machine does not reach. A suspect member would change the routing.
@@ -34,7 +36,18 @@ pub(crate) const STEADY: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, 
 
 /// Settings from a `runtime.yaml` with `spec`, on a free port of 127.0.0.1.
 pub(crate) fn settings(name: &str, spec: &str) -> Settings {
-    settings_in(&TempDir::new().unwrap(), name, spec)
+    let folder = TempDir::new().unwrap();
+    let settings = settings_in(&folder, name, spec);
+    keep_until_the_test_ends(folder);
+    settings
+}
+
+/// A node watches the folder of its settings, and would notice that it is gone.
+pub(crate) fn keep_until_the_test_ends(folder: TempDir) {
+    thread_local! {
+        static FOLDERS: RefCell<Vec<TempDir>> = const { RefCell::new(Vec::new()) };
+    }
+    FOLDERS.with_borrow_mut(|folders| folders.push(folder));
 }
 
 /// Like `settings`, with the agent files in `folder`. It has to outlive the node, which notices when a file is gone.
@@ -63,9 +76,7 @@ pub(crate) fn settings_with(
         .iter()
         .fold(named, |all, (name, value)| all.with(name, value));
     let mut settings = Settings::load(&flags, &environment).unwrap();
-    settings.api.host = Ipv4Addr::LOCALHOST.into();
-    settings.api.port = 0;
-    settings.api.threads = threads(name);
+    adapt_to_test(&mut settings, name, spec);
     if !spec.contains("stop_delay") {
         // Tests ask for `/readyz` as load balancers do.
         settings.limits.stop_delay = Duration::ZERO;
@@ -73,9 +84,15 @@ pub(crate) fn settings_with(
     settings
 }
 
-/// The number of threads of a node with this name: each test runs with one or with three, and most meshes have both.
-pub(crate) fn threads(name: &str) -> usize {
-    1 + 2 * (name.len() % 2)
+/// Gives a node a port that no other test gets, and the clock of the test. On the real clock it has one thread or three, unless `spec` says
+/// how many: most meshes then have both.
+pub(crate) fn adapt_to_test(settings: &mut Settings, name: &str, spec: &str) {
+    settings.api.host = Ipv4Addr::LOCALHOST.into();
+    settings.api.port = lab::free_address().port();
+    if !spec.contains("threads:") {
+        settings.api.threads = 1 + 2 * (name.len() % 2);
+    }
+    lab::follow_test_clock(settings);
 }
 
 /// A folder with one agent file.
@@ -180,7 +197,7 @@ pub(crate) async fn kill_and_wait(daemon: Daemon) {
     let port = daemon.address().port();
     daemon.kill().await;
     // Reading the table of connections can take long, and the other nodes of the test answer on this thread.
-    lab::within(PATIENCE, "the connections are closed", async || {
+    eventually("the connections are closed", async || {
         let is_connected = tokio::task::spawn_blocking(move || is_connected_to(port));
         !is_connected.await.unwrap()
     })
@@ -199,15 +216,6 @@ fn is_connected_to(port: u16) -> bool {
     })
 }
 
-/// Waits until `holds` returns true. Fails with `what` after `PATIENCE`.
-pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "never: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 /// The number of members that `daemon` sees as alive, including itself.
 pub(crate) fn alive(daemon: &Daemon) -> usize {
     let view = daemon.view().unwrap();
@@ -222,6 +230,27 @@ pub(crate) fn alive(daemon: &Daemon) -> usize {
 pub(crate) async fn wait_for_members(daemons: &[&Daemon]) {
     eventually("all daemons see each other", || {
         daemons.iter().all(|daemon| alive(daemon) == daemons.len())
+    })
+    .await;
+}
+
+/// Waits until the daemons see each other, and until each one has heard which servers and models the others have.
+pub(crate) async fn settle(daemons: &[&Daemon]) {
+    /// Longer than a node holds back a change of its servers.
+    const QUIET: Duration = Duration::from_millis(2_500);
+    let state = |daemon: &&Daemon| {
+        let view = daemon.view().unwrap();
+        let members = view.members.iter();
+        let members = members.map(|it| (it.name().to_string(), it.metadata().clone()));
+        members.collect::<BTreeMap<_, _>>()
+    };
+    wait_for_members(daemons).await;
+    let mut since = (Instant::now(), state(&daemons[0]));
+    eventually("the mesh has settled", || {
+        if !daemons.iter().all(|daemon| state(daemon) == since.1) {
+            since = (Instant::now(), state(&daemons[0]));
+        }
+        since.0.elapsed() >= QUIET
     })
     .await;
 }
