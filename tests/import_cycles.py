@@ -2,8 +2,8 @@
 """Fails if files of a package import each other in a circle.
 
 Files without circular imports are easier to understand and to change. Cargo rejects circles between packages; this script
-checks the files inside them. Tests, `mod` declarations and re-exports do not count, and a re-exported item belongs to
-the file that defines it.
+checks the files inside them. Tests, `mod` declarations and re-exports do not count. A file that imports a re-exported item
+depends on the file that defines it, and also on the module through which it imports the item, unless it is a part of that module.
 
     tests/import_cycles.py
 """
@@ -68,6 +68,9 @@ def imports(source: Path) -> dict[tuple[str, ...], set[tuple[str, ...]]]:
         while path in reexports and path not in seen:
             seen.add(path)
             path = reexports[path]
+        return named_in(path)
+
+    def named_in(path: tuple[str, ...]) -> tuple[str, ...] | None:
         while path and path not in files:
             path = path[:-1]
         return path if path in files else None
@@ -76,7 +79,9 @@ def imports(source: Path) -> dict[tuple[str, ...], set[tuple[str, ...]]]:
     for module, text in texts.items():
         text = REEXPORT.sub("", text)
         used = [path for use in USE.findall(text) for path in expand(use)] + PATH.findall(USE.sub("", text))
-        targets = {defined_in(path) for path in (absolute(module, path) for path in used) if path}
+        paths = [path for path in (absolute(module, path) for path in used) if path]
+        named = {named_in(path) for path in paths}
+        targets = {defined_in(path) for path in paths} | {other for other in named if other and module[:len(other)] != other}
         edges[module] = targets - {None, module, ()}
     return edges
 

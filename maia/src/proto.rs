@@ -62,6 +62,7 @@
 //! release. Within one release, the same inputs at the same times give the same outputs.
 
 mod builder;
+pub(crate) mod exchange;
 mod io;
 
 pub use crate::node::RequestId;
@@ -69,7 +70,6 @@ pub use builder::NodeBuilder;
 pub use io::{IncomingRequest, Input, OutgoingResponse, Output};
 
 use crate::config::Config;
-use crate::driver::{Request, Response};
 use crate::election::Election;
 use crate::error::BuildError;
 use crate::identity::Identity;
@@ -78,6 +78,7 @@ use crate::node;
 use crate::rng::Rng;
 use crate::time::{Instant, UnixTime};
 use crate::view::View;
+use exchange::{Request, Response};
 use std::sync::Arc;
 
 /// One node of a mesh, as a state machine. Pass it [`Input::Tick`] when its [`deadline`](Node::deadline) has come, and every other input

@@ -10,9 +10,10 @@ mod digest;
 pub(crate) mod fields;
 
 use crate::address::Url;
-use crate::driver::{Handle, Request, Response};
+use crate::driver::Handle;
 use crate::id::{MeshNames, NodeId};
 use crate::message::{Caller, Sender};
+use crate::proto::exchange::{Request, Response};
 use crate::proto::{IncomingRequest, OutgoingResponse};
 use http::header::{HeaderMap, HeaderValue};
 use std::net::IpAddr;

@@ -1,7 +1,7 @@
-//! The transport of a node, and its requests and responses.
+//! The transport of a node.
 
 use crate::address::Url;
-use crate::message::{MeshRequest as Message, ReceivedReply, Reply, RequestError, Sender};
+use crate::proto::exchange::{Request, Response};
 use std::io;
 
 /// Sends requests to other nodes. An async closure with the parameters of [`Transport::send`] is a transport, too.
@@ -48,40 +48,5 @@ where
         request: Request,
     ) -> impl Future<Output = io::Result<Response>> + Send + 'static {
         self(to, request)
-    }
-}
-
-/// A request from one node to another.
-#[derive(Clone, Debug)]
-pub struct Request {
-    pub(crate) from: Sender,
-    pub(crate) message: Message,
-}
-
-impl Request {
-    /// Whether it looks for a node: at the address of a seed, or at the last address of a lost member. To a lost member, only the
-    /// record of the sender is sent.
-    #[cfg(feature = "tokio")]
-    pub(crate) fn is_search(&self) -> bool {
-        let is_greeting =
-            matches!(&self.message, Message::Gossip(records) if records.entries.len() == 1);
-        self.from.recipient.is_none() || is_greeting
-    }
-}
-
-/// The response to a [`Request`].
-#[derive(Clone, Debug)]
-pub struct Response(pub(crate) Result<ReceivedReply, RequestError>);
-
-impl Response {
-    /// Converts the result of [`Transport::send`] for the node.
-    pub(crate) fn answer(sent: io::Result<Self>) -> Result<ReceivedReply, RequestError> {
-        match sent.map_err(RequestError::from)?.0? {
-            ReceivedReply {
-                reply: Reply::Refused(rejection),
-                ..
-            } => Err(rejection.into()),
-            answer => Ok(answer),
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! The inputs and outputs of the state machine.
 
+use super::exchange::{Request, Response};
 use crate::address::Url;
-use crate::driver::{Request, Response};
 use crate::error::Invalid;
 use crate::event::Event;
 use crate::identity::Command;

@@ -1,9 +1,9 @@
 //! Additional access to nodes for tests, benchmarks and the simulator.
 
-use crate::driver::{Request, Response};
 use crate::id::NodeId;
 use crate::message::{MeshRequest as Message, ReceivedReply, RequestError, Sender};
 use crate::node::Node;
+use crate::proto::exchange::{Request, Response};
 use crate::record::Record;
 use crate::rng::Rng;
 use crate::view::{Counters, Member};

@@ -5,7 +5,8 @@ use super::breaker::BreakableConnector;
 #[cfg(feature = "tls")]
 use super::{Tls, tls};
 use crate::address::{Host, Url, may_be_called};
-use crate::driver::{Request as Message, Response as Reply, Transport};
+use crate::driver::Transport;
+use crate::proto::exchange::{Request as Message, Response as Reply};
 use crate::wire::{Endpoint, codec};
 use http_body_util::Full;
 use hyper::body::{Body, Bytes, Incoming};
