@@ -87,6 +87,9 @@ pub enum Event {
     CommandRejected(Invalid),
     /// This address of a seed belongs to this node itself. It is not called again.
     SelfAddress(Url),
+    /// This node no longer calls this address: the member there has left for good or was forgotten, or another mesh uses the address.
+    /// If you store [former members](crate::FormerMember), remove it from them.
+    AddressForgotten(Url),
 }
 
 /// What happened to a member.
@@ -125,6 +128,8 @@ pub enum Reason {
     Removed,
     /// Another node answers at its address.
     Replaced,
+    /// Removed: this node has left the mesh, and no longer learns the status of the member.
+    Outdated,
 }
 
 impl fmt::Display for Reason {
@@ -138,6 +143,7 @@ impl fmt::Display for Reason {
             Self::Expired => "it did not return",
             Self::Removed => "removed on request",
             Self::Replaced => "another node answers at its address",
+            Self::Outdated => "this node has left the mesh",
         })
     }
 }
@@ -189,6 +195,7 @@ impl Event {
             ),
             Self::CommandRejected(reason) => format!("a command was rejected: {reason}"),
             Self::SelfAddress(url) => format!("{url} is an address of this node itself"),
+            Self::AddressForgotten(url) => format!("{url} is no longer an address of this mesh"),
         }
     }
 }

@@ -57,6 +57,7 @@ impl Node {
         self.probes.begin_round();
         self.tombstones.prune(self.now, &self.config.limits);
         self.claims.prune(self.now);
+        self.forget_published();
         self.gossip();
         self.find_lost();
         self.probe_unverified();
@@ -102,11 +103,12 @@ impl Node {
             .collect()
     }
 
-    /// Contacts two addresses at which lost members may be back. Without this, a partition that lasts longer than
+    /// Contacts the missing seeds, and two addresses at which dead members may be back. Without this, a partition that lasts longer than
     /// `forget_after` would never heal.
     fn find_lost(&mut self) {
-        let missing = self.seeds_to_contact();
-        for url in self.tombstones.to_contact(&missing, &mut self.rng) {
+        let mut urls = self.seeds_to_contact();
+        urls.extend(self.tombstones.to_contact(&mut self.rng));
+        for url in urls {
             if !self.pending.gossiping().any(|to| *to == url) {
                 // Usually no node is there. If one is, it answers a single record with all of its own.
                 let request = MeshRequest::Gossip(vec![self.own_entry()].into());

@@ -71,13 +71,17 @@ pub enum Command {
     Url(Url),
     /// The addresses of the seeds, in place of the previous ones. See [`Config::seeds_follow`](crate::config::Config::seeds_follow).
     Seeds(Vec<Url>),
-    /// Removes a dead member from the member list of this node. Outdated gossip does not bring it back. Other nodes
-    /// keep it in their lists.
+    /// Removes a dead member from the member list of this node, and makes all members stop calling its address. The member may also
+    /// have left, or have been removed within the last day. Outdated gossip does not bring it back, but it can call the mesh itself.
+    /// Other nodes keep it in their lists.
     Forget(NodeId),
     /// The node accepts no new requests: it withdraws its services and agents. Sent to other nodes at once.
     Drain,
     /// Ends [`Command::Drain`]: the node offers its services and agents again. Has no effect on a node that has left.
     Undrain,
+    /// This node is about to leave for good, and its address may then belong to another mesh. Once it is gone, no member calls that
+    /// address. Send this before you leave, but not before a restart.
+    Decommission,
 }
 
 /// The load of a node. Percentages have three decimals, and 0 % of the memory means that the machine was not measured.

@@ -4,7 +4,9 @@
 //! introduces itself to some of them. A seed is one address here; the driver of the node resolves names. A seed at which the
 //! node itself answers is contacted again only if it is not the node's own address.
 
+pub(crate) mod former;
 pub(crate) mod progress;
+mod recall;
 
 use crate::address::Url;
 use crate::event::Event;
@@ -15,10 +17,15 @@ use crate::message::{Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, Re
 use crate::node::Node;
 use crate::node::pending::Purpose;
 use crate::time::Instant;
+use std::time::Duration;
 
 /// Members that a new node introduces itself to, and how many at a time.
 const INTRODUCTIONS: usize = 64;
 const INTRODUCTIONS_AT_ONCE: usize = 8;
+
+/// Missing seeds and missing former members that are called in one round. There may be many former members, and most of them are off.
+const SEEDS_A_ROUND: usize = 8;
+const FORMER_A_ROUND: usize = 2;
 
 impl Node {
     /// Replaces the seeds. A node that has not joined tries new ones at once.
@@ -36,15 +43,22 @@ impl Node {
         }
     }
 
-    /// The seeds at which a lost part of the mesh may be, if this node has joined.
+    /// The seeds and former members to call in this round, because a lost part of the mesh may be there. None before this node has joined.
     pub(crate) fn seeds_to_contact(&mut self) -> Vec<Url> {
         if !self.join.has_joined() {
             return Vec::new();
         }
         let is_present = |id: &NodeId| self.table.get(id).is_some_and(MemberState::is_present);
-        let mut missing = self.join.missing_seeds(is_present);
-        missing.extend(self.shared_seeds());
-        missing
+        let (seeds, mut former) = (
+            self.join.missing_seeds(is_present),
+            self.join.former.missing(is_present),
+        );
+        former.retain(|url| *url != self.local.record.info.url && !self.has_member_at(url));
+        let shared = self.shared_seeds();
+        let mut urls = self.rng.sample(seeds, SEEDS_A_ROUND);
+        urls.extend(self.rng.sample(former, FORMER_A_ROUND));
+        urls.extend(self.rng.sample(shared, 1));
+        urls
     }
 
     /// The seeds that are no address of the node that answered there, in one of `n + 1` rounds for `n` members. Behind a load
@@ -70,7 +84,7 @@ impl Node {
         due.filter(|_| !self.pending.is_joining())
     }
 
-    /// Sends a join request to every seed. If none has answered for a while, a member that has found this node first is as good.
+    /// Calls every seed and every former member. If none has answered for a while, a member that has found this node first is as good.
     pub(crate) fn try_to_join(&mut self) {
         let interval = self.config.gossip_interval;
         let fraction = self.rng.fraction();
@@ -82,8 +96,14 @@ impl Node {
         }
         for url in urls {
             let request = MeshRequest::Join(self.own_entry());
-            self.send(url, request, Purpose::Join);
+            self.send_within(self.join_timeout(), url, request, Purpose::Join);
         }
+        self.recall_members();
+    }
+
+    /// Each request to join needs a new connection. With TLS, it takes three round trips instead of one.
+    fn join_timeout(&self) -> Duration {
+        2 * self.config.exchange_timeout
     }
 
     /// Answers a node that joins, with as many members as fit into a message. The node learns the others by gossip.
@@ -167,6 +187,9 @@ impl Node {
                 "it belongs to the mesh {other}, and this node to {}",
                 self.config.mesh
             ),
+            RequestError::TimedOut => {
+                format!("{failure} (it is off, or its link needs a longer exchange_timeout)")
+            }
             other => other.to_string(),
         };
         self.report_seed_failure(url, text);

@@ -4,12 +4,15 @@
 //! The request to leave is answered when those members have answered. A node that rejoins begins a new incarnation.
 
 use crate::address::Url;
+use crate::event::Reason;
 use crate::gossip;
 use crate::id::NodeId;
+use crate::join::former::{FormerMember, MAX_FORMER};
 use crate::membership::member::MemberState;
 use crate::message::{MeshRequest, Reply, Status};
 use crate::node::pending::{PendingRequest, Purpose};
 use crate::node::{Node, Output, RequestId};
+use crate::record::url_hash;
 
 /// Members that are notified at once when this node changes or leaves.
 const NOTIFIED_AT_ONCE: usize = 64;
@@ -18,6 +21,7 @@ impl Node {
     pub(crate) fn leave(&mut self, call: RequestId) {
         if !self.local.has_left() {
             self.local.leave();
+            self.left_at = self.now;
             self.elect_leader();
             self.publication.changed();
             for exchange in self.pending.clear() {
@@ -61,23 +65,51 @@ impl Node {
         }
     }
 
-    /// Rejoins with a new incarnation, and notifies the members that this node knew.
+    /// Empties the member list of a node that has left, once the list is too old to be trusted. The node keeps the addresses.
+    pub(crate) fn drop_outdated_members(&mut self) {
+        if self.now.since(self.left_at) < self.config.failure_timeout {
+            return;
+        }
+        self.join.former.add(self.present_as_former());
+        let ids: Vec<NodeId> = self.table.iter().map(|m| m.id().clone()).collect();
+        for id in ids {
+            if self.is_confirmed(&id) {
+                self.remove_member(&id, Reason::Outdated);
+            } else {
+                self.table.remove(&id);
+            }
+        }
+    }
+
+    /// The members of the mesh, as a node needs them to join again.
+    pub(crate) fn present_as_former(&self) -> Vec<FormerMember> {
+        let members = self.table.present().take(MAX_FORMER);
+        let former = members.map(|member| {
+            let (id, name) = (member.id().clone(), member.info().name.clone());
+            FormerMember::new(id, name, member.url().clone())
+        });
+        former.collect()
+    }
+
+    /// Rejoins with a new incarnation, and calls the members that this node knew. A node that was restarted after it left does the
+    /// latter too, unless it has another mesh now.
     pub(crate) fn rejoin(&mut self) -> Reply {
         if self.local.has_left() {
+            self.drop_outdated_members();
+            let own = url_hash(&self.local.record.info.url);
+            self.withdraw_forgotten(|hash| hash == own);
             self.local.rejoin(self.now);
-            // This node received no heartbeats while it was away, so the timeouts of the members start again.
-            let detector_time = self.detector.time(self.now);
-            let known: Vec<NodeId> = self.table.present().map(|m| m.id().clone()).collect();
-            for id in known {
-                self.table.update(&id, |member| member.heard(detector_time));
-            }
+            // The timeouts of the members have gone on. Those that are silent by now are probed, as after a pause.
+            self.repeat_probes(self.left_at);
             self.join.begin_again(self.now);
             (self.started, self.next_round) = (self.now, self.now);
             self.next_legacy_heartbeat = self.now + self.config.heartbeat_interval;
-            let timeout = self.config.failure_timeout;
-            self.detector.check_at(self.now + timeout);
             self.publication.changed();
             self.notify_members();
+        }
+        if !self.has_a_mesh() && self.join.former.call_left_behind() {
+            self.join.begin_again(self.now);
+            self.publication.changed();
         }
         self.state()
     }

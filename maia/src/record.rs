@@ -385,6 +385,13 @@ pub fn id_hash(id: &NodeId) -> u32 {
     print.finish() as u32
 }
 
+/// A hash of an address, in four bytes. Nodes exchange it, so it is the same in all releases.
+pub(crate) fn url_hash(url: &Url) -> u32 {
+    let mut print = Fingerprint::default();
+    print.text(url.as_str());
+    print.finish() as u32
+}
+
 /// A hash that is the same on every machine (FNV-1a, with the bits mixed at the end so that sums of hashes differ too).
 pub(crate) struct Fingerprint(u64);
 

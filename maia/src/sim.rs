@@ -2,7 +2,7 @@
 //!
 //! The nodes are real, and the network is simulated. Messages can be delayed, lost, duplicated, reordered, replayed or
 //! damaged. Links can fail. Nodes can crash, restart, pause, get too little processor time, or send forged records.
-//! Clocks can be wrong or stop. All random choices come from one seed, and the same seed gives the same run. Use it to
+//! Names can take long to resolve, and connections to open. Clocks can be wrong or stop. All random choices come from one seed, and the same seed gives the same run. Use it to
 //! test your own timeouts:
 //!
 //! ```
@@ -20,6 +20,7 @@
 //! ```
 
 pub mod chaos;
+mod connections;
 mod damage;
 mod faults;
 mod guarantees;
@@ -31,6 +32,7 @@ mod message_size;
 mod network;
 mod older;
 mod outsider;
+mod probes;
 mod process;
 mod replay;
 mod routing;
@@ -152,6 +154,11 @@ impl Sim {
         self.world.messages
     }
 
+    /// The number of requests that were sent to the address of this machine so far.
+    pub fn calls_to(&self, name: &str) -> u64 {
+        self.world.machines[self.world.place_of(name)].called_times
+    }
+
     /// Starts a node on the machine `name`, and creates the machine if it does not exist. `seeds` are the names of the
     /// machines of its seeds. A node that runs there is killed first. Each start has its own id: `eve.1`, then `eve.2`.
     pub fn start(&mut self, name: &str, seeds: &[&str]) {
@@ -197,7 +204,7 @@ impl Sim {
         self.world.put(machine, Box::new(process));
     }
 
-    /// Makes a node leave the mesh, as `astromeshctl mesh leave` does.
+    /// Makes a node leave the mesh, as it does in a shutdown. To leave for good, send [`Command::Decommission`] first.
     pub fn leave(&mut self, name: &str) {
         self.world
             .call_locally(name, MeshRequest::Leave(LeaveTarget::Recipient));

@@ -43,7 +43,7 @@ pub struct View {
     pub joined: bool,
     /// Whether this node has left.
     pub left: bool,
-    /// The seeds, and the result of the last attempt to join through each.
+    /// The seeds and the [former members](crate::FormerMember), and the result of the last attempt to join through each.
     pub seeds: Vec<SeedView>,
     /// Counters of what this node rejected.
     pub counters: Counters,

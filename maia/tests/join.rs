@@ -1,5 +1,8 @@
 //! How nodes join: start order, load balancers as seeds, and seeds that change.
 
+mod former_members;
+mod slow_networks;
+
 use maia::sim::Sim;
 use maia::view::Status::Alive;
 use maia::{Command, Config, Event};

@@ -1,5 +1,7 @@
 //! Failure detection: when nodes mark a member as suspect or dead.
 
+mod pauses;
+
 use maia::message::MeshRequest;
 use maia::sim::Sim;
 use maia::view::Status::{Alive, Dead, Suspect};

@@ -6,6 +6,7 @@ use crate::election::Election;
 use crate::error::BuildError;
 use crate::failure_detector::FailureDetector;
 use crate::identity::Identity;
+use crate::join::former::FormerMember;
 use crate::merge::policy::MergePolicy;
 use crate::proto::{Node, NodeBuilder};
 use crate::rng::Rng;
@@ -65,6 +66,19 @@ impl DriverBuilder {
     /// Sets the rule that names the leader. Defaults to [`Bully`](crate::election::Bully) with [`Config::stable_after`].
     pub fn election(mut self, election: impl Election + 'static) -> Self {
         self.node = self.node.election(election);
+        self
+    }
+
+    /// Sets the members that this node had before its restart: see [`NodeBuilder::former_members`](crate::proto::NodeBuilder::former_members).
+    pub fn former_members(mut self, members: impl IntoIterator<Item = FormerMember>) -> Self {
+        self.node = self.node.former_members(members);
+        self
+    }
+
+    /// Sets the members of a mesh that this node has left for good: see
+    /// [`NodeBuilder::members_left_behind`](crate::proto::NodeBuilder::members_left_behind).
+    pub fn members_left_behind(mut self, members: impl IntoIterator<Item = FormerMember>) -> Self {
+        self.node = self.node.members_left_behind(members);
         self
     }
 

@@ -18,8 +18,10 @@ use std::time::Duration;
 
 /// Probes that are in flight at a time, those of silent members not counted.
 pub(crate) const MAX_PROBES: usize = 64;
-/// Silent members that are probed at a time.
+/// Silent members that are probed both directly and indirectly at a time.
 const MAX_SILENT: usize = 8;
+/// Probes of all kinds that are in flight at a time. Each may need a connection.
+const MAX_ALL_PROBES: usize = 256;
 
 /// Members that this node asks to probe a silent one.
 const HELPERS: usize = 3;
@@ -110,25 +112,39 @@ impl Node {
     pub(crate) fn may_probe_silent(&self) -> bool {
         let is_probed = |member: &&MemberState| {
             let probe = member.probe;
-            member.status == Status::Alive
-                && matches!(probe, ProbeState::Direct | ProbeState::Indirect)
+            matches!(probe, ProbeState::Direct | ProbeState::Indirect)
         };
         self.probes.may_probe_silent()
             && self.table.present().filter(is_probed).count() < MAX_SILENT
     }
 
-    /// Probes a member that has been silent for `failure_timeout`.
-    pub(crate) fn probe_silent(&mut self, id: &NodeId) {
-        let Some(url) = self.table.get(id).map(|member| member.url().clone()) else {
-            return;
-        };
-        if self.probe_at(url, Some(id), MAX_PROBES + MAX_SILENT) {
+    /// Probes a member that has been silent for `failure_timeout`, and has `waited` for its probe since.
+    pub(crate) fn probe_silent(&mut self, id: &NodeId, waited: Duration) {
+        let timeout = probe_timeout(&self.config);
+        // The time for a direct probe and an indirect one. The direct one always has all of its time.
+        let time = timeout + timeout.saturating_sub(waited);
+        if self.begin_silent_probe(id, ProbeState::Direct, time) {
             self.probes.silent_probed();
-            self.table
-                .update(id, |member| member.probe = ProbeState::Direct);
-            let both = 2 * probe_timeout(&self.config);
-            self.detector.check_by(self.now + both);
         }
+    }
+
+    /// Probes a silent member with a single request. If many members fail at once, most get no more than that.
+    pub(crate) fn probe_silent_directly(&mut self, id: &NodeId) {
+        self.begin_silent_probe(id, ProbeState::DirectOnly, probe_timeout(&self.config));
+    }
+
+    /// Sends the direct probe of a silent member, which has `time` to answer. False if too many probes are in flight.
+    fn begin_silent_probe(&mut self, id: &NodeId, state: ProbeState, time: Duration) -> bool {
+        let url = self.table.get(id).map(|member| member.url().clone());
+        let is_sent = url.is_some_and(|url| self.probe_at(url, Some(id), MAX_ALL_PROBES));
+        if is_sent {
+            let until = self.now + time;
+            self.table.update(id, |member| {
+                (member.probe, member.probed_until) = (state, until);
+            });
+            self.detector.check_by(until);
+        }
+        is_sent
     }
 
     /// Asks some members to probe `id` for this node.
@@ -140,12 +156,8 @@ impl Node {
             self.probes_failed(id);
             return;
         }
-        self.table.update(id, |member| {
-            member.helpers = helpers.len() as u8;
-            if member.probe == ProbeState::Direct {
-                member.probe = ProbeState::Indirect;
-            }
-        });
+        self.table
+            .update(id, |member| member.helpers = helpers.len() as u8);
         for (_, url) in helpers {
             let request = MeshRequest::Heartbeat {
                 entry: self.own_entry(),
@@ -181,6 +193,8 @@ impl Node {
         // After an answer, the member is not being probed any more.
         let probe = self.table.get(id).map(|member| member.probe);
         if probe == Some(ProbeState::Direct) {
+            self.table
+                .update(id, |member| member.probe = ProbeState::Indirect);
             self.probe_indirectly(id);
         }
     }
@@ -231,7 +245,7 @@ impl Node {
     /// more.
     fn probes_failed(&mut self, id: &NodeId) {
         let is_unreachable = self.table.update(id, |member| {
-            if matches!(member.probe, ProbeState::Direct | ProbeState::Indirect) {
+            if member.probe == ProbeState::Indirect {
                 member.probe = ProbeState::Failed;
             }
             member.is_unreachable = member.failures > 0;

@@ -1,9 +1,8 @@
 //! The status changes of a member. Each has one function, which also reports it.
 
-use crate::error::Invalid;
 use crate::event::{Event, Reason};
 use crate::id::NodeId;
-use crate::membership::member::Verification;
+use crate::membership::member::{ProbeState, Verification};
 use crate::message::Status;
 use crate::node::Node;
 use crate::record::Record;
@@ -28,6 +27,7 @@ impl Node {
     pub(crate) fn report_joined(&mut self, id: &NodeId, reason: Reason) {
         self.tombstones.remove(id);
         if let Some(member) = self.table.get(id) {
+            self.join.former.met_again(member.url());
             let known = self.detector.time(self.now).since(member.first_heard);
             self.report(Event::Joined(member.event(known, reason)));
         }
@@ -62,6 +62,9 @@ impl Node {
             }
             (member.status, member.since) = (Status::Suspect, self.now);
             member.reason = Some(Reason::Timeout);
+            if member.probe.is_in_flight() {
+                member.probe = ProbeState::Failed;
+            }
             member.leave_claim = None;
             let event = member.event(member.silent(detector_time), Reason::Timeout);
             member.is_confirmed().then_some(Event::Suspected(event))
@@ -125,23 +128,10 @@ impl Node {
         self.tombstones
             .add(record, url, has_left, self.now, &self.config.limits);
         self.publication.changed();
+        self.forget_published_by(id);
         let forget_after = self.config.forget_after;
         self.detector.check_by(self.now + forget_after);
         event.into_iter().for_each(|event| self.report(event));
-    }
-
-    /// Removes a dead member because [`Command::Forget`](crate::identity::Command::Forget) says so.
-    pub(crate) fn remove_dead(&mut self, id: &NodeId) -> Result<(), Invalid> {
-        let found = match self.status(id) {
-            Some(Status::Dead) => {
-                self.remove_member(id, Reason::Removed);
-                return Ok(());
-            }
-            Some(status) => format!("{id} is {status}"),
-            None => format!("there is no member {id}"),
-        };
-        let reason = format!("expected a dead member, but {found}");
-        Err(Invalid::new("node_id", reason))
     }
 
     pub(crate) fn remove_member(&mut self, id: &NodeId, reason: Reason) {

@@ -1,5 +1,6 @@
 //! How far a node has come with joining.
 
+use super::former::FormerMembers;
 use crate::address::Url;
 use crate::config::Config;
 use crate::id::NodeId;
@@ -18,6 +19,7 @@ const MANY_ATTEMPTS: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct Join {
     seeds: Vec<Seed>,
+    pub(crate) former: FormerMembers,
     /// Whether a node without seeds waits for some.
     seeds_follow: bool,
     has_joined: bool,
@@ -39,6 +41,8 @@ struct Seed {
     node: Option<NodeId>,
     /// Whether this node itself has answered there since.
     is_local: bool,
+    /// Whether the member there has left for good or was forgotten, and no node has answered there since.
+    is_forgotten: bool,
 }
 
 impl Seed {
@@ -48,6 +52,7 @@ impl Seed {
             outcome: None,
             node: None,
             is_local: false,
+            is_forgotten: false,
         }
     }
 }
@@ -56,6 +61,7 @@ impl Join {
     pub(crate) fn new(config: &Config, now: Instant) -> Self {
         let mut join = Self {
             seeds: config.seeds.iter().cloned().map(Seed::new).collect(),
+            former: FormerMembers::default(),
             seeds_follow: config.seeds_follow,
             has_joined: false,
             attempts: 0,
@@ -68,6 +74,7 @@ impl Join {
 
     /// Begins again after this node has left.
     pub(crate) fn begin_again(&mut self, now: Instant) {
+        self.former.begin_again();
         self.has_joined = self.is_its_only_seed();
         (self.attempts, self.due) = (0, now);
     }
@@ -109,14 +116,35 @@ impl Join {
         self.seeds.iter().filter(|seed| !seed.is_local)
     }
 
-    /// Whether this node starts a new mesh: it has no other seed and waits for none.
-    fn is_its_only_seed(&self) -> bool {
+    pub(crate) fn has_other_seeds(&self) -> bool {
+        self.other_seeds().next().is_some()
+    }
+
+    /// Whether this node starts a new mesh: it has no other seed, waits for none, and no former member has answered.
+    pub(crate) fn is_its_only_seed(&self) -> bool {
         let waits_for_seeds = self.seeds_follow && self.seeds.is_empty();
-        !waits_for_seeds && self.other_seeds().next().is_none()
+        !waits_for_seeds && !self.has_other_seeds() && self.former.are_given_up()
     }
 
     pub(crate) fn is_seed(&self, url: &Url) -> bool {
         self.seeds.iter().any(|seed| seed.url == *url)
+    }
+
+    /// Whether `url` is the address of a seed or of a former member.
+    pub(crate) fn may_join_at(&self, url: &Url) -> bool {
+        self.is_seed(url) || self.former.contains(url)
+    }
+
+    /// Notes that the seed at `url`, if there is one, no longer belongs to the mesh.
+    pub(crate) fn forget_seed(&mut self, url: &Url) {
+        let seeds = self.seeds.iter_mut().filter(|seed| seed.url == *url);
+        seeds.for_each(|seed| seed.is_forgotten = true);
+    }
+
+    /// The addresses of the seeds and of the former members.
+    pub(crate) fn urls(&self) -> impl Iterator<Item = &Url> {
+        let seeds = self.seeds.iter().map(|seed| &seed.url);
+        seeds.chain(self.former.urls())
     }
 
     pub(crate) fn seed_views(&self) -> Vec<SeedView> {
@@ -124,7 +152,10 @@ impl Join {
             url: seed.url.clone(),
             outcome: seed.outcome.clone(),
         });
-        seeds.collect()
+        let former = self.former.views();
+        seeds
+            .chain(former.filter(|it| !self.is_seed(&it.url)))
+            .collect()
     }
 
     /// Replaces the seeds, and keeps the results of those that stay. New ones are tried at once.
@@ -148,8 +179,9 @@ impl Join {
     pub(crate) fn has_answered(&mut self, url: &Url, node: &NodeId) {
         if let Some(seed) = self.seeds.iter_mut().find(|seed| seed.url == *url) {
             (seed.node, seed.is_local) = (Some(node.clone()), false);
-            seed.outcome = Some(Ok(()));
+            (seed.outcome, seed.is_forgotten) = (Some(Ok(())), false);
         }
+        self.former.has_answered(url, node);
     }
 
     /// Notes that this node itself has answered at `url`. Returns whether that is news: behind a load balancer, it answers now and then.
@@ -158,22 +190,28 @@ impl Join {
         let is_news = seed.is_some_and(|seed| {
             !std::mem::replace(&mut seed.is_local, true) && seed.node.is_none()
         });
+        self.former.remove(url);
         self.has_joined |= self.is_its_only_seed();
         is_news
     }
 
     /// Notes why a seed did not let this node join. Returns whether that is news.
     pub(crate) fn has_failed(&mut self, url: &Url, failure: &str) -> bool {
+        let is_news = self.former.has_failed(url, failure);
         let seed = self.seeds.iter_mut().find(|seed| seed.url == *url);
-        seed.is_some_and(|seed| {
+        seed.map_or(is_news, |seed| {
             let outcome = Some(Err(failure.to_owned()));
             std::mem::replace(&mut seed.outcome, outcome.clone()) != outcome
         })
     }
 
-    /// The seeds whose last node is not present.
+    /// The seeds whose last node is not present. Forgotten seeds count only if there are no others: a node that starts there without
+    /// seeds could not find the mesh otherwise.
     pub(crate) fn missing_seeds(&self, is_present: impl Fn(&NodeId) -> bool) -> Vec<Url> {
-        let seeds = self.other_seeds();
+        let has_others = self.other_seeds().any(|seed| !seed.is_forgotten);
+        let seeds = self
+            .other_seeds()
+            .filter(|seed| !(seed.is_forgotten && has_others));
         let missing = seeds.filter(|seed| !seed.node.as_ref().is_some_and(&is_present));
         missing.map(|seed| seed.url.clone()).collect()
     }

@@ -25,6 +25,8 @@ pub(crate) struct Tombstone {
     url: Url,
     /// Whether it left, or its address belongs to another node now. It is not contacted again.
     left: bool,
+    /// Whether its address is not contacted again, although the member itself may return.
+    is_forgotten: bool,
     since: Instant,
     /// When another node mentioned it last.
     mentioned: Instant,
@@ -50,6 +52,7 @@ impl Tombstones {
             record,
             url,
             left,
+            is_forgotten: false,
             since: now,
             mentioned: now,
         };
@@ -90,6 +93,27 @@ impl Tombstones {
     pub(crate) fn give_up(&mut self, url: &Url) {
         let there = self.entries.values_mut().filter(|one| one.url == *url);
         there.for_each(|tombstone| tombstone.left = true);
+    }
+
+    /// The address of the member `id`, unless it is forgotten.
+    pub(crate) fn url_of(&self, id: &NodeId) -> Option<&Url> {
+        let tombstone = self.entries.get(id).filter(|one| !one.is_forgotten);
+        tombstone.map(|one| &one.url)
+    }
+
+    /// The addresses that are not forgotten.
+    pub(crate) fn urls(&self) -> impl Iterator<Item = &Url> {
+        let known = self.entries.values().filter(|one| !one.is_forgotten);
+        known.map(|one| &one.url)
+    }
+
+    /// Stops contacting `url`. Returns whether that is news.
+    pub(crate) fn forget(&mut self, url: &Url) -> bool {
+        let mut is_news = false;
+        for tombstone in self.entries.values_mut().filter(|one| one.url == *url) {
+            is_news |= !std::mem::replace(&mut tombstone.is_forgotten, true);
+        }
+        is_news
     }
 
     /// Whether `record` is outdated because its owner died or left. A dead member comes back with any newer record, a
@@ -137,14 +161,17 @@ impl Tombstones {
             .retain(|_, tombstone| now.since(tombstone.mentioned) < limits.remember_for);
     }
 
-    /// Two addresses to contact: one of `seeds` and the latest dead members, and one of the other dead members.
-    pub(crate) fn to_contact(&self, seeds: &[Url], rng: &mut Rng) -> Vec<Url> {
-        let dead = self.entries.values().filter(|tombstone| !tombstone.left);
+    /// Two addresses to contact: one of the latest dead members, and one of the other dead members.
+    pub(crate) fn to_contact(&self, rng: &mut Rng) -> Vec<Url> {
+        let dead = self
+            .entries
+            .values()
+            .filter(|one| !one.left && !one.is_forgotten);
         let mut dead: Vec<(Reverse<Instant>, &Url)> =
             dead.map(|one| (Reverse(one.since), &one.url)).collect();
         dead.sort();
         let mut urls = dead.into_iter().map(|(_, url)| url);
-        let likely = seeds.iter().chain(urls.by_ref().take(LATEST)).collect();
+        let likely = urls.by_ref().take(LATEST).collect();
         let others = urls.collect();
         let mut chosen = rng.sample(likely, 1);
         chosen.extend(rng.sample(others, 1));

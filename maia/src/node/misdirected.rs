@@ -41,7 +41,7 @@ impl Node {
     }
 
     /// Whether a node that answers at the address of another one belongs to this mesh: it is a member already, has
-    /// called this node itself, is a seed, or is a restarted member.
+    /// called this node itself, is a seed or a former member, or is a restarted member.
     pub(crate) fn is_expected_at(&self, to: &Url, entry: &MemberUpdate) -> bool {
         let record = &entry.record;
         let held = self.table.at(to);
@@ -50,6 +50,7 @@ impl Node {
         self.is_confirmed(&record.id)
             || self.claims.contain(to)
             || self.join.is_seed(to)
+            || self.join.former.expects(to, &record.info.name)
             || is_restarted
     }
 

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 pub(crate) enum Purpose {
     /// To join through a seed.
     Join,
+    /// To join through a former member. The request is repeated once if the member has a new id.
+    Recall { is_repeated: bool },
     /// To exchange records.
     Gossip,
     /// To exchange digests.
@@ -34,6 +36,12 @@ pub(crate) enum Purpose {
     Leave,
     /// To announce to a 0.40 node that this node leaves. [`Purpose::Leave`] follows.
     LegacyLeave,
+}
+
+impl Purpose {
+    pub(crate) fn is_joining(&self) -> bool {
+        matches!(self, Self::Join | Self::Recall { .. })
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -81,7 +89,28 @@ impl Pending {
 
     pub(crate) fn is_joining(&self) -> bool {
         let mut requests = self.requests.values();
-        requests.any(|request| request.purpose == Purpose::Join)
+        requests.any(|request| request.purpose.is_joining())
+    }
+
+    /// Whether a former member has yet to answer an attempt to join.
+    pub(crate) fn is_recalling(&self) -> bool {
+        let mut requests = self.requests.values();
+        requests.any(|request| matches!(request.purpose, Purpose::Recall { .. }))
+    }
+
+    /// Ends the direct and indirect probes of the member `id`, which is at `url`.
+    pub(crate) fn end_probes_of(&mut self, id: &NodeId, url: &Url) -> Vec<RequestId> {
+        let mut ended = Vec::new();
+        self.requests.retain(|exchange, request| {
+            let is_probe = match &request.purpose {
+                Purpose::Probe(_) => request.to == *url,
+                Purpose::IndirectProbe(subject) => subject == id,
+                _ => false,
+            };
+            ended.extend(is_probe.then_some(*exchange));
+            !is_probe
+        });
+        ended
     }
 
     /// Whether a request for a vote for `term` is in flight.

@@ -24,6 +24,9 @@ impl Node {
         request: MeshRequest,
     ) -> Result<Option<Reply>, MeshRejection> {
         self.check_permitted(caller, &request)?;
+        if self.is_from_former_mesh(caller, &request) {
+            return Err(MeshRejection::Left);
+        }
         // This check comes first. Otherwise the caller would believe that the expected node has left.
         self.check_recipient(caller, &request)?;
         if self.local.has_left() && !is_allowed_after_leaving(&request) {

@@ -5,6 +5,7 @@ use crate::election::Election;
 use crate::error::BuildError;
 use crate::failure_detector::FailureDetector;
 use crate::identity::Identity;
+use crate::join::former::FormerMember;
 use crate::merge::policy::{Admission, MergePolicy};
 use crate::node;
 use crate::rng::Rng;
@@ -19,6 +20,8 @@ pub struct NodeBuilder {
     admission: Admission,
     detector: Option<Box<dyn FailureDetector>>,
     election: Option<Box<dyn Election>>,
+    former: Vec<FormerMember>,
+    left_behind: Vec<FormerMember>,
 }
 
 impl NodeBuilder {
@@ -29,6 +32,8 @@ impl NodeBuilder {
             admission: Admission::default(),
             detector: None,
             election: None,
+            former: Vec::new(),
+            left_behind: Vec::new(),
         }
     }
 
@@ -51,6 +56,24 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets the members that this node had before its restart, the latest first. Up to 64 are used. Defaults to none.
+    ///
+    /// The node calls them as well as its seeds. A node without seeds has [joined](crate::View::joined) only when all of them have
+    /// answered or failed, so it does not take itself for the whole mesh. It keeps looking for those that are missing, until it reports
+    /// [`Event::AddressForgotten`](crate::Event::AddressForgotten).
+    pub fn former_members(mut self, members: impl IntoIterator<Item = FormerMember>) -> Self {
+        self.former = members.into_iter().collect();
+        self
+    }
+
+    /// Sets the members of a mesh that this node [left for good](crate::Command::Decommission) before its restart. Defaults to none.
+    ///
+    /// While the node has other members or seeds, it rejects these when they look for it, so that the two meshes do not merge.
+    pub fn members_left_behind(mut self, members: impl IntoIterator<Item = FormerMember>) -> Self {
+        self.left_behind = members.into_iter().collect();
+        self
+    }
+
     /// Creates the node without its public inputs and outputs.
     pub(crate) fn build_core(
         self,
@@ -68,6 +91,7 @@ impl NodeBuilder {
         if let Some(election) = self.election {
             node.set_election(election);
         }
+        node.set_former_members(self.former, self.left_behind);
         Ok(node)
     }
 }

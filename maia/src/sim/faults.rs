@@ -12,7 +12,24 @@ impl Sim {
         self.world.boot(machine, None);
     }
 
-    /// The same, but the new node has other timeouts than [`Sim::config`], as if they were changed node by node.
+    /// Makes the next node on this machine remember the members of the present one, as a daemon does in its folder. If the present
+    /// node has left, they are those of a mesh that it has left for good.
+    pub fn store_members(&mut self, name: &str) {
+        let Some(node) = self.node(name) else {
+            return;
+        };
+        let mut members = node.present_as_former();
+        members.extend(node.join.former.members().cloned());
+        let stored = if node.local.has_left() {
+            (Vec::new(), members)
+        } else {
+            (members, Vec::new())
+        };
+        let machine = self.world.place_of(name);
+        self.world.machines[machine].stored = stored;
+    }
+
+    /// As [`Sim::restart`], but the new node has other timeouts than [`Sim::config`], as if they were changed node by node.
     pub fn restart_with_timeouts(&mut self, name: &str, failure: Duration, dead: Duration) {
         let usual = self.world.config.clone();
         (

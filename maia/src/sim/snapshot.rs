@@ -3,11 +3,32 @@
 use crate::address::Url;
 use crate::id::NodeId;
 use crate::message::Status;
-use crate::node::Node;
+use crate::node::pending::Purpose;
+use crate::node::{Node, RequestId};
 use crate::record::Version;
+use crate::time::Instant;
 use crate::view::{Member, View};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The circumstances of an event on a node.
+#[derive(Debug)]
+pub(super) struct Moment {
+    /// The virtual time.
+    pub(super) now: Instant,
+    /// The monotonic clock of the machine.
+    pub(super) local: Instant,
+    /// How long a tick has been due that the node has not had yet.
+    pub(super) overdue: Duration,
+    /// How late the tick came, if the event was one.
+    pub(super) late: Duration,
+    /// Whether the event was the first tick after a suspension of the machine, or after its clock was set.
+    pub(super) has_clock_jumped: bool,
+    /// The request that was answered or has failed, if that was the event.
+    pub(super) answered: Option<RequestId>,
+    /// Whether the event was that a connection was refused.
+    pub(super) refused: bool,
+}
 
 /// A node at one moment.
 #[derive(Debug)]
@@ -31,6 +52,7 @@ pub(super) struct Snapshot {
 #[derive(Clone, Debug)]
 pub(super) struct MemberRow {
     pub(super) id: NodeId,
+    pub(super) url: Url,
     pub(super) version: Version,
     /// Whether its record is that of a current node, which counts rounds.
     pub(super) is_ours: bool,
@@ -65,10 +87,17 @@ impl Snapshot {
     }
 }
 
+/// Whether the request `exchange` of `node` is a direct probe.
+pub(super) fn is_probe(node: &Node, exchange: RequestId) -> bool {
+    let request = node.pending.get(exchange);
+    request.is_some_and(|request| matches!(request.purpose, Purpose::Probe(_)))
+}
+
 impl MemberRow {
     fn of(seen: &Member) -> Self {
         Self {
             id: seen.id().clone(),
+            url: seen.url().clone(),
             version: seen.newest_record().version,
             is_ours: seen.record.ext.is_some(),
             status: seen.status,

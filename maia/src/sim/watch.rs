@@ -1,8 +1,9 @@
 //! Checks the invariants of the protocol after every event, and records violations.
 
 use super::lies::Lies;
+use super::probes::ProbeLog;
 use super::routing;
-use super::snapshot::{MemberRow, Snapshot};
+use super::snapshot::{MemberRow, Moment, Snapshot};
 use crate::address::Url;
 use crate::config::Config;
 use crate::failure_detector::Timeouts;
@@ -28,23 +29,11 @@ const UNANSWERED: usize = 64 + 64;
 const IN_FLIGHT: usize = 256;
 const IN_FLIGHT_PER_MEMBER: usize = 5;
 
+/// The time for a direct and an indirect probe.
+const PROBE_TIME: Duration = Duration::from_secs(3);
+
 /// Tolerance for times in whole milliseconds, and for ticks that come a moment late.
 const SLACK: Duration = Duration::from_millis(100);
-
-/// The circumstances of an event on a node.
-#[derive(Debug)]
-pub(super) struct Moment {
-    /// The virtual time.
-    pub(super) now: Instant,
-    /// The monotonic clock of the machine.
-    pub(super) local: Instant,
-    /// How long a tick has been due that the node has not had yet.
-    pub(super) overdue: Duration,
-    /// How late the tick came, if the event was one.
-    pub(super) late: Duration,
-    /// Whether the event was that a connection was refused.
-    pub(super) refused: bool,
-}
 
 /// The state of the checks.
 #[derive(Debug)]
@@ -83,6 +72,7 @@ struct ObservedNode {
     /// The members of which it accepted a forged version, with the incarnation. The forged heartbeat affects its
     /// timeouts until the next incarnation, even if the member writes the same version later, or leaves and rejoins.
     misled: BTreeMap<NodeId, Timestamp>,
+    probes: ProbeLog,
 }
 
 impl Watch {
@@ -109,9 +99,13 @@ impl Watch {
         self.note_writing(moment.now - moment.late, node.id(), &snapshot);
         self.check_own_status(moment, node, &snapshot, outputs);
         let mut observer = self.observers.remove(node.id()).unwrap_or_default();
+        observer.probes.note(moment, node, outputs);
         if snapshot.has_left {
-            // It does not check other members until it rejoins.
-            observer.rows.clear();
+            // It does not check other members until it rejoins, and drops them without tombstones after a while.
+            if snapshot.rows.is_empty() {
+                observer.rows.clear();
+                observer.held.clear();
+            }
         } else {
             let before = std::mem::take(&mut observer.rows);
             self.compare(moment, node, &before, &mut snapshot, &mut observer);
@@ -216,8 +210,12 @@ impl Watch {
             self.check_version(moment, node, old, row, observer);
             if let (Some(old), true) = (old.filter(|old| old.confirmed), row.confirmed) {
                 self.check_status_change(moment, node, old, row, detector_time);
+                self.check_probed(moment, node, old, row, &observer.probes);
             }
-            self.check_silence(moment, node, row, detector_time);
+            // After a pause, the probes get their time.
+            if observer.probes.running_for(moment) > PROBE_TIME + moment.overdue + SLACK {
+                self.check_silence(moment, node, row, detector_time);
+            }
         }
         for removed in before {
             self.check_removed(moment, node, removed, observer);
@@ -287,6 +285,28 @@ impl Watch {
         self.violated(moment, node, row, what);
     }
 
+    /// No member becomes suspect or dead without a probe that it has not answered.
+    fn check_probed(
+        &mut self,
+        moment: &Moment,
+        node: &Node,
+        old: &MemberRow,
+        row: &MemberRow,
+        probes: &ProbeLog,
+    ) {
+        let timeouts = self.shortest_timeouts(node);
+        let timeout = match row.status {
+            Status::Suspect => timeouts.suspect,
+            Status::Dead => timeouts.dead,
+            Status::Alive | Status::Left => return,
+        };
+        // The node subtracts the time that the heartbeat needed to reach it, and may notice its pause a round late.
+        let timeout = timeout.saturating_sub(5 * self.config.gossip_interval);
+        if old.status != row.status && row.is_ours && !probes.has_probed(row, timeout) {
+            self.violated(moment, node, row, "marks it without an unanswered probe");
+        }
+    }
+
     /// A detector of the program may shorten the timeouts of the settings.
     fn shortest_timeouts(&self, node: &Node) -> Timeouts {
         match node.detector.rule {
@@ -322,8 +342,7 @@ impl Watch {
         row: &MemberRow,
         detector_time: Duration,
     ) {
-        // The time for a direct and an indirect probe, and for a tick that is late.
-        let most = self.config_of(node).failure_timeout + Duration::from_secs(3) + moment.overdue;
+        let most = self.config_of(node).failure_timeout + PROBE_TIME + moment.overdue;
         let silent = detector_time.saturating_sub(row.risen);
         // An answer of a 0.40 node proves that it is alive, even if its heartbeat is old.
         if row.confirmed && row.is_ours && row.status == Status::Alive && silent > most + SLACK {

@@ -1,15 +1,18 @@
 //! The state of the simulation: the machines, the messages in flight, and the schedule of events.
 
+use super::connections::Connections;
 use super::history::History;
 use super::network::Network;
 use super::process::Process;
 use super::replay::Past;
-use super::watch::{Moment, Watch};
+use super::snapshot::Moment;
+use super::watch::Watch;
 use crate::address::{Host, Url};
 use crate::config::Config;
 use crate::event::Event;
 use crate::id::{Label, Name, NodeId};
 use crate::identity::{Command, Identity};
+use crate::join::former::FormerMember;
 use crate::message::{Caller, MeshRequest, ReceivedReply, Reply, RequestError};
 use crate::node::{Input, Node, Output, RequestId};
 use crate::proto::NodeBuilder;
@@ -80,6 +83,11 @@ pub(super) struct Machine {
     /// The id of the process that runs or ran last.
     pub(super) last_id: Option<NodeId>,
     pub(super) seeds: Vec<Url>,
+    /// What the next node on it remembers: its former members, and those of a mesh that it has left for good.
+    pub(super) stored: (Vec<FormerMember>, Vec<FormerMember>),
+    pub(super) connections: Connections,
+    /// How many requests other machines have sent to its address.
+    pub(super) called_times: u64,
     pub(super) starts: u32,
     /// What has arrived since the process was paused; `None` while it runs.
     pub(super) held_back: Option<Vec<MachineEvent>>,
@@ -115,6 +123,7 @@ impl Machine {
         self.tick_is_queued = false;
         self.calls.clear();
         self.open.clear();
+        self.connections = Connections::default();
     }
 }
 
@@ -280,6 +289,9 @@ impl World {
             process: None,
             last_id: None,
             seeds: Vec::new(),
+            stored: Default::default(),
+            connections: Connections::default(),
+            called_times: 0,
             starts: 0,
             held_back: None,
             suspended: None,
@@ -326,7 +338,10 @@ impl World {
             ..self.config.clone()
         };
         let (wall, rng) = (self.wall(place), self.rng.split());
+        let (former, left_behind) = std::mem::take(&mut self.machines[place].stored);
         (self.rules)(NodeBuilder::new(config, me))
+            .former_members(former)
+            .members_left_behind(left_behind)
             .build_core(self.local(place), wall, rng)
             .expect("a simulation has valid settings")
     }
@@ -483,7 +498,11 @@ impl World {
             }
         );
         let had_its_tick = matches!(input, Input::Tick { .. });
-        machine.has_clock_jumped &= !had_its_tick;
+        let has_clock_jumped = had_its_tick && std::mem::take(&mut machine.has_clock_jumped);
+        let answered = match &input {
+            Input::Answer { exchange, .. } => Some(*exchange),
+            _ => None,
+        };
         let late = if had_its_tick {
             local.since(machine.due)
         } else {
@@ -498,9 +517,18 @@ impl World {
             machine.due.min(deadline)
         };
         machine.last_id = Some(process.id());
+        let moment = Moment {
+            now: self.now,
+            local,
+            overdue: local.since(machine.due),
+            late,
+            has_clock_jumped,
+            answered,
+            refused,
+        };
         self.trace_number(place as u64);
         self.happened += 1;
-        self.check_node(place, late, refused, &outputs);
+        self.check_node(place, &moment, &outputs);
         self.check_guarantees(place);
         for output in outputs {
             self.carry_out(place, output);
@@ -514,13 +542,11 @@ impl World {
     }
 
     /// Checks the invariants after an input, if this is enabled and the process is a [`Node`].
-    fn check_node(&mut self, place: usize, late: Duration, refused: bool, outputs: &[Output]) {
+    fn check_node(&mut self, place: usize, moment: &Moment, outputs: &[Output]) {
         let Some(watch) = &mut self.watch else {
             return;
         };
-        let machine = &self.machines[place];
-        let local = self.now - machine.behind;
-        let Some(process) = &machine.process else {
+        let Some(process) = &self.machines[place].process else {
             return;
         };
         if process.has_key() {
@@ -532,14 +558,7 @@ impl World {
                 .for_each(|output| watch.note_forged_output(output));
         }
         if let Some(node) = process.as_node() {
-            let moment = Moment {
-                now: self.now,
-                local,
-                overdue: local.since(machine.due),
-                late,
-                refused,
-            };
-            watch.check(&moment, node, outputs);
+            watch.check(moment, node, outputs);
         }
     }
 

@@ -2,9 +2,12 @@
 
 use super::body::{BoxError, read_body};
 use super::breaker::BreakableConnector;
+use super::dns;
+use super::linger::Linger;
 #[cfg(feature = "tls")]
 use super::{Tls, tls};
 use crate::address::{Host, Url, may_be_called};
+use crate::config::Config;
 use crate::driver::Transport;
 use crate::proto::exchange::{Request as Message, Response as Reply};
 use crate::wire::{Endpoint, codec};
@@ -26,17 +29,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::lookup_host;
 use tokio::time::Instant;
 use tower_service::Service;
 
 /// The longest response that is read.
 const RESPONSE_BYTES: usize = 8 * 1_024 * 1_024;
 
-/// How long the addresses of a host may take to accept a connection, all together. This is longer than a second, after which
-/// the system sends a lost packet again. It is shorter than the usual timeout of an exchange, so that the second address is
-/// tried as well.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_400);
+/// The addresses of a host, all together, have this much less time to accept a connection than an exchange has. So the second address
+/// is tried as well.
+const CONNECT_MARGIN: Duration = Duration::from_millis(100);
 
 /// How long an idle connection is kept. Servers of 0.40 nodes close theirs after 5 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -56,6 +57,7 @@ type NodeClient = Client<BreakableConnector<NodeConnector>, Full<Bytes>>;
 /// Peers can put any address into their records. So this transport does not call addresses that [`may_be_called`]
 /// forbids, even if a host name resolves to one. With TLS, it also calls members at the other end of a direct cable. Seeds and the
 /// node's own host name are configured by the operator and may have any address.
+/// Host names are resolved by [`dns::resolve`]. A request that has timed out goes on for a while, so that a slow link gets a connection.
 /// Redirects are not followed, and a response over 8 MiB is an error.
 #[derive(Clone, Debug)]
 pub struct HttpTransport {
@@ -65,6 +67,7 @@ pub struct HttpTransport {
     seeds: Arc<RwLock<BTreeSet<Url>>>,
     /// The host name that the node advertises, if it advertises a name.
     own_name: Option<Host>,
+    exchange_timeout: Duration,
     #[cfg(feature = "tls")]
     tls: Option<Tls>,
     observer: Option<Arc<dyn Observer>>,
@@ -98,12 +101,18 @@ impl HttpTransport {
     /// A transport for a node with these `seeds`. Peers on loopback are called only while `on_loopback` is true: set it if
     /// the node itself is reached on loopback.
     pub fn new(seeds: impl IntoIterator<Item = Url>, on_loopback: Arc<AtomicBool>) -> Self {
+        let exchange_timeout = Config::default().exchange_timeout;
+        let resolver = NodeResolver(Some(Arc::clone(&on_loopback)));
         Self {
-            peers: client(to_peers(&on_loopback), IDLE_TIMEOUT),
-            any: client(to_any(), IDLE_TIMEOUT),
+            peers: client(connector(resolver, exchange_timeout), IDLE_TIMEOUT),
+            any: client(
+                connector(NodeResolver(None), exchange_timeout),
+                IDLE_TIMEOUT,
+            ),
             on_loopback,
             seeds: Arc::new(RwLock::new(seeds.into_iter().collect())),
             own_name: None,
+            exchange_timeout,
             #[cfg(feature = "tls")]
             tls: None,
             observer: None,
@@ -114,29 +123,39 @@ impl HttpTransport {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(self, tls: &Tls) -> Self {
-        let with_tls = |tcp| NodeConnector {
-            tcp,
-            tls: Some(tls.clone()),
-        };
+        let tls = Some(tls.clone());
+        Self { tls, ..self }.with_own_connections()
+    }
+
+    /// The same transport for a node with this [`Config::exchange_timeout`]. Connections get more time if it is longer than the default.
+    #[must_use]
+    pub fn with_exchange_timeout(self, timeout: Duration) -> Self {
+        // The system sends a lost packet again after a second, so less time is never useful.
+        let exchange_timeout = timeout.max(Config::default().exchange_timeout);
         Self {
-            peers: client(with_tls(to_peers(&self.on_loopback)), TLS_IDLE_TIMEOUT),
-            any: client(with_tls(to_any()), TLS_IDLE_TIMEOUT),
-            tls: Some(tls.clone()),
+            exchange_timeout,
             ..self
         }
+        .with_own_connections()
     }
 
     /// The same transport with a connection pool of its own.
     pub(super) fn with_own_connections(&self) -> Self {
-        #[cfg(feature = "tls")]
-        if let Some(tls) = &self.tls {
-            return self.clone().with_tls(tls);
-        }
         Self {
-            peers: client(to_peers(&self.on_loopback), IDLE_TIMEOUT),
-            any: client(to_any(), IDLE_TIMEOUT),
+            peers: self.new_client(NodeResolver(Some(Arc::clone(&self.on_loopback)))),
+            any: self.new_client(NodeResolver(None)),
             ..self.clone()
         }
+    }
+
+    fn new_client(&self, resolver: NodeResolver) -> NodeClient {
+        let tcp = connector(resolver, self.exchange_timeout);
+        #[cfg(feature = "tls")]
+        if self.tls.is_some() {
+            let tls = self.tls.clone();
+            return client(NodeConnector { tcp, tls }, TLS_IDLE_TIMEOUT);
+        }
+        client(tcp, IDLE_TIMEOUT)
     }
 
     /// The same transport for a node that advertises `url`. If its host is a name, peers at this name are called whatever
@@ -221,6 +240,7 @@ impl Transport for HttpTransport {
     ) -> impl Future<Output = io::Result<Reply>> + Send + 'static {
         let client = self.client_for(&to).cloned();
         let observer = self.observer.clone();
+        let linger = self.exchange_timeout;
         async move {
             let is_search = request.is_search();
             let start = Instant::now();
@@ -232,15 +252,17 @@ impl Transport for HttpTransport {
             }
             let sent = http.body().size_hint().lower();
             let mut received = 0;
-            let exchange = async {
+            let response = Linger::new(linger, async move {
                 let (head, body) = call(client.as_ref(), http).await?.into_parts();
                 let body = read_body(body, RESPONSE_BYTES).await;
                 let body =
                     body.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-                received = body.len() as u64;
-                Ok(request.read_response(&Response::from_parts(head, body)))
-            };
-            let outcome: io::Result<Reply> = exchange.await;
+                io::Result::Ok(Response::from_parts(head, body))
+            });
+            let outcome = response.await.map(|response| {
+                received = response.body().len() as u64;
+                request.read_response(&response)
+            });
             if let Some(observer) = observer {
                 observer.exchanged(&Exchanged {
                     endpoint: codec::endpoint(&request.message),
@@ -266,18 +288,10 @@ async fn call(
     response.map_err(|error| failure(&error))
 }
 
-fn to_peers(on_loopback: &Arc<AtomicBool>) -> HttpConnector<NodeResolver> {
-    connector(NodeResolver(Some(Arc::clone(on_loopback))))
-}
-
-fn to_any() -> HttpConnector<NodeResolver> {
-    connector(NodeResolver(None))
-}
-
-fn connector(resolver: NodeResolver) -> HttpConnector<NodeResolver> {
+fn connector(resolver: NodeResolver, exchange_timeout: Duration) -> HttpConnector<NodeResolver> {
     let mut connector = HttpConnector::new_with_resolver(resolver);
     connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    connector.set_connect_timeout(Some(exchange_timeout - CONNECT_MARGIN));
     connector
 }
 
@@ -324,7 +338,8 @@ impl Service<Name> for NodeResolver {
     fn call(&mut self, name: Name) -> Self::Future {
         let on_loopback = self.0.clone();
         Box::pin(async move {
-            let found = lookup_host((name.as_str(), 0)).await?;
+            let found = dns::resolve(name.as_str()).await?;
+            let found = found.into_iter().map(|ip| SocketAddr::new(ip, 0));
             let is_permitted = |address: &SocketAddr| {
                 let on_loopback = on_loopback.as_ref();
                 on_loopback.is_none_or(|flag| is_permitted(address.ip(), flag))

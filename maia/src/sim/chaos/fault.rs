@@ -36,6 +36,11 @@ pub(super) enum Fault {
     Deployment,
     WrongClockAtStart,
     OtherTimeouts,
+    PauseSome,
+    PauseAll,
+    SlowNames,
+    LongRoundTrips,
+    RestartWithMembers,
 }
 
 /// All kinds. Frequent ones are listed more than once.
@@ -86,6 +91,11 @@ pub(super) const ALL: &[Fault] = {
         Deployment,
         WrongClockAtStart,
         OtherTimeouts,
+        PauseSome,
+        PauseAll,
+        SlowNames,
+        LongRoundTrips,
+        RestartWithMembers,
     ]
 };
 
@@ -141,6 +151,11 @@ impl Fault {
             Self::Deployment => "deployment",
             Self::WrongClockAtStart => "start with a wrong clock",
             Self::OtherTimeouts => "start with other timeouts",
+            Self::PauseSome => "pause some for long",
+            Self::PauseAll => "pause all for long",
+            Self::SlowNames => "slow names",
+            Self::LongRoundTrips => "long round trips",
+            Self::RestartWithMembers => "restart with former members",
         }
     }
 

@@ -71,6 +71,11 @@ impl Chaos {
             Fault::Deployment => Some(self.deploy()),
             Fault::WrongClockAtStart => self.restart_with_wrong_clock(),
             Fault::OtherTimeouts => self.restart_with_other_timeouts(),
+            Fault::PauseSome => self.pause_together(0.5),
+            Fault::PauseAll => self.pause_together(1.0),
+            Fault::SlowNames => Some(self.slow_down_names()),
+            Fault::LongRoundTrips => Some(self.lengthen_round_trips()),
+            Fault::RestartWithMembers => self.restart_with_former_members(),
             Fault::Peace => {
                 self.end_faults();
                 Some(String::new())

@@ -35,6 +35,48 @@ impl Chaos {
         Some(format!("{name} after {asleep:?}, network {late:?} later"))
     }
 
+    /// Pauses this `share` of the nodes at once, as a host pauses its containers. They continue one by one.
+    pub(super) fn pause_together(&mut self, share: f64) -> Option<String> {
+        let mut names = self.names.clone();
+        names.retain(|name| {
+            !self.paused.contains(name) && !self.crashed.contains(name) && self.rng.chance(share)
+        });
+        names.first()?;
+        for name in &names {
+            self.sim.pause(name);
+        }
+        let paused = self.run_for_seconds(5.0, 120.0);
+        let count = names.len();
+        for name in self.rng.sample(names, count) {
+            self.sim.resume(&name);
+            self.run_for_seconds(0.0, 0.5);
+        }
+        Some(format!("{count} nodes for {paused:?}"))
+    }
+
+    pub(super) fn slow_down_names(&mut self) -> String {
+        let lookup = Duration::from_secs([0, 5, 10][self.rng.below(3)]);
+        self.sim.network().lookup = lookup;
+        format!("{lookup:?}")
+    }
+
+    /// Gives all links the round trip of a satellite or of another continent, and all connections TLS.
+    pub(super) fn lengthen_round_trips(&mut self) -> String {
+        let way = Duration::from_millis([150, 300, 450][self.rng.below(3)]);
+        let network = self.sim.network();
+        (network.delay_at_least, network.delay_at_most) = (way, way.mul_f64(1.1));
+        network.handshakes = 2;
+        format!("{:?}", 2 * way)
+    }
+
+    pub(super) fn restart_with_former_members(&mut self) -> Option<String> {
+        let name = self.random_running()?;
+        self.sim.store_members(&name);
+        self.sim.restart(&name);
+        self.forget_process(&name);
+        Some(name)
+    }
+
     /// Replaces all nodes, in random order, by nodes on other machines. Some leave, and the others crash. Every other
     /// deployment begins in a mesh without faults.
     pub(super) fn deploy(&mut self) -> String {

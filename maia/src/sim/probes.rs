@@ -1,0 +1,90 @@
+//! Follows the probes and the pauses of one node, for the invariant that no member is marked without an unanswered probe.
+//!
+//! All times are on the clock that measures silence, unless they are an `Instant`.
+
+use super::snapshot::{MemberRow, Moment, is_probe};
+use crate::address::Url;
+use crate::node::{Node, Output, RequestId};
+use crate::time::Instant;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// A node may take a tick that is later than this for a pause.
+const LATE: Duration = Duration::from_millis(50);
+
+/// From this many pauses in one silence on, a probe counts although a pause has cut it short.
+const MANY_PAUSES: usize = 3;
+
+/// The probes and the pauses of a node.
+#[derive(Debug, Default)]
+pub(super) struct ProbeLog {
+    open: BTreeMap<RequestId, Url>,
+    /// The last probe to each address that has ended.
+    ended: BTreeMap<Url, Ended>,
+    /// The last ticks that the node may have taken for pauses.
+    pauses: VecDeque<Duration>,
+    /// The last of these, or when the node was last outside the mesh.
+    resumed: Instant,
+    /// When the last long pause began, and when it ended.
+    long_pause: (Duration, Duration),
+    slept: Duration,
+}
+
+#[derive(Debug)]
+struct Ended {
+    at: Duration,
+    is_cut_short: bool,
+}
+
+impl ProbeLog {
+    /// Notes an event of `node` with its `outputs`.
+    pub(super) fn note(&mut self, moment: &Moment, node: &Node, outputs: &[Output]) {
+        let local = moment.local.since_start();
+        let at = local.saturating_sub(node.slept());
+        if moment.late > LATE || moment.has_clock_jumped || node.local.has_left() {
+            self.resumed = moment.local;
+            self.pauses.push_front(at);
+            self.pauses.truncate(MANY_PAUSES);
+        }
+        // Other inputs before the tick can hide up to a round of the pause from the node.
+        let is_cut_short = moment.late > node.config.gossip_interval + Duration::from_secs(1);
+        if is_cut_short {
+            self.long_pause = (local.saturating_sub(moment.late + self.slept), at);
+        }
+        self.slept = node.slept();
+        let abandoned = outputs.iter().filter_map(|output| match output {
+            Output::Abandon { exchange } => Some(*exchange),
+            _ => None,
+        });
+        for exchange in abandoned.chain(moment.answered) {
+            if let Some(url) = self.open.remove(&exchange) {
+                self.ended.insert(url, Ended { at, is_cut_short });
+            }
+        }
+        for output in outputs {
+            match output {
+                Output::Send { exchange, to, .. } if is_probe(node, *exchange) => {
+                    self.open.insert(*exchange, to.clone());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// How long the node has run since it was last late, or outside the mesh.
+    pub(super) fn running_for(&self, moment: &Moment) -> Duration {
+        moment.local.since(self.resumed)
+    }
+
+    /// Whether a probe of the member has had its time since the last heartbeat. A probe from before a long pause counts only if the
+    /// member had been silent for `timeout` by then.
+    pub(super) fn has_probed(&self, row: &MemberRow, timeout: Duration) -> bool {
+        let pauses = self.pauses.iter().filter(|at| **at >= row.risen).count();
+        let (paused, resumed) = self.long_pause;
+        let was_due = paused.saturating_sub(row.risen) >= timeout;
+        self.ended.get(&row.url).is_some_and(|probe| {
+            let had_its_time = !probe.is_cut_short && (probe.at >= resumed || was_due);
+            probe.at >= row.risen && (had_its_time || pauses >= MANY_PAUSES)
+        })
+    }
+}
