@@ -238,6 +238,8 @@ spec:
     callbacks: 64
     # Disk space for batches, their files and background requests. Above it, new ones get 507, and this node runs none.
     batch_disk_bytes: 10737418240
+    # Time for one exchange with another member. Raise it if a round trip between nodes can take longer than 0.8 s.
+    exchange_timeout: 1.5s
     # Time until a new connection sends something.
     first_byte_timeout: 5s
     # Time for the header of a request.

@@ -302,6 +302,8 @@ pub struct MeshSettings {
     pub seeds: Vec<Seed>,
     /// Where the node keeps the addresses of the members. `seeds` has those that were in this file.
     pub seeds_file: Option<PathBuf>,
+    /// Those of `seeds` that are only in that file.
+    pub stored_seeds: Vec<Url>,
     /// Whether the node looks for missing members in its own networks.
     pub find_members: bool,
     /// The DNS servers for the names of seeds. Empty: those of the system.
@@ -314,6 +316,15 @@ pub struct MeshSettings {
     pub bind_host: Option<Host>,
     /// Whether the protocol runs on a thread of its own. Only tests turn this off, to run a node on their paused clock.
     pub own_thread: bool,
+}
+
+impl MeshSettings {
+    /// The seeds that the operator has named.
+    pub fn configured_seeds(&self) -> impl Iterator<Item = &Seed> {
+        let is_stored =
+            |seed: &&Seed| matches!(seed, Seed::Place(url) if self.stored_seeds.contains(url));
+        self.seeds.iter().filter(move |seed| !is_stored(seed))
+    }
 }
 
 /// `spec.mesh`. [`Config`] has the defaults.
@@ -338,8 +349,8 @@ struct MeshSection {
     advertise: Option<Url>,
     /// Any nodes of the mesh, through which this one joins: http://host:port, or srv://name for SRV records. None by default.
     seeds: Vec<String>,
-    /// A file in which the node keeps the addresses of the members. When it starts, these are seeds, too. `mesh leave` empties
-    /// the file. None by default.
+    /// A file in which the node keeps the addresses of up to 64 members, also of those that are off. When it starts, these are seeds,
+    /// too. `mesh leave` empties the file. None by default.
     seeds_file: Option<PathBuf>,
     /// Whether the node looks in its own networks for members that are missing, because they may have new addresses. This needs a key. By
     /// default, a node with a `seeds_file` looks.
@@ -679,8 +690,12 @@ fn mesh(
     let known = set.seeds_file.as_ref();
     let known = known.and_then(|path| text_file::read(path).ok());
     let known = known.iter().flat_map(|text| text.lines());
+    let mut stored_seeds = Vec::new();
     for seed in known.filter_map(|line| Seed::new(line).ok()) {
         if !seeds.contains(&seed) {
+            if let Seed::Place(url) = &seed {
+                stored_seeds.push(url.clone());
+            }
             seeds.push(seed);
         }
     }
@@ -710,7 +725,19 @@ fn mesh(
             field if field.starts_with("limits.") => "spec.",
             _ => "spec.mesh.",
         };
-        file.error(&format!("{section}{}", error.field()), error.reason())
+        let is_of_preset = match error.field() {
+            "failure_timeout" => set.failure_timeout.is_none(),
+            "dead_timeout" => set.dead_timeout.is_none(),
+            _ => false,
+        };
+        let (field, reason) = (error.field(), error.reason());
+        let reason = match set.preset {
+            Preset::Quick if is_of_preset => {
+                format!("{reason}; that value comes from the preset quick, so set {field} too")
+            }
+            _ => reason.to_owned(),
+        };
+        file.error(&format!("{section}{field}"), reason)
     })?;
     if let Some(url) = &set.advertise
         && !url.may_be_called_from(url)
@@ -731,6 +758,7 @@ fn mesh(
         seeds,
         find_members: set.find_members.unwrap_or(set.seeds_file.is_some()),
         seeds_file: set.seeds_file,
+        stored_seeds,
         name_servers,
         advertise: set.advertise,
         sleep_after: set.sleep_after,

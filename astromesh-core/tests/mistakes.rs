@@ -139,6 +139,10 @@ fn an_error_in_the_file_has_its_line_and_key() {
             "7: spec.mesh.dead_timeout: expected more than failure_timeout (15s), found 15s",
         ),
         (
+            mesh("    preset: quick\n    failure_timeout: 15\n"),
+            "4: spec.mesh.dead_timeout: expected more than failure_timeout (15s), found 12s; that value comes from the preset quick, so set dead_timeout too",
+        ),
+        (
             mesh("    failure_timeout: 40\n"),
             "4: spec.mesh.dead_timeout: expected more than failure_timeout (40s), found 30s",
         ),

@@ -170,6 +170,20 @@ As ";
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn mesh_join_fails_and_names_the_way_out_if_the_node_stays_alone() {
+    let alone = member("alone", "worker", &[]).await;
+    let output = run_cli(&alone, "mesh join").await;
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(
+        output.stderr.contains("--seed") && output.stderr.contains("code"),
+        "{output:?}"
+    );
+    // The only node of a mesh has nobody to wait for.
+    assert_eq!(run_cli(&alone, "mesh leave").await.code, 0);
+    assert_eq!(run_cli(&alone, "mesh join").await.code, 0);
+}
+
+#[tokio::test]
 async fn a_node_that_left_returns_only_with_mesh_join() {
     let gateway = member("gateway", "gateway", &[]).await;
     let one = member("worker-1", "worker", &[&gateway]).await;

@@ -30,6 +30,7 @@ mod events;
 mod failure_detection;
 #[cfg(unix)]
 mod foreign_page;
+mod former_members;
 mod hangups;
 mod inference;
 mod invitations;
@@ -73,6 +74,7 @@ mod shared_sessions;
 mod sharing;
 mod sleep;
 mod slow_connections;
+mod slow_networks;
 mod smuggling;
 mod stopping;
 mod support;

@@ -119,8 +119,7 @@ fn certificate(seen: &StatusResponse) -> Option<Check> {
 /// The agents of the node that are unavailable, and the errors in the agent files of all members.
 fn agents(seen: &StatusResponse, views: &[MemberView]) -> Check {
     let node = &seen.status.node;
-    let problem = |agent: &Withheld| format!("{} is unavailable: {}", agent.name, agent.reason);
-    let problems = node.withheld.iter().map(problem);
+    let problems = unavailable_agents(&node.withheld).into_iter();
     let files = node.rejected_files.iter().map(|file| file.reason.clone());
     let others = member_views::rejected_files(views, node);
     let others = others.into_iter().map(|(_, error)| error);
@@ -129,6 +128,30 @@ fn agents(seen: &StatusResponse, views: &[MemberView]) -> Check {
         result: count(node.agents.len() as u64, "agent"),
         problems: problems.chain(files).chain(others).collect(),
     }
+}
+
+/// One line for each reason. Hundreds of agents can have the same one.
+fn unavailable_agents(agents: &[Withheld]) -> Vec<String> {
+    const NAMED: usize = 3;
+    let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
+    for agent in agents {
+        match groups
+            .iter_mut()
+            .find(|(reason, _)| *reason == agent.reason)
+        {
+            Some((_, names)) => names.push(&agent.name),
+            None => groups.push((&agent.reason, vec![&agent.name])),
+        }
+    }
+    let line = |(reason, names): (&str, Vec<&str>)| match names.len() {
+        1 => format!("{} is unavailable: {reason}", names[0]),
+        ..=NAMED => format!("{} are unavailable: {reason}", names.join(", ")),
+        all => {
+            let (first, more) = (names[..NAMED].join(", "), all - NAMED);
+            format!("{first} and {more} more are unavailable: {reason}")
+        }
+    };
+    groups.into_iter().map(line).collect()
 }
 
 fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
@@ -287,4 +310,23 @@ fn clocks(mesh: &MeshStatus, views: &[MemberView]) -> Option<Check> {
         result: "the clocks of all nodes agree".to_owned(),
         problems: problems.collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agents_with_the_same_reason_share_a_line() {
+        let agent = |n: usize| Withheld {
+            name: format!("a{n}"),
+            reason: if n == 1 { "no model" } else { "too large" }.to_owned(),
+        };
+        let lines = unavailable_agents(&(0..400).map(agent).collect::<Vec<_>>());
+        let expected = [
+            "a0, a2, a3 and 396 more are unavailable: too large",
+            "a1 is unavailable: no model",
+        ];
+        assert_eq!(lines, expected);
+    }
 }

@@ -11,12 +11,13 @@
 
 use astromesh_core::http::local_address::is_lost;
 use astromesh_core::settings::{MeshSettings, Settings};
+use maia::tokio::dns;
 use maia::{Command, Handle, Host, Url, is_cable_address, may_be_called};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
 /// How long resolving a seed's name may take.
@@ -61,7 +62,9 @@ impl Advertised {
         Self {
             on_loopback: Arc::new(AtomicBool::new(url.is_loopback())),
             url,
-            is_guess: AtomicBool::new(!is_configured && seeds.is_empty()),
+            is_guess: AtomicBool::new(
+                !is_configured && (mesh.seeds.is_empty() || seeds.is_empty()),
+            ),
             is_configured,
             uses_cables,
         }
@@ -123,7 +126,7 @@ pub(crate) async fn watch(
             continue;
         };
         if let Some(url) = advertised
-            .replacement(&current, &seeds.urls(), address, is_reached())
+            .replacement(&current, &seeds.with_former(), address, is_reached())
             .await
         {
             log::info!("other nodes cannot reach this one at {current}; advertising {url}");
@@ -179,12 +182,9 @@ async fn address_towards_seeds(
         let places: Vec<SocketAddr> = match seed.host() {
             Host::Ip(ip) => vec![SocketAddr::new(*ip, seed.port())],
             Host::Name(name) => {
-                let found = timeout(LOOKUP_TIMEOUT, lookup_host((&**name, seed.port()))).await;
-                found
-                    .ok()
-                    .and_then(Result::ok)
-                    .map(Iterator::collect)
-                    .unwrap_or_default()
+                let found = timeout(LOOKUP_TIMEOUT, dns::resolve(name)).await;
+                let found = found.ok().and_then(Result::ok).into_iter().flatten();
+                found.map(|ip| SocketAddr::new(ip, seed.port())).collect()
             }
         };
         for place in places {

@@ -8,7 +8,7 @@ use crate::identity::ROLE;
 use crate::sleep;
 use astromesh_core::api::DepartedNode;
 use maia::view::{Member, Status, View};
-use maia::{Event, MemberEvent, Reason};
+use maia::{Event, MemberEvent, NodeId, Reason};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,6 +61,15 @@ impl Departures {
         drop(state);
         drain::report_changes(&before, view, events);
         sleep::report_changes(&before, view, events);
+    }
+
+    /// Removes the node `id`, and returns its name.
+    pub(crate) fn remove(&self, id: &NodeId) -> Option<String> {
+        let nodes = &mut self.0.lock().nodes;
+        let place = nodes
+            .iter()
+            .position(|(_, node)| node.node_id == id.as_str())?;
+        nodes.remove(place).map(|(_, node)| node.name)
     }
 
     /// Returns the nodes, the last one first.

@@ -6,17 +6,30 @@ use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{RData, RecordType};
 use hickory_resolver::{Resolver, TokioResolver};
+use maia::tokio::dns;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tokio::net::lookup_host;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-/// How long one lookup may take, with all servers and retries.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a lookup may take.
+#[derive(Clone, Copy, Debug)]
+struct Timeouts {
+    /// For one name server, before the next is asked.
+    server: Duration,
+    /// With all servers and retries.
+    all: Duration,
+}
 
-/// How long one name server may take before the next is asked.
-const SERVER_TIMEOUT: Duration = Duration::from_millis(900);
+/// The first attempt soon skips a name server that is off. The second one waits for a server that is slow.
+const FIRST: Timeouts = Timeouts {
+    server: Duration::from_millis(900),
+    all: Duration::from_secs(2),
+};
+const SECOND: Timeouts = Timeouts {
+    server: Duration::from_secs(10),
+    all: Duration::from_secs(12),
+};
 
 /// Which name servers to ask.
 #[derive(Clone, Debug)]
@@ -38,14 +51,8 @@ impl NameServers {
     /// Returns the addresses of a host: at least one.
     pub(crate) async fn host(&self, name: &str) -> Result<Vec<IpAddr>, String> {
         match self {
-            Self::System => {
-                let found = with_timeout(async {
-                    let found = lookup_host((name, 0)).await;
-                    found.map_err(|error| error.to_string())
-                });
-                Ok(found.await?.map(|address| address.ip()).collect())
-            }
-            Self::Listed(_) => lookup_ip(&self.resolver()?, name).await,
+            Self::System => dns::refresh(name).await.map_err(|error| error.to_string()),
+            Self::Listed(_) => self.lookup_ip(name).await,
         }
     }
 
@@ -57,12 +64,10 @@ impl NameServers {
         service: &ServiceName,
         choose: impl FnOnce(&mut Vec<(String, u16)>),
     ) -> Result<Vec<SocketAddr>, String> {
-        let resolver = self.resolver()?;
-        let found = with_timeout(async {
-            let found = resolver.lookup(service.as_str(), RecordType::SRV).await;
-            found.map_err(|error| reason(&error))
-        });
-        let found = found.await?;
+        let lookup = |resolver: TokioResolver| async move {
+            resolver.lookup(service.as_str(), RecordType::SRV).await
+        };
+        let found = self.ask(lookup).await?;
         let targets = found
             .answers()
             .iter()
@@ -76,9 +81,9 @@ impl NameServers {
         choose(&mut targets);
         let mut lookups = JoinSet::new();
         for (host, port) in targets {
-            let resolver = resolver.clone();
+            let servers = self.clone();
             lookups.spawn(async move {
-                let found = lookup_ip(&resolver, &host).await;
+                let found = servers.lookup_ip(&host).await;
                 let found = found.map_err(|why| format!("{host}: {why}"))?;
                 Ok(found
                     .into_iter()
@@ -101,7 +106,31 @@ impl NameServers {
         }
     }
 
-    fn resolver(&self) -> Result<TokioResolver, String> {
+    async fn lookup_ip(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        let lookup = |resolver: TokioResolver| async move { resolver.lookup_ip(host).await };
+        Ok(self.ask(lookup).await?.iter().collect())
+    }
+
+    /// Runs `lookup`, and once more with longer timeouts if it has failed after a server was late.
+    async fn ask<T, F>(&self, lookup: impl Fn(TokioResolver) -> F) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, NetError>>,
+    {
+        let begun = Instant::now();
+        match timeout(FIRST.all, lookup(self.resolver(FIRST.server)?)).await {
+            Ok(Ok(found)) => return Ok(found),
+            Ok(Err(error)) if error.is_no_records_found() || begun.elapsed() < FIRST.server => {
+                return Err(reason(&error));
+            }
+            Ok(Err(_)) | Err(_) => {}
+        }
+        match timeout(SECOND.all, lookup(self.resolver(SECOND.server)?)).await {
+            Ok(found) => found.map_err(|error| reason(&error)),
+            Err(_) => Err(format!("no answer within {:?}", SECOND.all)),
+        }
+    }
+
+    fn resolver(&self, server_timeout: Duration) -> Result<TokioResolver, String> {
         let builder = match self {
             Self::System => Resolver::builder_tokio(),
             Self::Listed(servers) => {
@@ -116,7 +145,7 @@ impl NameServers {
         let mut builder = builder.map_err(|error| format!("no name server is known: {error}"))?;
         let options = builder.options_mut();
         options.cache_size = 0;
-        options.timeout = options.timeout.min(SERVER_TIMEOUT);
+        options.timeout = server_timeout;
         builder.build().map_err(|error| error.to_string())
     }
 }
@@ -128,19 +157,6 @@ fn server(address: SocketAddr) -> NameServerConfig {
         connection
     });
     NameServerConfig::new(address.ip(), true, connections.into())
-}
-
-async fn lookup_ip(resolver: &TokioResolver, host: &str) -> Result<Vec<IpAddr>, String> {
-    let found = with_timeout(async {
-        let found = resolver.lookup_ip(host).await;
-        found.map_err(|error| reason(&error))
-    });
-    Ok(found.await?.iter().collect())
-}
-
-async fn with_timeout<T>(lookup: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let late = |_| Err(format!("no answer within {TIMEOUT:?}"));
-    timeout(TIMEOUT, lookup).await.unwrap_or_else(late)
 }
 
 fn reason(error: &NetError) -> String {

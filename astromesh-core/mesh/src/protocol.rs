@@ -5,6 +5,7 @@
 //! and models choose nodes by different rules.
 
 use crate::advertised_url::Advertised;
+use crate::former_members::FormerMembers;
 use crate::local_node::LocalNode;
 use astromesh_core::clock;
 use astromesh_core::settings::FailureDetectorKind;
@@ -60,12 +61,15 @@ pub(crate) fn driver(
     config: Config,
     failure_detector: FailureDetectorKind,
     me: Identity,
+    former: &FormerMembers,
     transport: HttpTransport,
     clock: NodeClock,
 ) -> Result<(Driver<HttpTransport, NodeClock>, Handle), Invalid> {
     let election = Bully::new(config.stable_after);
     // The name and the key of the mesh decide which nodes join.
     let builder = Driver::builder(config, me)
+        .former_members(former.members())
+        .members_left_behind(former.left_behind())
         .merge_policy(AdmitAll)
         .election(election);
     let builder = match failure_detector {

@@ -17,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The most addresses used of one name. Each node chooses others, so that together they use all.
 const MAX_ADDRESSES: usize = 16;
@@ -29,6 +29,12 @@ const FOUND_KEPT: Duration = Duration::from_secs(60);
 /// A node that has joined resolves its seeds once in so many gossip rounds.
 const ROUNDS: u32 = 10;
 
+/// How long the start of a node waits for the names of its seeds.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Running lookups, each with the index of its seed.
+type Lookups = JoinSet<(usize, Result<Vec<Url>, String>)>;
+
 /// The seeds of a node with their current addresses.
 #[derive(Debug)]
 pub struct Seeds {
@@ -37,6 +43,8 @@ pub struct Seeds {
     resolved: ArcSwap<Vec<ResolvedSeed>>,
     /// Where members may be that had new addresses, and when they said so, the last one at the end.
     found: Mutex<Vec<(Url, Instant)>>,
+    /// The addresses of the members from before the start.
+    former: Vec<Url>,
 }
 
 /// One seed as configured, and its addresses.
@@ -49,27 +57,33 @@ struct ResolvedSeed {
 }
 
 impl Seeds {
-    /// Resolves the seeds for the first time.
-    pub(crate) async fn resolve(settings: &MeshSettings, node: NodeId) -> Self {
-        let name_servers = NameServers::new(&settings.name_servers);
-        let unresolved = |seed: &Seed| ResolvedSeed {
-            urls: match (seed, &name_servers) {
-                (Seed::Place(url), NameServers::System) => vec![url.clone()],
-                (Seed::Place(url), _) if is_address(url) => vec![url.clone()],
-                _ => Vec::new(),
-            },
-            seed: seed.clone(),
-            error: None,
-        };
-        let resolved = ArcSwap::from_pointee(settings.seeds.iter().map(unresolved).collect());
+    /// Resolves the seeds for the first time. Lookups that take long are left to [`watch`].
+    pub(crate) async fn resolve(settings: &MeshSettings, node: NodeId, former: Vec<Url>) -> Self {
+        let resolved = settings.configured_seeds().map(ResolvedSeed::new).collect();
         let seeds = Self {
             node,
-            name_servers,
-            resolved,
+            name_servers: NameServers::new(&settings.name_servers),
+            resolved: ArcSwap::from_pointee(resolved),
             found: Mutex::default(),
+            former,
         };
-        seeds.refresh().await;
+        let mut lookups = Lookups::new();
+        for (index, _) in seeds.names() {
+            seeds.begin_lookup(&mut lookups, index, Duration::ZERO);
+        }
+        let all = async { while seeds.end_lookup(&mut lookups).await.is_some() {} };
+        let _ = timeout(START_TIMEOUT, all).await;
         seeds
+    }
+
+    /// Returns the URLs of all seeds, and of the members from before the start.
+    pub(crate) fn with_former(&self) -> Vec<Url> {
+        [self.urls(), self.former.clone()].concat()
+    }
+
+    /// Returns whether the first lookup of a name is still running.
+    pub(crate) fn is_resolving(&self) -> bool {
+        self.resolved.load().iter().any(ResolvedSeed::is_resolving)
     }
 
     /// Returns the URLs of all seeds.
@@ -107,47 +121,79 @@ impl Seeds {
         self.resolved.load().iter().any(ResolvedSeed::is_name)
     }
 
-    /// Returns the state of each seed. `attempts` are the node's attempts to join through their addresses.
+    /// Returns the state of each seed and of each former member. `attempts` are the node's attempts to join through their addresses.
     pub fn status(&self, attempts: &[SeedView]) -> Vec<SeedStatus> {
-        let resolved = self.resolved.load();
-        resolved.iter().map(|one| one.status(attempts)).collect()
+        let (resolved, urls) = (self.resolved.load(), self.urls());
+        let former = attempts
+            .iter()
+            .filter(|attempt| !urls.contains(&attempt.url));
+        let former = former.map(|attempt| ResolvedSeed {
+            seed: Seed::Place(attempt.url.clone()),
+            urls: vec![attempt.url.clone()],
+            error: None,
+        });
+        let all = resolved.iter().cloned().chain(former);
+        all.map(|one| one.status(attempts)).collect()
     }
 
-    /// Resolves all names, and returns whether any address changed.
-    async fn refresh(&self) -> bool {
+    /// Returns the index of each seed that is a name, and whether it has never been resolved.
+    fn names(&self) -> Vec<(usize, bool)> {
+        let resolved = self.resolved.load();
+        let names = resolved.iter().enumerate().filter(|(_, one)| one.is_name());
+        names
+            .map(|(index, one)| (index, one.is_resolving()))
+            .collect()
+    }
+
+    /// Resolves the seed with this index after `pause`.
+    fn begin_lookup(&self, lookups: &mut Lookups, index: usize, pause: Duration) {
+        let seed = self.resolved.load()[index].seed.clone();
+        let (servers, node) = (self.name_servers.clone(), self.node.clone());
+        lookups.spawn(async move {
+            sleep(pause).await;
+            (index, lookup(&servers, &seed, &node).await)
+        });
+    }
+
+    /// Waits for the next of `lookups`. Returns the index of its seed, and whether the addresses have changed.
+    async fn end_lookup(&self, lookups: &mut Lookups) -> Option<(usize, bool)> {
+        let (index, answer) = lookups.join_next().await?.ok()?;
         let before = self.resolved.load_full();
-        let mut lookups = JoinSet::new();
-        for (index, one) in before.iter().enumerate().filter(|(_, one)| one.is_name()) {
-            let (servers, seed, node) = (
-                self.name_servers.clone(),
-                one.seed.clone(),
-                self.node.clone(),
-            );
-            lookups.spawn(async move { (index, lookup(&servers, &seed, &node).await) });
-        }
         let mut now = Vec::clone(&before);
-        while let Some(answered) = lookups.join_next().await {
-            if let Ok((index, answer)) = answered {
-                now[index].update(answer);
-            }
-        }
-        let differ = |(was, is): (&ResolvedSeed, &ResolvedSeed)| was.urls != is.urls;
-        let has_changed = before.iter().zip(&now).any(differ);
+        now[index].update(answer, &self.name_servers);
+        let has_changed = now[index].urls != before[index].urls;
         self.resolved.store(Arc::new(now));
-        has_changed
+        Some((index, has_changed))
     }
 }
 
 impl ResolvedSeed {
+    fn new(seed: &Seed) -> Self {
+        Self {
+            urls: match seed {
+                Seed::Place(url) if is_address(url) => vec![url.clone()],
+                _ => Vec::new(),
+            },
+            seed: seed.clone(),
+            error: None,
+        }
+    }
+
+    fn is_resolving(&self) -> bool {
+        self.urls.is_empty() && self.error.is_none()
+    }
+
     fn is_name(&self) -> bool {
         !matches!(&self.seed, Seed::Place(url) if is_address(url))
     }
 
-    fn update(&mut self, answer: Result<Vec<Url>, String>) {
+    fn update(&mut self, answer: Result<Vec<Url>, String>, servers: &NameServers) {
         let seed = &self.seed;
         match answer {
             Ok(urls) => {
-                if urls != self.urls {
+                let is_as_configured =
+                    matches!((seed, &urls[..]), (Seed::Place(seed), [url]) if seed == url);
+                if urls != self.urls && !is_as_configured {
                     let listed: Vec<&str> = urls.iter().map(Url::as_str).collect();
                     log::info!("seed {seed} resolves to {}", listed.join(", "));
                 }
@@ -158,6 +204,11 @@ impl ResolvedSeed {
                     log::warn!("cannot resolve seed {seed}: {why}; trying again");
                 }
                 self.error = Some(why);
+                // The transport resolves the name for each connection, and may succeed sooner.
+                if let (Seed::Place(url), NameServers::System, []) = (seed, servers, &self.urls[..])
+                {
+                    self.urls = vec![url.clone()];
+                }
             }
         }
     }
@@ -208,20 +259,30 @@ pub(crate) async fn watch(
     transport: HttpTransport,
     node: Handle,
 ) {
-    while seeds.may_change() {
-        // Two attempts to join are at least half a round apart.
-        let has_joined = node.view().joined;
-        sleep(if has_joined {
+    // Two attempts to join are at least half a round apart.
+    let pause = || {
+        if node.view().joined {
             round * ROUNDS
         } else {
             round / 2
-        })
-        .await;
-        if seeds.refresh().await {
-            let urls = seeds.urls();
-            transport.set_seeds(urls.iter().cloned());
-            node.tell(Command::Seeds(urls));
         }
+    };
+    // Each name has its own rhythm, so that a slow one does not delay the others.
+    let mut lookups = Lookups::new();
+    for (index, is_resolving) in seeds.names() {
+        let pause = if is_resolving {
+            Duration::ZERO
+        } else {
+            pause()
+        };
+        seeds.begin_lookup(&mut lookups, index, pause);
+    }
+    while let Some((index, has_changed)) = seeds.end_lookup(&mut lookups).await {
+        if has_changed {
+            transport.set_seeds(seeds.with_former());
+            node.tell(Command::Seeds(seeds.urls()));
+        }
+        seeds.begin_lookup(&mut lookups, index, pause());
     }
 }
 
@@ -299,6 +360,7 @@ mod tests {
             name_servers: NameServers::System,
             resolved: ArcSwap::default(),
             found: Mutex::default(),
+            former: Vec::new(),
         };
         let url = |n: usize| Url::new(&format!("http://192.168.178.{n}:8000")).expect("a URL");
         for n in 1..=100 {

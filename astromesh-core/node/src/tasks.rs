@@ -42,9 +42,7 @@ pub(crate) fn start(app: &Arc<App>, agents_folder: Option<Folder>) -> JoinSet<()
     tasks.spawn(Arc::clone(&app.router).follow_servers(app.has(Service::Api)));
     tasks.spawn(Arc::clone(&app.router).report_load());
     if let (Some(mesh), Some(settings)) = (&app.mesh, &app.settings.mesh) {
-        if let Some(path) = settings.seeds_file.clone() {
-            tasks.spawn(Arc::clone(mesh).keep_seeds(path));
-        }
+        tasks.spawn(Arc::clone(mesh).keep_former_members());
         let tls = app.router.node.tls.clone();
         if let Some(tls) = tls.filter(|_| settings.find_members) {
             tasks.spawn(Arc::clone(mesh).find_members(tls));

@@ -8,7 +8,7 @@ use hyper::Uri;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
-use maia::tokio::{Connector as NodeConnector, Tls};
+use maia::tokio::{Connector as NodeConnector, Tls, dns};
 use maia::{Host, Url, may_be_called};
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
@@ -183,7 +183,15 @@ struct LookupError(io::Error);
 
 impl PermittedResolver {
     async fn resolve(self, name: Name) -> Result<vec::IntoIter<SocketAddr>, BoxError> {
-        let found = lookup_host((name.as_str(), 0)).await.map_err(LookupError)?;
+        let found: io::Result<Vec<SocketAddr>> = match self.0 {
+            // A member that the protocol reaches must also get requests, however slow the name servers are.
+            Reach::Peers { .. } => {
+                let found = dns::resolve(name.as_str()).await;
+                found.map(|ips| ips.into_iter().map(|ip| (ip, 0).into()).collect())
+            }
+            _ => lookup_host((name.as_str(), 0)).await.map(Iterator::collect),
+        };
+        let found = found.map_err(LookupError)?.into_iter();
         let (permitted, forbidden): (Vec<_>, Vec<_>) =
             found.partition(|at| self.0.permits_address(at.ip()) || self.0.is_own_name(&name));
         match forbidden.first() {

@@ -94,7 +94,7 @@ limits! {
 
     /// Time that a tombstone is kept.
     remember_for: Duration = Config::default().limits.remember_for;
-    /// Time for one exchange with another member.
+    /// Time for one exchange with another member. Raise it if a round trip between nodes can take longer than 0.8 s.
     exchange_timeout: Duration = Config::default().exchange_timeout;
     /// Time until a model server begins its response; then 504. Shorter than `node_first_byte_timeout`, which other nodes apply.
     inference_first_byte_timeout: Duration = 600 * SECOND;

@@ -6,6 +6,7 @@ use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
 
@@ -19,10 +20,15 @@ pub(crate) struct Dns {
 
 impl Dns {
     pub(crate) async fn start() -> Self {
+        Self::with_delay(Duration::ZERO).await
+    }
+
+    /// A server that takes so long for each answer.
+    pub(crate) async fn with_delay(delay: Duration) -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         let zone = Arc::new(Mutex::new(Zone::new()));
-        let serving = tokio::spawn(serve(socket, Arc::clone(&zone)));
+        let serving = tokio::spawn(serve(Arc::new(socket), Arc::clone(&zone), delay));
         Self {
             address,
             zone,
@@ -64,14 +70,18 @@ impl Drop for Dns {
     }
 }
 
-async fn serve(socket: UdpSocket, zone: Arc<Mutex<Zone>>) {
+async fn serve(socket: Arc<UdpSocket>, zone: Arc<Mutex<Zone>>, delay: Duration) {
     let mut buffer = [0; 4_096];
     while let Ok((read, from)) = socket.recv_from(&mut buffer).await {
         let Ok(question) = Message::from_vec(&buffer[..read]) else {
             continue;
         };
         let answer = answer(&question, &zone.lock().unwrap());
-        drop(socket.send_to(&answer.to_vec().unwrap(), from).await);
+        let socket = Arc::clone(&socket);
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            drop(socket.send_to(&answer.to_vec().unwrap(), from).await);
+        });
     }
 }
 

@@ -56,12 +56,16 @@ pub(crate) async fn set_log_level(call: Call<'_>) -> HandlerResult {
 }
 
 /// `POST /v1/mesh/forget`: removes a dead member from the member list of this node, before `forget_after` has passed. Every node
-/// has a list of its own.
+/// has a list of its own, but none calls the address again. That also holds for a node that left or died within the last day.
 pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
     let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
     let ForgetRequest { node_id } = call.read_from_administrator().await?;
     let id = &NodeId::new(&node_id).map_err(wrong)?;
     let Some(member) = find(mesh, id) else {
+        if let Some(name) = mesh.forget_departed(id) {
+            log::info!(target: LOG, "{name} ({id}) was forgotten on request");
+            return Ok(json(StatusCode::OK, &Forgotten { node_id, name }));
+        }
         let detail = format!("node_id: there is no member {id} here");
         return Err(error_response(StatusCode::NOT_FOUND, detail));
     };

@@ -23,24 +23,26 @@ pub(crate) const QUIET: Duration = Duration::from_millis(250);
 /// off or stopped.
 pub(crate) async fn leave(app: &Arc<App>, limit: Duration) -> Option<()> {
     let app = Arc::clone(app);
-    let leaving = tokio::spawn(async move { drain_and_leave(&app, limit).await });
+    let leaving =
+        tokio::spawn(async move { drain_and_leave(&app, limit, Departure::Shutdown).await });
     leaving.await.unwrap_or(None)
 }
 
-/// As [`leave`], on the request of an operator: the node also forgets the addresses of the members. A node that only stops keeps them.
+/// As [`leave`], on the request of an operator: the node and the members no longer call each other. After a shutdown, they do.
 pub(crate) async fn leave_for_good(app: &Arc<App>) -> Option<()> {
     let app = Arc::clone(app);
-    let leaving = tokio::spawn(async move {
-        drain_and_leave(&app, DRAIN_TIMEOUT).await?;
-        if let Some(path) = &app.settings.mesh.as_ref()?.seeds_file {
-            app.mesh.as_ref()?.forget_seeds(path);
-        }
-        Some(())
-    });
+    let leaving =
+        tokio::spawn(async move { drain_and_leave(&app, DRAIN_TIMEOUT, Departure::ForGood).await });
     leaving.await.unwrap_or(None)
 }
 
-async fn drain_and_leave(app: &App, limit: Duration) -> Option<()> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Departure {
+    Shutdown,
+    ForGood,
+}
+
+async fn drain_and_leave(app: &App, limit: Duration, departure: Departure) -> Option<()> {
     let (mesh, lifecycle) = (app.mesh.as_ref()?, &app.router.lifecycle);
     let _guard = app.membership_change.lock().await;
     if lifecycle.phase() != Phase::Left {
@@ -54,11 +56,17 @@ async fn drain_and_leave(app: &App, limit: Duration) -> Option<()> {
         close_connections(app, limit.saturating_sub(start.elapsed())).await;
         app.agents.hand_over_sessions().await;
     }
+    if departure == Departure::ForGood {
+        mesh.node.tell(Command::Decommission);
+    }
     mesh.node.leave().await;
     if mesh.node.has_ended() {
         return None;
     }
     lifecycle.enter(Phase::Left);
+    if departure == Departure::ForGood {
+        mesh.leave_members_behind().await;
+    }
     Some(())
 }
 
@@ -123,7 +131,9 @@ pub(crate) async fn rejoin(
     let response = asked.await?;
     if response.status().is_success() && app.router.lifecycle.phase() == Phase::Left {
         app.router.lifecycle.enter(Phase::Running);
-        app.mesh.as_ref()?.undrain();
+        let mesh = app.mesh.as_ref()?;
+        mesh.undrain();
+        mesh.return_to_members();
     }
     Some(response)
 }

@@ -1,9 +1,21 @@
 //! The command `mesh join`: brings a node that left back into the mesh.
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
-use crate::output::{CommandOutput, CommandResult};
+use crate::output::{CommandOutput, CommandResult, Exit};
 use argh::{ArgsInfo, FromArgs};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
+use astromesh_client::status::mesh_of;
+use astromesh_core::api::{MeshStatus, SeedStatus};
 use astromesh_core::mesh_summary::count;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long the command waits for another node, and how often it asks.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const ADVICE: &str = "To join a member at another address, start the node with astromeshd --seed ADDRESS, or with a new code: astromeshd --join CODE";
 
 /// Brings the node back into the mesh after `mesh leave`.
 #[derive(Debug, ArgsInfo, FromArgs)]
@@ -11,6 +23,7 @@ use astromesh_core::mesh_summary::count;
     subcommand,
     name = "join",
     help_triggers("-h", "--help"),
+    note = "The node calls its seeds and the members that it had, also after a restart. If it stays alone, the exit code is 1.",
     note = "A new machine joins with `astromeshd --join` or `astromeshd --seed` instead.",
     note = r#"With --json, the command prints `{{"joined":true,"nodes":4,"url":"…"}}`."#
 )]
@@ -18,15 +31,55 @@ pub(crate) struct Options {}
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
-    let nodes = daemon.join().await?;
-    let url = daemon.url();
-    Ok(CommandOutput::done(match context.json {
-        true => {
-            serde_json::json!({ "url": url.as_str(), "joined": true, "nodes": nodes }).to_string()
-        }
-        false => format!(
+    let had_left = mesh_of(&daemon.status().await?, daemon)?.left;
+    daemon.join().await?;
+    let mesh = settled(daemon).await?;
+    let (url, nodes) = (daemon.url(), living(&mesh));
+    let has_seeds = mesh.seeds.iter().any(|seed| seed.status != "itself");
+    let problem = match (nodes > 1, has_seeds) {
+        (false, true) => Some("no other node answers; the node keeps trying"),
+        (false, false) if !had_left => Some("it knows no other node"),
+        _ => None,
+    };
+    let output = match problem {
+        _ if context.json => CommandOutput::done(
+            serde_json::json!({ "url": url.as_str(), "joined": problem.is_none(), "nodes": nodes })
+                .to_string(),
+        ),
+        Some(_) => CommandOutput::silent(),
+        None => CommandOutput::done(format!(
             "{url} is in the mesh and sees {}",
             count(nodes as u64, "node")
+        )),
+    };
+    Ok(match problem {
+        Some(problem) => output.but(
+            Exit::Refused,
+            &format!("{url} is alone: {problem}. {ADVICE}"),
         ),
-    }))
+        None => output,
+    })
+}
+
+/// Waits until the node sees another one, or has tried all addresses that it knows.
+async fn settled(daemon: &DaemonClient) -> Result<MeshStatus, ClientError> {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    loop {
+        let seen = daemon.status().await?;
+        let mesh = mesh_of(&seen, daemon)?;
+        let has_failed = |seed: &SeedStatus| matches!(&*seed.status, "failing" | "itself");
+        let has_ended = mesh.joined || mesh.seeds.iter().all(has_failed);
+        if living(mesh) > 1 || has_ended || Instant::now() >= deadline {
+            return Ok(mesh.clone());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The members that are alive or suspect, the node itself included.
+fn living(mesh: &MeshStatus) -> usize {
+    let members = mesh.members.iter();
+    members
+        .filter(|member| member.here || matches!(&*member.status, "alive" | "suspect"))
+        .count()
 }

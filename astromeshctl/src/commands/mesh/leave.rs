@@ -19,6 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
     name = "leave",
     help_triggers("-h", "--help"),
     note = "The process keeps running, and `mesh join` brings the node back.",
+    note = "The members no longer call its address, so the machine can then join another mesh. For a restart, just stop the node.",
     note = "The default of --timeout is 30 s.",
     note = r#"With --json, the command prints `{{"left":true,"url":"…"}}`."#
 )]

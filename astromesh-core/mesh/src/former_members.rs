@@ -1,0 +1,332 @@
+//! Remembers the members across a restart. At the next start, one member at its old address is enough to find the mesh again.
+//!
+//! A member that is only off stays in the list, and one that has left for good or was forgotten does not. The list is in the folder of the
+//! node. If the operator has set a `seeds_file`, the addresses are also in that file, and it decides at the next start.
+
+use crate::{LOG, Membership, OwnFolder};
+use astromesh_core::settings::{MeshSettings, Settings};
+use astromesh_core::text_file;
+use log::Level;
+use maia::view::{Member, Status, View};
+use maia::{FormerMember, Name, NodeId, Url};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+/// The shortest time between two updates of the files. It is short, because the node may be killed right after a member has joined.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// The pause after a write that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The most addresses in a list.
+const MAX_ADDRESSES: usize = 64;
+
+/// The members that this node knows or has known, and the files that keep them.
+#[derive(Debug)]
+pub(crate) struct FormerMembers {
+    stored: Mutex<Stored>,
+    /// How long a member that is off stays in the list. `None`: until the list is full.
+    retention: Option<Duration>,
+    /// The protocol changes `stored`, and must not wait for a disk. So the files have a lock of their own.
+    files: Mutex<Files>,
+}
+
+/// The content of the file in the folder of the node.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Stored {
+    /// The settings with which the list was made. With another port, this is another node of the same machine. With another name of the
+    /// mesh or other seeds, the operator has moved it.
+    port: u16,
+    mesh: String,
+    seeds: Vec<String>,
+    /// The latest first.
+    members: Vec<Entry>,
+    /// The members at the time of `mesh leave`.
+    left_behind: Vec<Entry>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Entry {
+    url: String,
+    /// Both are empty for an address from the `seeds_file`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    node_id: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    name: String,
+    /// When it was last a member, or when this node started.
+    #[serde(skip, default = "Instant::now")]
+    seen: Instant,
+}
+
+#[derive(Debug)]
+struct Files {
+    own: Option<File>,
+    seeds: Option<File>,
+}
+
+#[derive(Debug)]
+struct File {
+    path: PathBuf,
+    /// The text that needs no write, if there is one.
+    written: Option<String>,
+    is_failing: bool,
+}
+
+impl FormerMembers {
+    /// Reads the members from before the start. A file that cannot be read counts as empty.
+    pub(crate) fn load(settings: &Settings, mesh: &MeshSettings) -> Self {
+        let path = OwnFolder::former_members_file(settings);
+        let text = path.as_deref().and_then(|path| text_file::read(path).ok());
+        let last: Option<Stored> = text.and_then(|text| serde_json::from_str(&text).ok());
+        let last = last.filter(|last| last.port == settings.api.port);
+        let last = last.unwrap_or_default();
+        let mut stored = Stored {
+            port: settings.api.port,
+            mesh: mesh.config.mesh.to_string(),
+            seeds: mesh.configured_seeds().map(ToString::to_string).collect(),
+            members: mesh.stored_seeds.iter().map(Entry::at).collect(),
+            left_behind: last.left_behind,
+        };
+        if mesh.seeds_file.is_none() && (&last.mesh, &last.seeds) == (&stored.mesh, &stored.seeds) {
+            stored.members = last.members;
+        }
+        stored.members.truncate(MAX_ADDRESSES);
+        let files = Files {
+            own: path.map(|path| File::new(path, stored.json())),
+            seeds: (mesh.seeds_file.clone()).map(|path| File::new(path, stored.addresses())),
+        };
+        Self {
+            stored: Mutex::new(stored),
+            retention: (mesh.seeds_file.is_none()).then_some(mesh.config.limits.remember_for),
+            files: Mutex::new(files),
+        }
+    }
+
+    /// The members to call.
+    pub(crate) fn members(&self) -> Vec<FormerMember> {
+        let stored = self.stored.lock();
+        stored.members.iter().filter_map(Entry::member).collect()
+    }
+
+    /// Their addresses.
+    pub(crate) fn urls(&self) -> Vec<Url> {
+        let stored = self.stored.lock();
+        let entries = stored.members.iter();
+        entries.filter_map(|it| Url::new(&it.url).ok()).collect()
+    }
+
+    /// The members of the mesh that this node has left for good.
+    pub(crate) fn left_behind(&self) -> Vec<FormerMember> {
+        let stored = self.stored.lock();
+        let entries = stored.left_behind.iter();
+        entries.filter_map(Entry::member).collect()
+    }
+
+    /// Removes an address that no longer belongs to the mesh.
+    pub(crate) fn forget(&self, url: &Url) {
+        let mut stored = self.stored.lock();
+        stored.members.retain(|entry| entry.url != url.as_str());
+    }
+
+    /// Writes the files that are out of date. False if that has failed.
+    async fn write(self: &Arc<Self>) -> bool {
+        let this = Arc::clone(self);
+        let write = move || {
+            let mut files = this.files.lock();
+            let (json, addresses) = this.texts();
+            // A node works without a folder, and says so elsewhere.
+            let own = (files.own.as_mut()).is_none_or(|file| file.write(json, Level::Debug));
+            let seeds =
+                (files.seeds.as_mut()).is_none_or(|file| file.write(addresses, Level::Warn));
+            own && seeds
+        };
+        self.is_written() || spawn_blocking(write).await.unwrap_or(false)
+    }
+
+    fn is_written(&self) -> bool {
+        let (json, addresses) = self.texts();
+        let has =
+            |file: &Option<File>, text| file.as_ref().is_none_or(|it| it.written == Some(text));
+        let files = self.files.try_lock();
+        files.is_some_and(|files| has(&files.own, json) && has(&files.seeds, addresses))
+    }
+
+    fn texts(&self) -> (String, String) {
+        let stored = self.stored.lock();
+        (stored.json(), stored.addresses())
+    }
+}
+
+impl Stored {
+    /// Adds the members of `view`. A node that sees no other keeps the last ones, however old they are.
+    fn update(&mut self, view: &View, retention: Option<Duration>) {
+        let is_present = |member: &&Member| {
+            let is_alive = matches!(member.status, Status::Alive | Status::Suspect);
+            !member.is_local && member.confirmed && is_alive
+        };
+        // After `mesh join`, the node calls the members that it had left behind.
+        let is_called =
+            |entry: &Entry| view.seeds.iter().any(|seed| seed.url.as_str() == entry.url);
+        let (called, others) = std::mem::take(&mut self.left_behind)
+            .into_iter()
+            .partition(is_called);
+        self.left_behind = others;
+        self.add_absent(called);
+        let (now, mut has_others) = (Instant::now(), false);
+        // A cable may be gone at the next start, or be all that is left.
+        let members = view.members.iter().filter(is_present);
+        let places = members.flat_map(|it| [(it, it.url()), (it, it.advertised_url())]);
+        for (member, url) in places.take(MAX_ADDRESSES) {
+            let entry = Entry {
+                url: url.to_string(),
+                node_id: member.id().to_string(),
+                name: member.name().to_string(),
+                seen: now,
+            };
+            self.left_behind.retain(|other| other.url != entry.url);
+            match self.members.iter_mut().find(|other| other.url == entry.url) {
+                Some(known) => *known = entry,
+                None => self.members.insert(0, entry),
+            }
+            has_others = true;
+        }
+        if let Some(retention) = retention.filter(|_| has_others) {
+            self.members.retain(|entry| now - entry.seen <= retention);
+        }
+        if self.members.len() > MAX_ADDRESSES {
+            self.members.sort_by_key(|entry| now - entry.seen);
+            self.members.truncate(MAX_ADDRESSES);
+        }
+    }
+
+    fn add_absent(&mut self, entries: Vec<Entry>) {
+        for entry in entries {
+            if !self.members.iter().any(|other| other.url == entry.url) {
+                self.members.push(entry);
+            }
+        }
+    }
+
+    fn json(&self) -> String {
+        serde_json::to_string(self).expect("texts and numbers always make JSON")
+    }
+
+    /// The content of the `seeds_file`.
+    fn addresses(&self) -> String {
+        let urls: Vec<&str> = self.members.iter().map(|entry| &*entry.url).collect();
+        urls.join("\n")
+    }
+}
+
+impl Entry {
+    fn at(url: &Url) -> Self {
+        Self {
+            url: url.to_string(),
+            node_id: String::new(),
+            name: String::new(),
+            seen: Instant::now(),
+        }
+    }
+
+    fn member(&self) -> Option<FormerMember> {
+        let url = Url::new(&self.url).ok()?;
+        Some(match (NodeId::new(&self.node_id), Name::new(&self.name)) {
+            (Ok(id), Ok(name)) => FormerMember::new(id, name, url),
+            _ => FormerMember::at(url),
+        })
+    }
+}
+
+impl File {
+    fn new(path: PathBuf, written: String) -> Self {
+        Self {
+            path,
+            written: Some(written),
+            is_failing: false,
+        }
+    }
+
+    /// Writes `text` unless the file has it. The first of several failures is logged with `level`.
+    fn write(&mut self, text: String, level: Level) -> bool {
+        if self.written.as_ref() == Some(&text) {
+            return true;
+        }
+        let result = text_file::replace(&self.path, &text);
+        match &result {
+            Ok(()) => self.written = Some(text),
+            Err(_) if self.is_failing => {}
+            Err(error) => {
+                let path = self.path.display();
+                let advice = if text.is_empty() {
+                    "delete the file before this node joins another mesh"
+                } else {
+                    "trying again"
+                };
+                log::log!(target: LOG, level, "cannot keep the addresses of the members in {path}: {error}; {advice}");
+            }
+        }
+        self.is_failing = result.is_err();
+        result.is_ok()
+    }
+}
+
+impl Membership {
+    /// Keeps the members in the folder of this node, and in its `seeds_file`. Runs until it is dropped.
+    pub async fn keep_former_members(self: Arc<Self>) {
+        let mut updates = self.updates();
+        loop {
+            self.update_former_members();
+            if !self.former.write().await {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+            sleep(INTERVAL).await;
+            if updates.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn update_former_members(&self) {
+        // Before the view is read, so that an older view cannot bring back an address that was just removed.
+        let mut stored = self.former.stored.lock();
+        let view = self.view();
+        if !view.left {
+            stored.update(&view, self.former.retention);
+        }
+    }
+
+    /// Sets the members aside, after this node has left the mesh for good. With the addresses of the old mesh and the seeds of a new one,
+    /// its next start would merge the two.
+    pub async fn leave_members_behind(&self) {
+        {
+            let mut stored = self.former.stored.lock();
+            let view = self.view();
+            if stored.members.is_empty() && stored.left_behind.is_empty() {
+                // A member may have joined in the last moment.
+                stored.update(&view, None);
+            }
+            if !stored.members.is_empty() {
+                stored.left_behind = std::mem::take(&mut stored.members);
+            }
+        }
+        if let Some(file) = &mut self.former.files.lock().seeds {
+            // It may have addresses that were never in the list, because they are configured seeds too.
+            file.written = None;
+        }
+        self.former.write().await;
+    }
+
+    /// Undoes [`Membership::leave_members_behind`], after this node has rejoined.
+    pub fn return_to_members(&self) {
+        let mut stored = self.former.stored.lock();
+        let members = std::mem::take(&mut stored.left_behind);
+        stored.add_absent(members);
+    }
+}
