@@ -105,38 +105,17 @@ async fn an_incomplete_body_times_out() {
 #[tokio::test(start_paused = true)]
 async fn an_idle_connection_is_closed_and_a_used_one_is_not() {
     let daemon = start_with_short_timeouts().await;
-    let deadline = Instant::now() + support::PATIENCE;
-    let mut stream = loop {
-        if let Some(stream) = connection_after_ten_requests(&daemon).await {
-            break stream;
-        }
-        assert!(Instant::now() < deadline, "no ten requests in a row");
-    };
-    assert_eq!(read_until_closed(&mut stream).await, "");
-}
-
-/// Uses one connection for twice the idle timeout. `None` if the machine was so busy that a pause reached this timeout.
-async fn connection_after_ten_requests(daemon: &Daemon) -> Option<TcpStream> {
-    let mut last_use = Instant::now();
     let mut stream = lab::connect(daemon.address()).await;
     let mut buffer = [0; 4_096];
+    // The connection is used for twice the idle timeout.
     for _ in 0..10 {
-        let sent = Instant::now();
-        // If the connection is closed, the read shows it.
-        drop(
-            stream
-                .write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n")
-                .await,
-        );
-        let read = stream.read(&mut buffer).await.unwrap_or(0);
-        if !buffer[..read].starts_with(b"HTTP/1.1 200") {
-            assert!(last_use.elapsed() >= SHORT_TIMEOUT, "closed while in use");
-            return None;
-        }
-        last_use = sent;
+        let request = b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n";
+        stream.write_all(request).await.unwrap();
+        let read = stream.read(&mut buffer).await.unwrap();
+        assert!(buffer[..read].starts_with(b"HTTP/1.1 200"), "closed in use");
         tokio::time::sleep(SHORT_TIMEOUT / 5).await;
     }
-    Some(stream)
+    assert_eq!(read_until_closed(&mut stream).await, "");
 }
 
 #[tokio::test(start_paused = true)]

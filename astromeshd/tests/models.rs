@@ -4,8 +4,7 @@ use crate::mock::{KEY, Mock, Step, answer, answer_with, openai, settings};
 use crate::support;
 use crate::support::model_servers::ModelServer;
 use crate::support::{
-    PATIENCE, QUICK, STEADY, eventually, get, kill_and_wait, post, post_with, settle,
-    wait_for_members,
+    QUICK, STEADY, eventually, get, kill_and_wait, post, post_with, settle, wait_for_members,
 };
 use astromesh_core::api::{self, ServerList};
 use astromesh_core::http::Answer;
@@ -16,7 +15,6 @@ use lab::ok_if;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::Instant;
 
 const CHAT: &str = "/v1/chat/completions";
 
@@ -619,12 +617,11 @@ async fn a_slow_large_model_does_not_affect_routing_to_a_small_model() {
             ask("large", number).await;
         }
     }
-    let (before, deadline) = (small[0].requests().len(), Instant::now() + PATIENCE);
-    for number in 150.. {
+    let (before, mut number) = (small[0].requests().len(), 149);
+    eventually("the node gets requests", async || {
+        number += 1;
         ask("small", number).await;
-        if small[0].requests().len() > before + 5 {
-            break;
-        }
-        assert!(Instant::now() < deadline, "the node gets no requests");
-    }
+        small[0].requests().len() > before + 5
+    })
+    .await;
 }

@@ -12,7 +12,6 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
 /// A service with the package's configuration, as systemd starts it. It ends when it is dropped.
 struct ServiceProcess(Child);
@@ -56,15 +55,11 @@ async fn a_service_that_gets_a_mesh_has_it_after_its_next_start() {
     let url = Url::new(&format!("http://127.0.0.1:{port}")).unwrap();
     let service = ServiceProcess::start(folder.path(), port);
     let client = Client::new(PATIENCE);
-    let deadline = Instant::now() + PATIENCE;
     let request = BeginRequest::default();
-    let answer: BeginAnswer = loop {
-        match client.post(&url, "/v1/mesh/begin", &request).await {
-            Ok(answer) => break answer,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+    let answer: BeginAnswer = eventually("the node answers", async || {
+        client.post(&url, "/v1/mesh/begin", &request).await
+    })
+    .await;
     let keys: Keys = answer.key.parse().unwrap();
     wait_for_mesh(&url, &keys).await;
 

@@ -7,12 +7,13 @@ mod jobs;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode, client};
+use lab::eventually;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -37,9 +38,7 @@ impl Instance {
 
     /// Starts an example with the arguments after its address.
     async fn start_program(name: &str, args: &[String], key: Option<&str>) -> Self {
-        let free = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = free.local_addr().expect("it has one");
-        drop(free);
+        let address = lab::free_address();
         let process = Command::new(program(name))
             .arg(address.to_string())
             .args(args)
@@ -48,12 +47,10 @@ impl Instance {
             .kill_on_drop(true)
             .spawn();
         let process = process.expect("`cargo build --examples` has built it");
-        let listening = async {
-            while TcpStream::connect(address).await.is_err() {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        timeout(TIMEOUT, listening).await.expect("it listens");
+        eventually("it listens", async || {
+            TcpStream::connect(address).await.is_ok()
+        })
+        .await;
         Self { address, process }
     }
 
