@@ -1,5 +1,6 @@
 //! Replaceable failure detectors: how soon they detect a crash, and the limits that the node sets them.
 
+use crate::search_size;
 use maia::failure_detector::{FailureDetector, FastFail, Observation, Timeouts};
 use maia::proto::NodeBuilder;
 use maia::sim::Sim;
@@ -74,10 +75,10 @@ fn a_crashed_process_is_dead_after_seven_to_nine_seconds() {
 }
 
 #[test]
-fn quick_timeouts_raise_no_false_alarm_in_an_hour_at_twenty_percent_loss() {
+fn quick_timeouts_raise_no_false_alarm_at_twenty_percent_loss() {
     let mut mesh = start(1, 16, Config::default().quick(), fast_fail);
     mesh.network().loss = 0.2;
-    mesh.run_for(secs(3_600));
+    mesh.run_for(secs(search_size(300, 3_600)));
     let events = mesh.events().iter();
     let alarms = events.filter(|it| matches!(it.event, Event::Suspected(_) | Event::Dead(_)));
     assert_eq!(

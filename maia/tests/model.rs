@@ -3,12 +3,16 @@
 //! A schedule is a normal run with a few [`Action`]s at chosen steps. The search runs all schedules up to a limit on steps
 //! and actions. If two schedules reach the same state, it continues only one of them. Nodes cannot be cloned, so each
 //! schedule runs from the start. After its last step, all faults end and the mesh must converge.
+//!
+//! Without the variable `EXHAUSTIVE`, it runs all schedules with one action, and a seeded sample of the longer ones.
 #![allow(
     clippy::print_stderr,
     reason = "the size of each search is shown with --nocapture"
 )]
 
+use crate::search_size;
 use crate::three::{Action, World};
+use maia::Rng;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How many actions of each kind a schedule may contain.
@@ -50,6 +54,8 @@ struct Search {
     /// The number of steps at which an action may occur.
     steps: usize,
     budget: Budget,
+    /// Of the schedules with more than one action, one in so many is run.
+    one_in: usize,
     seed: u64,
 }
 
@@ -95,7 +101,11 @@ impl Visited {
 fn explore(search: Search) -> Coverage {
     let (mut coverage, mut visited) = (Coverage::default(), Visited::default());
     let mut queue = VecDeque::from([(Vec::new(), search.budget)]);
+    let mut rng = Rng::from_seed(search.seed);
     while let Some(schedule) = queue.pop_front() {
+        if schedule.0.len() > 1 && rng.below(search.one_in) > 0 {
+            continue;
+        }
         let guard = PrintOnPanic(&search, &schedule);
         coverage.schedules += 1;
         coverage.inputs += run(search, &schedule, &mut visited, &mut queue);
@@ -149,6 +159,7 @@ const fn budget(faults: u8, leaves: u8, restarts: u8) -> Budget {
 
 /// Searches from a converged mesh and from the start of the nodes. Restarted nodes get a new id or keep their old one.
 fn explore_all(steps: usize, budget: Budget) {
+    let (one_in, at_least) = search_size((12, 100), (1, 1_000));
     for (converged, same_id) in [(true, false), (true, true), (false, false)] {
         if same_id && budget.restarts == 0 {
             continue;
@@ -158,9 +169,10 @@ fn explore_all(steps: usize, budget: Budget) {
             same_id,
             steps,
             budget,
+            one_in,
             seed: 1,
         });
-        assert!(coverage.schedules > 1_000, "{coverage:?}");
+        assert!(coverage.schedules > at_least, "{coverage:?}");
     }
 }
 
@@ -186,7 +198,7 @@ fn the_mesh_converges_after_two_network_faults() {
 
 /// Runs 1.5 million schedules.
 #[test]
-#[ignore = "takes five minutes in release: cargo test --release -p astromesh-maia --test maia model -- --ignored --nocapture"]
+#[ignore = "takes five minutes in release: EXHAUSTIVE=1 cargo test --release -p astromesh-maia --test maia model -- --ignored --nocapture"]
 fn the_mesh_converges_after_one_leave_two_restarts_and_one_network_fault() {
     explore_all(8, budget(1, 1, 2));
     explore_all(20, budget(1, 1, 0));

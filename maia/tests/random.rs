@@ -1,11 +1,12 @@
 //! Random runs with all kinds of faults. A failure prints the seed that reproduces it.
 
+use crate::search_size;
 use maia::sim::chaos;
 
 #[test]
 fn the_mesh_converges_after_random_faults() {
     let (seeds, events) = if cfg!(debug_assertions) {
-        (12, 10_000)
+        search_size((4, 10_000), (12, 10_000))
     } else {
         (40, 50_000)
     };
@@ -30,7 +31,7 @@ fn regression_seeds_violate_no_invariant() {
 #[test]
 fn a_program_without_the_key_cannot_change_a_member_list() {
     let (seeds, events) = if cfg!(debug_assertions) {
-        (6, 20_000)
+        search_size((2, 20_000), (6, 20_000))
     } else {
         (20, 100_000)
     };

@@ -1,5 +1,6 @@
 //! Encoding and decoding of recorded bodies of 0.40 nodes, and of invalid bodies.
 
+use crate::search_size;
 use maia::message::{MeshRequest, Reply, RequestError};
 use maia::view::Status;
 use maia::wire::Endpoint;
@@ -80,7 +81,7 @@ fn fields_are_written_in_the_same_order_as_by_older_nodes() {
 
 #[test]
 fn versions_keep_their_exact_bits() {
-    for millis in (0..20_000_u64).map(|n| 1_795_311_905_000 + n * 7_919) {
+    for millis in (0..search_size(2_000_u64, 20_000)).map(|n| 1_795_311_905_000 + n * 7_919) {
         let seconds = millis as f64 / 1_000.0;
         let mut body = sample("heartbeat", "request");
         body["joined_at"] = json!(seconds);

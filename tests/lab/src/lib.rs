@@ -41,3 +41,11 @@ impl fmt::Display for NotRun {
 pub fn wall() -> f64 {
     clock::unix_time().as_secs_f64()
 }
+
+/// The size of a search: `quick`, or `exhaustive` if the variable `EXHAUSTIVE` is set, as by `.ci/run simulation`.
+pub fn search_size<T>(quick: T, exhaustive: T) -> T {
+    match std::env::var_os("EXHAUSTIVE") {
+        Some(_) => exhaustive,
+        None => quick,
+    }
+}

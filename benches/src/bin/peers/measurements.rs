@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn foca_with_the_same_budget_has_the_idle_traffic_of_maia() {
-        for nodes in [16, 128] {
+        for nodes in lab::search_size(vec![16], vec![16, 128]) {
             let ratio =
                 idle_bytes(Contender::FocaSameBudget, nodes) / idle_bytes(Contender::Maia, nodes);
             assert!((0.9..1.1).contains(&ratio), "{ratio} with {nodes} nodes");
