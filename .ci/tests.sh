@@ -29,12 +29,27 @@ part_fuzz() {
 }
 
 part_simulation() {
+    step 'the tests with their whole searches' env EXHAUSTIVE=1 cargo test --locked --workspace --tests
     step '200 more random runs' cargo run --locked --release -q -p soak -- --from 20 --runs 200 --events 100000
     step 'same random runs in debug and release builds' tests/same-trace.sh
 }
 
 part_mechanisms() {
     step 'each mechanism has a test that fails without it' tests/mechanisms.py
+}
+
+# The benchmarks and the other tools for developers run once, briefly. Their figures mean nothing here.
+part_tools() {
+    step 'compilation of the programs' cargo build --locked --workspace --profile test --bins --test astromesh-node
+    step 'the benchmark of copies' target/debug/copies --size 20 --runs 1 --plugs 1
+    step 'the comparison with other libraries' target/debug/peers --nodes 16 --comparison
+    step 'the benchmark of the gateway' target/debug/proxy --chat-rounds 1 --turns 2 --rounds 1 --seconds 1 --rate 100 --threads 1
+    step 'the routing rules can be switched off' env HOUSE_COUNT=2 HOUSE_SEEDS=2 tests/house.py pauses
+    if apt_tools chromium; then
+        step 'the pictures of the web page' env LOAD_SECONDS=45 MANY=3 tests/pictures.py "$scratch"
+    else
+        not_run 'the pictures of the web page: they need chromium'
+    fi
 }
 
 part_upgrade() {
