@@ -61,6 +61,7 @@ mod providers;
 #[path = "../../astromesh-core/agents/tests/support/redis_server.rs"]
 mod redis_server;
 mod released;
+mod released_folders;
 mod reload;
 mod removal;
 mod replica_health;

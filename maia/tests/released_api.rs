@@ -7,7 +7,9 @@ mod balancing;
 mod jobs;
 mod keys;
 mod mesh;
+mod rules;
 mod runtime;
+mod signatures;
 mod values;
 
 use hyper_util::client::legacy::connect::{Connection as HttpConnection, HttpConnector};

@@ -1,0 +1,78 @@
+//! Released items that only gateways and daemons need. Other tests check what they do; this file does not compile if a signature changes.
+
+use maia::election::{Lease, Sticky};
+use maia::key::{Key, KeyId, Keys, MachineId, Scope};
+use maia::proto::IncomingRequest;
+use maia::selector::{
+    Candidate, Candidates, Conversation, Failures, Health, LeastConnections, LoadTracker, Outcome,
+    ReplicaRequest, ReplicaStatus, Replicas, RequestInfo, Selection, Selector, Turn,
+};
+use maia::tokio::{Exchanged, HttpTransport, Lagged, SystemClock, Tls};
+use maia::view::{Member, View};
+use maia::wire::{Endpoint, Peer};
+use maia::{
+    AdmitAll, BuildError, Config, Driver, DriverBuilder, Handle, Identity, Instant, Invalid,
+    NodeId, Rng, UnixTime,
+};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+type Built = Result<(Driver<HttpTransport, SystemClock>, Handle), BuildError>;
+type Sealed = Vec<Vec<u8>>;
+type Opened = Option<Vec<u8>>;
+
+// Keys and TLS.
+const _: fn(&str) -> Key = Key::stretched;
+const _: fn(&Key) -> MachineId = Key::machine_id;
+const _: fn(&str) -> Result<MachineId, Invalid> = str::parse;
+const _: fn(&Keys, &str, &[u8]) -> Sealed = Keys::seal;
+const _: fn(&Keys, &str, &[u8]) -> Opened = Keys::open;
+const _: &str = maia::key::MACHINE;
+const _: [Scope; 2] = [Scope::Manage, Scope::Users];
+const _: fn(&[u8], KeyId) -> bool = Tls::asks_for;
+const _: fn(&[u8]) -> bool = Tls::is_member;
+const _: fn(&Tls) -> Option<Keys> = Tls::found_revoked;
+const _: fn(&Tls, &[u8]) -> bool = Tls::is_asked;
+const _: fn(&Tls, KeyId) -> bool = Tls::is_revoked;
+const _: fn(&Tls, IpAddr) -> bool = Tls::may_call_by_cable;
+const _: fn(&Tls, &Key) = Tls::set_machine_key;
+const _: fn(&Tls, &[Key]) = Tls::set_revoked;
+const _: fn(&Tls, MachineId) -> Tls = Tls::to_machine;
+const _: fn(IpAddr) -> bool = maia::is_cable_address;
+
+// The protocol.
+const _: fn(&View) -> Option<Lease> = View::lease;
+const _: fn(&Lease) -> u64 = Lease::term;
+const _: fn(&Lease, Instant, UnixTime) -> bool = Lease::is_valid_at;
+const _: fn(&Lagged) -> u64 = Lagged::missed;
+const _: fn(&Exchanged) -> bool = |exchanged| exchanged.is_search;
+const _: fn(Endpoint, Peer, &http::HeaderMap) -> IncomingRequest =
+    |endpoint, peer, headers| IncomingRequest::from_http(endpoint, peer, false, headers, b"{}");
+const _: fn(Config, Identity) -> DriverBuilder = Driver::builder;
+const _: fn(DriverBuilder, HttpTransport, SystemClock, Rng) -> Built =
+    |builder, transport, clock, rng| {
+        let builder = builder.election(Sticky).selector(LeastConnections);
+        let builder = builder.failure_detector(maia::failure_detector::FastFail);
+        builder.merge_policy(AdmitAll).build(transport, clock, rng)
+    };
+
+// The selection, and the health of replicas.
+const _: [Turn; 3] = [Turn::Due, Turn::Free, Turn::Waiting];
+const _: fn(&Candidate<'_>) -> (Turn, u8) = |candidate| (candidate.turn(), candidate.swap);
+const _: for<'a> fn(&'a Candidate<'a>) -> &'a Member = |candidate| candidate;
+const _: fn() -> Conversation = Conversation::shared;
+const _: fn(&Conversation) -> bool = Selector::follows_key;
+const _: fn(Candidates, Arc<Replicas>) -> Candidates = Candidates::with_replicas;
+const _: fn(&LoadTracker, &str) -> Arc<Replicas> = LoadTracker::replicas;
+const _: fn(&LoadTracker) -> Vec<ReplicaStatus> = LoadTracker::failing_replicas;
+const _: fn(ReplicaStatus) -> (NodeId, String, Health, Failures) =
+    |it| (it.member, it.kind, it.health, it.failures);
+const _: fn(
+    &Selection<LeastConnections>,
+    &Candidates,
+    &RequestInfo<'_>,
+    &Candidate<'_>,
+) -> ReplicaRequest = Selection::begin;
+const _: fn(&ReplicaRequest, Outcome) = ReplicaRequest::answered;
+const _: fn(&ReplicaRequest) = ReplicaRequest::cancel;
+const _: [fn(&ReplicaRequest, &str); 2] = [ReplicaRequest::failed, ReplicaRequest::refused];
