@@ -1,7 +1,7 @@
 //! The exit codes, and the error that ends the process.
 
 use astromesh_core::http::chain;
-use astromesh_node::StartError;
+use astromesh_node::{StartError, SupervisorError};
 use std::error::Error;
 
 /// The exit code if the port is taken, the output cannot be written, or the program has a fault.
@@ -33,6 +33,13 @@ impl ExitError {
             false => FAILED,
         };
         Self::new(&error, code)
+    }
+
+    pub(crate) fn supervisor(error: SupervisorError) -> Self {
+        match error {
+            SupervisorError::Start(error) => Self::start(error),
+            SupervisorError::Task(_) | SupervisorError::SecondSignal(_) => Self::other(error),
+        }
     }
 
     pub(crate) fn other(error: impl Error + 'static) -> Self {

@@ -1,23 +1,25 @@
 //! The program `astromeshd`, a shell around the library `maia`.
 //!
 //! It reads the command line, has `figment` load the settings from a profile, a file and the variables ([`Settings::load`]),
-//! and runs a [`Daemon`] until a signal stops it. `astromesh-core/node/src/daemon.rs` connects `maia` to `hyper`.
+//! and has a [`Supervisor`] run a [`Daemon`] until a signal stops it.
+//! `astromesh-core/node/src/daemon.rs` connects `maia` to `hyper`.
 
 use astromesh_core::arguments::Parsed;
 use astromesh_core::http::chain;
 use astromesh_core::settings::{Environment, Settings};
-use astromesh_node::Daemon;
+use astromesh_node::{Daemon, Shutdown, Supervisor};
 use astromesh_telemetry::logging;
 use astromeshd::options::Options;
 use exit::{ExitError, FAILED, MISCONFIGURED};
 use first_minute::FirstMinute;
 use mimalloc::MiMalloc;
 use report::{print, print_check};
-use std::future::pending;
+use std::convert::Infallible;
 #[cfg(feature = "ctl")]
 use std::path::Path;
-use std::process::{self, ExitCode};
+use std::process::ExitCode;
 use system::Signals;
+use tokio::sync::mpsc::UnboundedSender;
 
 mod exit;
 mod first_minute;
@@ -103,79 +105,68 @@ fn execute(options: &Options) -> Result<(), ExitError> {
     let node = settings.node_name.as_str();
     let levels = logging::start(&settings.log, node, system::is_read_by_journal())
         .map_err(ExitError::other)?;
-    let result = loop {
-        let started = settings.clone();
-        let reload = || match started.reload() {
-            Ok(settings) => {
-                levels.set(&settings.log);
-                log::info!("SIGHUP: spec.log.level is applied");
-            }
-            Err(error) => log::error!("SIGHUP: nothing is changed: {}", chain(&error)),
-        };
-        match runtime.block_on(run(settings, first_minute.take(), reload)) {
-            Ok(End::Restart) => settings = load()?,
-            Ok(End::Stopped) => break Ok(()),
-            Err(error) => break Err(error),
-        }
-    };
+    let apply = |settings: &Settings| levels.set(&settings.log);
+    let result = runtime.block_on(supervise(settings, first_minute, load, apply));
     // A name server or a network drive may never answer. The process does not wait for the threads that do.
     runtime.shutdown_background();
     result
 }
 
-/// Why the node has ended.
-enum End {
-    /// A signal has stopped it.
-    Stopped,
-    /// It has got a mesh or lost it, and is to start again with other settings.
-    Restart,
+/// Runs the node, and again after each restart, until a signal stops it. `load` reads the settings for a restart, and `apply` gets those
+/// that a SIGHUP has read.
+async fn supervise(
+    mut settings: Settings,
+    mut first_minute: Option<FirstMinute>,
+    load: impl Fn() -> Result<Settings, ExitError>,
+    apply: impl Fn(&Settings),
+) -> Result<(), ExitError> {
+    let mut signals = Signals::listen().map_err(ExitError::other)?;
+    let (mut supervisor, stop) = Supervisor::new();
+    system::keep_telling_alive();
+    loop {
+        log::info!(
+            "astromeshd {}, configured by {}",
+            env!("CARGO_PKG_VERSION"),
+            settings.origin
+        );
+        for warning in &settings.warnings {
+            log::warn!("{warning}");
+        }
+        let on_start = async |daemon: &Daemon| {
+            report::log_start(daemon, &settings);
+            system::tell_ready(&format!("listens on {}", daemon.address()));
+            if let Some(first_minute) = first_minute.take() {
+                first_minute.describe(daemon).await;
+            }
+        };
+        let reload = || match settings.reload() {
+            Ok(settings) => {
+                apply(&settings);
+                log::info!("SIGHUP: spec.log.level is applied");
+            }
+            Err(error) => log::error!("SIGHUP: nothing is changed: {}", chain(&error)),
+        };
+        let shutdown = tokio::select! {
+            biased;
+            never = forward_signals(&mut signals, &stop, reload) => match never {},
+            shutdown = supervisor.run(settings.clone(), on_start) => shutdown,
+        };
+        match shutdown.map_err(ExitError::supervisor)? {
+            Shutdown::Signal => return Ok(()),
+            Shutdown::Restart => settings = load()?,
+        }
+    }
 }
 
-/// Runs the node until a signal stops it, or it has to start again. `reload` is called for a SIGHUP that does not.
-async fn run(
-    settings: Settings,
-    first_minute: Option<FirstMinute>,
+/// Sends the name of each signal that stops the process to `stop`, and calls `reload` for a SIGHUP that does not.
+async fn forward_signals(
+    signals: &mut Signals,
+    stop: &UnboundedSender<&'static str>,
     reload: impl Fn(),
-) -> Result<End, ExitError> {
-    let mut signals = Signals::listen().map_err(ExitError::other)?;
-    log::info!(
-        "astromeshd {}, configured by {}",
-        env!("CARGO_PKG_VERSION"),
-        settings.origin
-    );
-    for warning in &settings.warnings {
-        log::warn!("{warning}");
+) -> Infallible {
+    loop {
+        let name = signals.stop(&reload).await;
+        system::tell_stopping("finishing the requests in flight");
+        stop.send(name).expect("the supervisor outlives this");
     }
-    let daemon = Daemon::start(settings.clone())
-        .await
-        .map_err(ExitError::start)?;
-    report::log_start(&daemon, &settings);
-    system::tell_ready(&format!("listens on {}", daemon.address()));
-    let describing = async {
-        if let Some(first_minute) = first_minute {
-            first_minute.describe(&daemon).await;
-        }
-        pending::<&'static str>().await
-    };
-    let name = tokio::select! {
-        name = signals.stop(&reload) => name,
-        name = describing => name,
-        () = daemon.needs_restart() => {
-            log::info!("this node has got a mesh or lost it, and starts again");
-            daemon.stop().await;
-            return Ok(End::Restart);
-        }
-    };
-    system::tell_stopping("finishing the requests in flight");
-    log::info!("{name}: finishing the requests in flight; a second signal stops at once");
-    tokio::select! {
-        () = daemon.stop() => log::info!("stopped"),
-        name = signals.stop(&reload) => {
-            log::warn!("{name} again: stopping at once");
-            logging::flush();
-            // Dropping the runtime would wait for blocking tasks.
-            process::exit(i32::from(FAILED));
-        }
-    }
-    Ok(End::Stopped)
 }

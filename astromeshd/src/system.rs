@@ -2,10 +2,12 @@
 //! macOS and Windows.
 
 #[cfg(unix)]
-pub(crate) use unix::{Signals, is_read_by_journal, raise_file_limit, tell_ready, tell_stopping};
+pub(crate) use unix::{
+    Signals, is_read_by_journal, keep_telling_alive, raise_file_limit, tell_ready, tell_stopping,
+};
 #[cfg(windows)]
 pub(crate) use windows::{
-    Signals, is_read_by_journal, raise_file_limit, tell_ready, tell_stopping,
+    Signals, is_read_by_journal, keep_telling_alive, raise_file_limit, tell_ready, tell_stopping,
 };
 
 #[cfg(unix)]
@@ -90,9 +92,13 @@ mod unix {
         stderr.is_ok_and(|stderr| journal == format!("{}:{}", stderr.st_dev, stderr.st_ino))
     }
 
-    /// Tells systemd or another service manager that the node has started, and from then on that it is alive (`sd_notify(3)`).
+    /// Tells systemd or another service manager that the node has started (`sd_notify(3)`).
     pub(crate) fn tell_ready(status: &str) {
         notify(&[NotifyState::Ready, NotifyState::Status(status)]);
+    }
+
+    /// Tells the service manager from now on that the process is alive, if it has a watchdog.
+    pub(crate) fn keep_telling_alive() {
         if let Some(interval) = sd_notify::watchdog_enabled() {
             tokio::spawn(send_keepalives(interval / 2));
         }
@@ -164,6 +170,8 @@ mod windows {
     }
 
     pub(crate) fn tell_ready(_status: &str) {}
+
+    pub(crate) fn keep_telling_alive() {}
 
     pub(crate) fn tell_stopping(_status: &str) {}
 }

@@ -1,6 +1,7 @@
 //! Graceful shutdown: the node drains its requests, hands its batches over, leaves the mesh, closes its connections and saves its state.
+//!
+//! All steps share one deadline, `limits.stop_timeout` after the start of the shutdown.
 
-use crate::api::batches;
 use crate::app::App;
 use crate::joining::{leave_and_join, machine};
 use crate::status::usage;
@@ -9,8 +10,7 @@ use astromesh_router::Phase;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
@@ -22,12 +22,18 @@ const LEAVING: Duration = Duration::from_secs(5);
 /// How long connections stay open after this node has left, for requests that are on their way.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Does everything that needs the background tasks, within `limits.stop_timeout`. `closing` tells the task in `server` to end.
-pub(crate) async fn shut_down(
-    app: &Arc<App>,
-    server: &mut JoinSet<()>,
-    closing: &watch::Sender<bool>,
-) {
+/// How long the node waits for its disk after the deadline. Skipping this step would lose acknowledged sessions.
+const SAVING: Duration = Duration::from_secs(10);
+
+/// The task that accepts and serves connections.
+pub(crate) struct Listener {
+    /// Tells it to end.
+    pub(crate) closing: watch::Sender<bool>,
+    pub(crate) has_closed: oneshot::Receiver<()>,
+}
+
+/// Does everything that needs the background tasks.
+pub(crate) async fn shut_down(app: &Arc<App>, listener: &mut Listener) {
     let deadline = Instant::now() + app.settings.limits.stop_timeout;
     app.router.lifecycle.stop();
     if let Some(mesh) = &app.mesh {
@@ -35,8 +41,29 @@ pub(crate) async fn shut_down(
         machine::remember(app, mesh, &mesh.view());
     }
     if app.router.lifecycle.phase() != Phase::Left {
-        drain(app, deadline).await;
+        drain_and_leave(app, deadline).await;
     }
+    close_connections(app, listener, deadline).await;
+    save_state(app, deadline).await;
+}
+
+async fn drain_and_leave(app: &Arc<App>, deadline: Instant) {
+    let drained_by = deadline - LEAVING.min(app.settings.limits.stop_timeout / 5);
+    app.router.lifecycle.enter(Phase::Draining);
+    let left = async {
+        if app.mesh.is_some() {
+            leave_and_join::leave(app, drained_by).await;
+        } else {
+            // No other machine takes its batches, but the next process must not count this stop as a crash.
+            leave_and_join::finish_work(app, drained_by).await;
+        }
+    };
+    if timeout_at(deadline, left).await.is_err() {
+        log::warn!(target: LOG, "this node could not leave the mesh in time");
+    }
+}
+
+async fn close_connections(app: &App, listener: &mut Listener, deadline: Instant) {
     if let Some(mesh) = &app.mesh {
         mesh.events.close();
     }
@@ -44,35 +71,27 @@ pub(crate) async fn shut_down(
     while app.server.connections() > 0 && Instant::now() < linger.min(deadline) {
         sleep(Duration::from_millis(10)).await;
     }
-    closing.send_replace(true);
+    listener.closing.send_replace(true);
     let deadline = deadline.max(Instant::now() + LINGER);
-    if timeout_at(deadline, server.join_next()).await.is_err() {
+    if timeout_at(deadline, &mut listener.has_closed)
+        .await
+        .is_err()
+    {
         let open = app.server.connections();
         log::warn!(target: LOG, "closing {open} connections that did not end in time");
     }
-    usage::save(app).await;
-    app.agents.close_session_file().await;
-    if let Some(traces) = &app.router.traces {
-        traces.shutdown().await;
-    }
 }
 
-/// Finishes the requests in flight and leaves the mesh.
-async fn drain(app: &Arc<App>, deadline: Instant) {
-    let left = deadline.saturating_duration_since(Instant::now());
-    let limit = left - LEAVING.min(left / 5);
-    app.router.lifecycle.enter(Phase::Draining);
-    let drained = async {
-        if app.mesh.is_some() {
-            leave_and_join::leave(app, limit).await;
-        } else {
-            // No other machine takes them, but the next process must not count this stop as a crash.
-            let limit = batches::hand_over(app, limit).await;
-            leave_and_join::finish_requests(app, Duration::ZERO, limit).await;
-        }
+async fn save_state(app: &App, deadline: Instant) {
+    let saved = async {
+        tokio::join!(app.agents.close_session_file(), usage::save(app));
     };
-    if timeout_at(deadline, drained).await.is_err() {
-        log::warn!(target: LOG, "this node could not leave the mesh in time");
+    let deadline = deadline.max(Instant::now() + SAVING);
+    if timeout_at(deadline, saved).await.is_err() {
+        log::error!(target: LOG, "the disk has not stored the last sessions and usage in time; raise spec.limits.stop_timeout");
+    }
+    if let Some(traces) = &app.router.traces {
+        traces.shutdown().await;
     }
 }
 

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::key_change";
@@ -116,7 +116,7 @@ pub(crate) async fn watch(app: Arc<App>) {
                 target: LOG,
                 "the key of this node is revoked, because a machine was removed from the mesh: replace it and restart the node ({reason})"
             );
-            leave_and_join::leave(&app, DRAIN_TIMEOUT).await;
+            leave_and_join::leave(&app, Instant::now() + DRAIN_TIMEOUT).await;
             return;
         }
     }

@@ -19,20 +19,20 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// The node leaves when no other one has forwarded a request for so long: then all know that it accepts no more.
 pub(crate) const QUIET: Duration = Duration::from_millis(250);
 
-/// Leaves the mesh, and returns when the other nodes know. This goes on if the caller gives up. Returns `None` if the mesh is
-/// off or stopped.
-pub(crate) async fn leave(app: &Arc<App>, limit: Duration) -> Option<()> {
+/// Leaves the mesh, and returns when the other nodes know. Requests in flight may go on until `deadline`. This goes on if the
+/// caller gives up. Returns `None` if the mesh is off or stopped.
+pub(crate) async fn leave(app: &Arc<App>, deadline: Instant) -> Option<()> {
     let app = Arc::clone(app);
     let leaving =
-        tokio::spawn(async move { drain_and_leave(&app, limit, Departure::Shutdown).await });
+        tokio::spawn(async move { drain_and_leave(&app, deadline, Departure::Shutdown).await });
     leaving.await.unwrap_or(None)
 }
 
 /// As [`leave`], on the request of an operator: the node and the members no longer call each other. After a shutdown, they do.
 pub(crate) async fn leave_for_good(app: &Arc<App>) -> Option<()> {
-    let app = Arc::clone(app);
+    let (app, deadline) = (Arc::clone(app), Instant::now() + DRAIN_TIMEOUT);
     let leaving =
-        tokio::spawn(async move { drain_and_leave(&app, DRAIN_TIMEOUT, Departure::ForGood).await });
+        tokio::spawn(async move { drain_and_leave(&app, deadline, Departure::ForGood).await });
     leaving.await.unwrap_or(None)
 }
 
@@ -42,18 +42,14 @@ enum Departure {
     ForGood,
 }
 
-async fn drain_and_leave(app: &App, limit: Duration, departure: Departure) -> Option<()> {
+async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> Option<()> {
     let (mesh, lifecycle) = (app.mesh.as_ref()?, &app.router.lifecycle);
     let _guard = app.membership_change.lock().await;
     if lifecycle.phase() != Phase::Left {
         lifecycle.enter(Phase::Draining);
         mesh.node.tell(Command::Drain);
-        let limit = batches::hand_over(app, limit).await;
-        let is_alone = mesh.view().members.len() < 2;
-        let quiet = if is_alone { Duration::ZERO } else { QUIET };
-        let start = Instant::now();
-        finish_requests(app, quiet, limit).await;
-        close_connections(app, limit.saturating_sub(start.elapsed())).await;
+        finish_work(app, deadline).await;
+        close_connections(app, time_until(deadline)).await;
         app.agents.hand_over_sessions().await;
     }
     if departure == Departure::ForGood {
@@ -68,6 +64,18 @@ async fn drain_and_leave(app: &App, limit: Duration, departure: Departure) -> Op
         mesh.leave_members_behind().await;
     }
     Some(())
+}
+
+/// Hands the batches over, and then waits for the requests in flight.
+pub(crate) async fn finish_work(app: &App, deadline: Instant) {
+    batches::hand_over(app, time_until(deadline)).await;
+    let has_others = app.view().is_some_and(|view| view.members.len() > 1);
+    let quiet = if has_others { QUIET } else { Duration::ZERO };
+    finish_requests(app, quiet, time_until(deadline)).await;
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
 }
 
 /// Closes the connections that clients keep in their pools, while this node can still answer a request that is on its way. After it has left,
