@@ -11,6 +11,7 @@ pub mod file_schemas;
 #[cfg(feature = "schema")]
 mod schema;
 pub mod settings;
+pub mod spare_space;
 pub mod suggest;
 pub mod text_file;
 

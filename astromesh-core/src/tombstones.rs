@@ -22,9 +22,13 @@ const MAX_TOMBSTONES: usize = 10_000;
 /// The digits of a hash that are kept: enough to tell all data apart.
 const DIGITS: usize = 32;
 
-/// The bits of a number that count what is written after a tombstone. The others are the time of the tombstone in seconds since 1970, or
-/// more if an earlier tombstone has a later time.
+/// The bits of a number below its time. The others are the time of the tombstone in seconds since 1970, or more if an earlier tombstone
+/// has a later time.
 const COUNTER_BITS: u32 = 32;
+
+/// The least distance between two tombstones. The numbers between them count the turns of a session. It is less than a second, so that a
+/// burst of deletions does not move their time into the future.
+const STEP: u64 = 1 << 20;
 
 /// Names what can be deleted as a whole: the data of a client, or a session. It is a hash, so that a tombstone does not keep the name of a
 /// person.
@@ -64,12 +68,9 @@ impl DataId {
 impl Tombstones {
     /// Makes a tombstone for data that is deleted now. It is not added yet.
     pub fn next(&self, data: DataId) -> Self {
-        let after_last = (self.last_number() >> COUNTER_BITS) + 1;
-        let time = clock::unix_time()
-            .as_secs()
-            .max(after_last)
-            .min(u32::MAX.into());
-        Self([(data, time << COUNTER_BITS)].into())
+        let time = clock::unix_time().as_secs().min(u32::MAX.into());
+        let after_last = self.last_number().saturating_add(STEP);
+        Self([(data, after_last.max(time << COUNTER_BITS))].into())
     }
 
     /// Adds the tombstones of another node, and returns the new ones.
@@ -98,6 +99,14 @@ impl Tombstones {
         self.0.get(data).copied().unwrap_or_default()
     }
 
+    /// Whether a tombstone deletes an object that belongs to `data`. The object was made at `created`, in Unix seconds, on a node whose
+    /// [`last_number`](Self::last_number) was `known`; earlier releases do not store that. An object remains if its node knew the
+    /// tombstone, or if it was made later while that node was away.
+    pub fn deletes(&self, data: &DataId, created: u64, known: Option<u64>) -> bool {
+        let number = self.number(data);
+        known.unwrap_or_default() < number && created <= number >> COUNTER_BITS
+    }
+
     /// A hash of all tombstones, to compare nodes. Empty without tombstones.
     pub fn hash(&self) -> String {
         let tombstones = self.0.iter();
@@ -110,6 +119,24 @@ impl Tombstones {
     /// The greatest number. What is written now needs a greater one.
     pub fn last_number(&self) -> u64 {
         self.0.values().max().copied().unwrap_or_default()
+    }
+
+    /// The tombstone with the greatest number, if there is one.
+    pub fn last(&self) -> Self {
+        let last = self.0.iter().max_by_key(|(_, number)| **number);
+        Self(
+            last.map(|(id, number)| (id.clone(), *number))
+                .into_iter()
+                .collect(),
+        )
+    }
+
+    /// The tombstones for these data.
+    pub fn select(&self, data: &[DataId]) -> Self {
+        let found = data
+            .iter()
+            .filter_map(|id| Some((id.clone(), *self.0.get(id)?)));
+        Self(found.collect())
     }
 
     /// Whether there are none.
@@ -162,6 +189,28 @@ mod tests {
         let session = DataId::of_session("ana", "s");
         assert_ne!(session, DataId::of_session("ben", "s"));
         assert_eq!(known.number(&session), 0);
+    }
+
+    #[test]
+    fn a_tombstone_deletes_only_the_earlier_objects_of_its_client() {
+        let (ana, number) = (client("ana"), 100 << COUNTER_BITS);
+        let known = Tombstones([(ana.clone(), number)].into());
+        assert!(known.deletes(&ana, 99, None) && known.deletes(&ana, 100, Some(number - 1)));
+        assert!(!known.deletes(&ana, 101, None), "its node was away");
+        assert!(
+            !known.deletes(&ana, 99, Some(number)),
+            "its clock is behind"
+        );
+        assert!(!known.deletes(&client("ben"), 0, None));
+    }
+
+    #[test]
+    fn a_burst_of_deletions_keeps_the_time() {
+        let mut known = Tombstones::default();
+        for number in 0..1_000 {
+            known.merge(known.next(DataId::of_session("ana", &number.to_string())));
+        }
+        assert!(known.last_number() >> COUNTER_BITS <= clock::unix_time().as_secs());
     }
 
     #[test]

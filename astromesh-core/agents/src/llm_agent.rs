@@ -1,5 +1,6 @@
 //! An agent that a model runs, with a system prompt, the history of the session, and tools.
 
+use crate::deleted_turns;
 use crate::error::RunError;
 use crate::event_stream::{self, EventSender};
 use crate::history_message::text_bytes;
@@ -108,7 +109,8 @@ impl LlmAgent {
             if session_id.is_some() {
                 self.memory.sessions.update(&run.session).await;
             }
-            self.memory.read(&run.session, &run.client).await
+            let deleted = deleted_turns::read(&run.headers);
+            self.memory.read(&run.session, &run.client, &deleted).await
         };
         let tools = async { Ok(self.tools.available(caller, self.repeats_calls).await) };
         let (session, tools) = tokio::try_join!(session, tools)?;

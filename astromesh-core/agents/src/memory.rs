@@ -4,7 +4,7 @@ use crate::SessionKey;
 use crate::error::RunError;
 use crate::history_message::HistoryMessage;
 use crate::run_log;
-use crate::session_cache::SessionCache;
+use crate::session_cache::{SessionCache, last_deleted_for};
 use crate::session_copies::{self, SessionCopies, SessionReply, SessionUpdate};
 use crate::session_store::SessionStore;
 use crate::thoughts::with_short_thoughts;
@@ -13,7 +13,7 @@ use astromesh_core::api::{DataToDelete, DeletionRequest, NodeDeletion, SessionSt
 use astromesh_core::client_name::ClientName;
 use astromesh_core::error::ConfigError;
 use astromesh_core::settings::{HttpLimits, Settings};
-use astromesh_core::tombstones::DataId;
+use astromesh_core::tombstones::{DataId, Tombstones};
 use astromesh_mesh::Membership;
 use astromesh_router::Router;
 use serde_json::{Value, json as value};
@@ -45,6 +45,8 @@ pub(crate) struct StoredSession {
     data: Vec<DataId>,
     /// The number of the last tombstone for these when the run began.
     tombstone: u64,
+    /// The last turn that is deleted according to the first node of the run. This node may not have that tombstone yet.
+    last_deleted: TurnId,
 }
 
 /// The step of an answer that says what the session or the model has lost.
@@ -124,17 +126,24 @@ impl AgentMemory {
         }
     }
 
-    /// Reads the turns of a session for a run of this client. Without such a session there are none.
+    /// Reads the turns of a session for a run of this client. Without such a session there are none. `deleted` are the
+    /// tombstones that came with the run.
     pub(crate) async fn read(
         &self,
         key: &SessionKey,
         client: &ClientName,
+        deleted: &Tombstones,
     ) -> Result<StoredSession, RunError> {
-        let list = self.sessions.turns(key);
+        let mut list = self.sessions.turns(key);
+        let last_deleted = last_deleted_for(deleted, key, &list, client);
+        list.remove_to(last_deleted);
         let clients = list.clients().map(|(client, _)| client).chain([client]);
         let session = DataId::of_session(key.agent.as_str(), &key.stored_id);
         let data: Vec<_> = clients.map(DataId::of_client).chain([session]).collect();
-        let tombstone = self.sessions.last_tombstone(&data);
+        let tombstone = self
+            .sessions
+            .last_tombstone(&data)
+            .max(deleted.last_number());
         let (ids, turns) = match &self.store {
             Some(store) => {
                 let turns = store.read(key, self.sessions.limits.session_messages).await;
@@ -154,6 +163,7 @@ impl AgentMemory {
             client: client.clone(),
             data,
             tombstone,
+            last_deleted,
         })
     }
 
@@ -213,7 +223,10 @@ impl AgentMemory {
                 let stored = store.append(key, client, &turn, removed, ids.last(), expiry);
                 stored.await.map_err(RunError::bad_gateway)?;
             }
-            None => self.sessions.add(key, client, turn, removed.last()).await,
+            None => {
+                let removed = removed.last().max(Some(&session.last_deleted));
+                self.sessions.add(key, client, turn, removed).await;
+            }
         }
         Ok(steps)
     }
@@ -222,7 +235,6 @@ impl AgentMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_core::tombstones::Tombstones;
     use futures_util::FutureExt;
     use maia::Label;
     use std::time::Duration;
@@ -247,7 +259,9 @@ mod tests {
 
     fn read(history: &AgentMemory, session: &str) -> StoredSession {
         let key = SessionKey::of_client(session);
-        let read = history.read(&key, &client()).now_or_never();
+        let read = history
+            .read(&key, &client(), &Tombstones::default())
+            .now_or_never();
         read.expect("memory answers at once")
             .expect("it never fails")
     }
@@ -418,6 +432,34 @@ mod tests {
             let new = off.sessions.add_tombstones(tombstone);
             assert_eq!(off.sessions.remove_deleted(&new).now_or_never(), Some(0));
             assert_eq!(texts(&off, "a"), ["new"]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_run_brings_the_tombstones_that_its_node_has_missed() {
+        let key = SessionKey::of_client("a");
+        for data in [DataId::of_client(&client()), DataId::of_session("ana", "a")] {
+            let [gateway, worker] = [(); 2].map(|()| history(|_| ()));
+            append(&worker, "a", turn(&["old"]), 0);
+            let (_, tombstone) = delete(&gateway, data);
+            let mut headers = hyper::HeaderMap::new();
+            client().write(&mut headers);
+            let session = |_: &_| Some("a".to_owned());
+            crate::deleted_turns::write(&gateway.sessions, &key.agent, &mut headers, session);
+            let deleted = crate::deleted_turns::read(&headers);
+            let session = worker.read(&key, &client(), &deleted).await;
+            let session = session.expect("it never fails");
+            assert!(session.turns.is_empty(), "the model sees nothing");
+
+            // The tombstone arrives during the run.
+            let request = DeletionRequest {
+                tombstones: tombstone,
+                data: None,
+            };
+            worker.delete(request).await;
+            let steps = worker.append(session, turn(&["new"]), 0).await;
+            assert!(steps.expect("it never fails").is_empty());
+            assert_eq!(texts(&worker, "a"), ["new"]);
         }
     }
 

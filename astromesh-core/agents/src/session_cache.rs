@@ -100,7 +100,7 @@ impl Expiry<SessionKey, Session> for SessionExpiry {
 
 /// The last turn of a session that these tombstones delete. A conversation is deleted as a whole, also if other clients have taken part. One
 /// that the client has joined later remains.
-fn last_deleted(tombstones: &Tombstones, key: &SessionKey, turns: &TurnList) -> TurnId {
+pub(crate) fn last_deleted(tombstones: &Tombstones, key: &SessionKey, turns: &TurnList) -> TurnId {
     if tombstones.is_empty() {
         return TurnId::default();
     }
@@ -111,6 +111,24 @@ fn last_deleted(tombstones: &Tombstones, key: &SessionKey, turns: &TurnList) -> 
         (*last <= deleted).then_some(deleted)
     });
     clients.fold(deleted(&session), TurnId::max)
+}
+
+/// The last turn that these tombstones delete, for a session that `client` continues now. If this node has no turns of it, they are the
+/// client's as far as it knows.
+pub(crate) fn last_deleted_for(
+    tombstones: &Tombstones,
+    key: &SessionKey,
+    turns: &TurnList,
+    client: &ClientName,
+) -> TurnId {
+    let deleted = last_deleted(tombstones, key, turns);
+    if turns.is_empty() && !tombstones.is_empty() {
+        deleted.max(TurnId::deleted(
+            tombstones.number(&DataId::of_client(client)),
+        ))
+    } else {
+        deleted
+    }
 }
 
 impl SessionCache {
@@ -197,6 +215,11 @@ impl SessionCache {
     /// What was deleted.
     pub(crate) fn tombstones(&self) -> Tombstones {
         self.tombstones.read().clone()
+    }
+
+    /// Reads the tombstones without copying them.
+    pub(crate) fn read_tombstones<T>(&self, read: impl FnOnce(&Tombstones) -> T) -> T {
+        read(&self.tombstones.read())
     }
 
     /// Adds tombstones, and returns the new ones.
@@ -395,13 +418,15 @@ impl SessionCache {
     ) -> TurnId {
         let mut added = TurnId::default();
         self.change(key.clone(), |session| {
-            let deleted = TurnId::deleted(self.tombstones.read().last_number());
-            added = session.turns.push(self.node, client, deleted, turn);
+            let (tombstones, turns) = (self.tombstones.read(), &mut session.turns);
+            // The list tells nodes without the tombstones what is deleted.
+            turns.remove_to(last_deleted_for(&tombstones, key, turns, client));
+            turns.remove_to(removed.copied().unwrap_or_default());
+            let after = TurnId::deleted(tombstones.last_number());
+            drop(tombstones);
+            added = turns.push(self.node, client, after, turn);
             session.last_run = Some((added, Instant::now()));
             session.copied_to = self.recipients(key);
-            if let Some(id) = removed {
-                session.turns.remove_to(*id);
-            }
         });
         added
     }
@@ -480,6 +505,30 @@ fn memory(key: &SessionKey, session: &Session) -> usize {
 mod tests {
     use super::*;
     use crate::history_message::HistoryMessage;
+
+    #[test]
+    fn a_deletion_leaves_the_turns_of_other_sessions_on_other_nodes() {
+        let (key, eve) = (SessionKey::of_client("a"), ClientName::from("eve"));
+        let turn = |text: &str| vec![HistoryMessage::new(&text)];
+        for (deleted, kept) in [
+            (DataId::of_session("ana", "b"), 2),
+            (DataId::of_session("bob", "a"), 2),
+            (DataId::of_client(&"ben".into()), 2),
+            (DataId::of_session("ana", "a"), 1),
+            (DataId::of_client(&eve), 1),
+        ] {
+            let [off, own] = [(); 2].map(|()| SessionCache::new(&HttpLimits::default()));
+            off.push(&key, &eve, turn("1"), None);
+            own.add_tombstones(own.tombstones().next(deleted.clone()));
+            own.push(&key, &eve, turn("2"), None);
+            let (of_off, of_own) = (off.turns(&key), own.turns(&key));
+            own.merge(&key, of_off);
+            off.merge(&key, of_own);
+            for node in [own, off] {
+                assert_eq!(node.turns(&key).ids().count(), kept, "{deleted:?}");
+            }
+        }
+    }
 
     #[test]
     fn a_turn_of_a_node_that_had_lost_the_session_is_kept() {

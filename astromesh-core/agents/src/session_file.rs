@@ -1,20 +1,21 @@
 //! The file in which a node stores its sessions, so that they are there again when all nodes were off at the same time.
 //!
 //! The first line says when it was written, and what was deleted. Each further line is a session, in the format in which nodes send it to
-//! each other.
+//! each other. The file ends with [spare space](spare_space), so that a deletion also reaches a full disk.
 
-use crate::session_cache::SessionCache;
+use crate::session_cache::{SessionCache, last_deleted};
 use crate::session_copies::SessionUpdate;
 use astromesh_core::clock;
 use astromesh_core::settings::{Settings, lock_folder, node_folder};
-use astromesh_core::text_file;
 use astromesh_core::tombstones::Tombstones;
+use astromesh_core::{spare_space, text_file};
 use maia::Name;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,19 +29,32 @@ const BYTES_PER_SECOND: u64 = 200_000;
 /// If the clock says that the node was off for longer, it is the clock that is wrong.
 const LONGEST_OFF: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
+const FILE_NAME: &str = "sessions.jsonl";
+
 /// The sessions of this node on its disk.
 #[derive(Debug)]
 pub(crate) struct SessionFile {
     sessions: Arc<SessionCache>,
-    /// `None` if the sessions are only in memory, and after the node has stopped.
-    open: Mutex<Option<OpenFile>>,
+    name: Name,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+enum State {
+    /// The sessions are only in memory, or the node has stopped.
+    Closed,
+    /// This folder could not be used yet. The process before this one may still have its lock.
+    Waiting(PathBuf),
+    Open(OpenFile),
 }
 
 #[derive(Debug)]
 struct OpenFile {
     path: PathBuf,
     /// The revision of the sessions in the file.
-    written: (u64, u64),
+    written: Option<(u64, u64)>,
+    /// The hash of the tombstones in the file.
+    tombstones: String,
     has_failed: bool,
     /// Another node with the same name cannot use the file while this is open.
     _lock: File,
@@ -64,49 +78,78 @@ impl SessionFile {
     pub(crate) fn open(settings: &Settings, sessions: &Arc<SessionCache>) -> Self {
         // A node without agents, or with a session store, stores what was deleted.
         let folder = settings.environment.own_file().and_then(Path::parent);
-        let open = folder.and_then(|folder| {
-            let opened = OpenFile::open(folder, &settings.node_name);
-            let folder = folder.display();
-            match opened {
-                Ok(file) => return file.read(sessions),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => log::info!(
-                    "sessions are only in memory: another node with the name {} stores its own in {folder}; spec.mesh.node_name sets another name",
-                    settings.node_name
-                ),
-                Err(error) => log::debug!(
-                    "sessions are only in memory: cannot store them in {folder}: {error}"
-                ),
-            }
-            None
-        });
-        Self {
+        let state = folder.map_or(State::Closed, |folder| State::Waiting(folder.to_owned()));
+        let file = Self {
             sessions: Arc::clone(sessions),
-            open: Mutex::new(open),
+            name: settings.node_name.clone(),
+            state: Mutex::new(state),
+        };
+        let opened = file.try_to_open(&mut file.state.lock());
+        if let (Err(error), Some(folder)) = (opened, folder.map(Path::display)) {
+            if error.kind() == io::ErrorKind::WouldBlock {
+                log::info!(
+                    "sessions are only in memory while another node with the name {} stores its own in {folder}; spec.mesh.node_name sets another name",
+                    file.name
+                );
+            } else {
+                log::debug!("sessions are only in memory: cannot store them in {folder}: {error}");
+            }
         }
+        file
+    }
+
+    fn try_to_open(&self, state: &mut State) -> io::Result<()> {
+        if let State::Waiting(folder) = state {
+            let file = OpenFile::open(folder, &self.name)?;
+            *state = file.read(&self.sessions).map_or(State::Closed, State::Open);
+        }
+        Ok(())
     }
 
     /// Keeps the file up to date. Runs until it is dropped.
     pub(crate) async fn keep(self: Arc<Self>) {
         loop {
-            let written = Duration::from_secs(self.save().await / BYTES_PER_SECOND);
-            sleep(written.max(INTERVAL)).await;
+            let written = self.save().await.unwrap_or_default();
+            sleep(Duration::from_secs(written / BYTES_PER_SECOND).max(INTERVAL)).await;
         }
     }
 
-    /// Returns how many bytes were written.
-    pub(crate) async fn save(self: &Arc<Self>) -> u64 {
+    /// Stores the sessions, or at least the deletions. Returns how many bytes were written.
+    ///
+    /// # Errors
+    /// If the file lacks a deletion.
+    pub(crate) async fn save(self: &Arc<Self>) -> io::Result<u64> {
         let file = Arc::clone(self);
-        let saved = spawn_blocking(move || {
-            let mut open = file.open.lock();
-            open.as_mut().map_or(0, |open| open.save(&file.sessions))
-        });
+        let saved = spawn_blocking(move || file.save_now());
         saved.await.expect("writing a file does not panic")
+    }
+
+    fn save_now(&self) -> io::Result<u64> {
+        let mut state = self.state.lock();
+        let opened = self.try_to_open(&mut state);
+        match (&mut *state, opened) {
+            (State::Open(file), _) => file.save(&self.sessions),
+            // A node that has the lock deletes from its file itself.
+            (State::Waiting(folder), Err(error)) if error.kind() != io::ErrorKind::WouldBlock => {
+                let own = node_folder(folder, &self.name);
+                let has_file = own.is_ok_and(|own| own.join(FILE_NAME).exists());
+                if has_file { Err(error) } else { Ok(0) }
+            }
+            _ => Ok(0),
+        }
     }
 
     /// Stores the sessions for the last time, and lets another process have the file.
     pub(crate) async fn close(self: &Arc<Self>) {
-        self.save().await;
-        self.open.lock().take();
+        let file = Arc::clone(self);
+        let closed = spawn_blocking(move || {
+            // Without the lock, this would wait for it.
+            if let State::Open(mut open) = mem::replace(&mut *file.state.lock(), State::Closed) {
+                // It has logged the error.
+                drop(open.save(&file.sessions));
+            }
+        });
+        closed.await.expect("writing a file does not panic");
     }
 }
 
@@ -115,8 +158,9 @@ impl OpenFile {
         let own = node_folder(folder, name)?;
         let lock = lock_folder(&own)?;
         Ok(Self {
-            path: own.join("sessions.jsonl"),
-            written: (0, 0),
+            path: own.join(FILE_NAME),
+            written: None,
+            tombstones: String::new(),
             has_failed: false,
             _lock: lock,
         })
@@ -148,42 +192,80 @@ impl OpenFile {
         Some(self)
     }
 
-    /// Replaces the file if a session has changed. Returns how many bytes were written.
-    fn save(&mut self, sessions: &SessionCache) -> u64 {
-        let revision = sessions.revision();
+    /// Replaces the file if a session has changed. If the disk is full, only what was deleted is removed from it.
+    fn save(&mut self, sessions: &SessionCache) -> io::Result<u64> {
+        let revision = Some(sessions.revision());
         if revision == self.written {
-            return 0;
+            return Ok(0);
         }
-        let written = text_file::replace_with(&self.path, |file| write(file, sessions));
-        match written {
-            Ok(()) => self.written = revision,
-            Err(error) if !self.has_failed => log::warn!(
-                "cannot store the sessions in {}: {error}; if all nodes stop, they are lost",
-                self.path.display()
-            ),
-            Err(_) => {}
+        let tombstones = sessions.tombstones();
+        let hash = tombstones.hash();
+        let write = |file: &mut _| write(file, sessions, &tombstones);
+        match text_file::replace_with(&self.path, write) {
+            Ok(()) => (self.written, self.has_failed) = (revision, false),
+            Err(error) => {
+                if !mem::replace(&mut self.has_failed, true) {
+                    log::warn!(
+                        "cannot store the sessions in {}: {error}; if all nodes stop, they are lost",
+                        self.path.display()
+                    );
+                }
+                if hash != self.tombstones && self.path.exists() {
+                    delete_in_place(&self.path, tombstones)?;
+                }
+            }
         }
-        self.has_failed = self.written != revision;
-        fs::metadata(&self.path).map_or(0, |file| file.len())
+        self.tombstones = hash;
+        Ok(fs::metadata(&self.path).map_or(0, |file| file.len()))
     }
 }
 
-fn write(file: &mut impl Write, sessions: &SessionCache) -> io::Result<()> {
+fn write(file: &mut impl Write, sessions: &SessionCache, deleted: &Tombstones) -> io::Result<()> {
     let header = Header {
         written_at: now(),
-        deleted: sessions.tombstones(),
+        deleted: deleted.clone(),
     };
-    serde_json::to_writer(&mut *file, &header)?;
-    for (key, session) in sessions.all() {
-        file.write_all(b"\n")?;
-        let session = SessionUpdate {
+    let sessions = sessions
+        .all()
+        .into_iter()
+        .map(|(key, session)| SessionUpdate {
             session: key,
             known: Vec::new(),
             turns: session.turns,
-        };
-        serde_json::to_writer(&mut *file, &session)?;
+        });
+    write_lines(file, &header, sessions)?;
+    spare_space::append(file)
+}
+
+/// Writes the header, and the turns that its tombstones leave. A deletion may not have reached the sessions in memory yet.
+fn write_lines(
+    file: &mut impl Write,
+    header: &Header,
+    sessions: impl Iterator<Item = SessionUpdate>,
+) -> io::Result<()> {
+    serde_json::to_writer(&mut *file, header)?;
+    for mut stored in sessions {
+        let deleted = last_deleted(&header.deleted, &stored.session, &stored.turns);
+        stored.turns.remove_to(deleted);
+        if !stored.turns.is_empty() {
+            file.write_all(b"\n")?;
+            serde_json::to_writer(&mut *file, &stored)?;
+        }
     }
     Ok(())
+}
+
+/// Adds tombstones to the file and removes their turns, without using more of the disk. The sessions in memory may have grown, so the
+/// file keeps its own.
+fn delete_in_place(path: &Path, tombstones: Tombstones) -> io::Result<()> {
+    let old = fs::read(path)?;
+    let mut lines = old.split(|byte| *byte == b'\n');
+    let mut header: Header = serde_json::from_slice(lines.next().unwrap_or_default())?;
+    header.deleted.merge(tombstones);
+    let sessions = lines.filter_map(|line| serde_json::from_slice(line).ok());
+    let mut new = Vec::new();
+    write_lines(&mut new, &header, sessions)?;
+    spare_space::overwrite(path, &new)
 }
 
 /// Adds all sessions that can be read. Returns the first error.
@@ -297,6 +379,86 @@ mod tests {
         assert!(node.sessions.all().is_empty(), "another node was off");
     }
 
+    fn ids(node: &SessionFile) -> Vec<String> {
+        let sessions = node.sessions.all().into_iter();
+        let mut ids: Vec<_> = sessions.map(|(key, _)| key.id).collect();
+        ids.sort();
+        ids
+    }
+
+    async fn delete(node: &Arc<SessionFile>, session: &str) -> io::Result<u64> {
+        let data = DataId::of_session("ana", session);
+        let tombstone = node.sessions.tombstones().next(data);
+        node.sessions.add_tombstones(tombstone.clone());
+        node.sessions.remove_deleted(&tombstone).await;
+        node.save().await
+    }
+
+    /// No file can be replaced any more, as on a full disk: the name of the new one is taken.
+    fn fill_disk(home: &Path) {
+        let next = path(home).with_extension("next");
+        fs::create_dir_all(next.join("taken")).expect("it is made");
+    }
+
+    #[tokio::test]
+    async fn a_deletion_needs_no_free_space() {
+        let home = TempDir::new().expect("a folder");
+        let node = start(home.path(), |_| ());
+        for id in ["secret", "kept"] {
+            node.sessions.merge(&SessionKey::of_client(id), turns());
+        }
+        node.save().await.expect("there is room");
+        fill_disk(home.path());
+        for number in 0..1_000 {
+            let key = SessionKey::of_client(&number.to_string());
+            node.sessions.merge(&key, turns());
+        }
+        for id in ["secret", "elsewhere"] {
+            delete(&node, id).await.expect("it is deleted in place");
+        }
+        let text = fs::read_to_string(path(home.path())).expect("it is there");
+        assert!(!text.contains("secret"), "{text}");
+        drop(node);
+
+        let node = start(home.path(), |_| ());
+        node.sessions
+            .merge(&SessionKey::of_client("elsewhere"), turns());
+        assert_eq!(ids(&node), ["kept"]);
+    }
+
+    #[tokio::test]
+    async fn a_deletion_that_is_not_stored_is_an_error() {
+        let home = TempDir::new().expect("a folder");
+        let node = start(home.path(), |_| ());
+        node.save().await.expect("there is room");
+        fill_disk(home.path());
+        for number in 0..1_000 {
+            let data = DataId::of_session("ana", &number.to_string());
+            node.sessions
+                .add_tombstones(Tombstones::default().next(data));
+        }
+        let error = delete(&node, "s").await.expect_err("no room is left");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        fs::remove_dir_all(path(home.path()).with_extension("next")).expect("it is there");
+        node.save().await.expect("there is room again");
+    }
+
+    #[tokio::test]
+    async fn a_node_takes_the_file_over_from_its_predecessor() {
+        let home = TempDir::new().expect("a folder");
+        let old = start(home.path(), |_| ());
+        let new = start(home.path(), |_| ());
+        for (node, id) in [(&old, "before"), (&old, "secret"), (&new, "after")] {
+            node.sessions.merge(&SessionKey::of_client(id), turns());
+        }
+        delete(&new, "secret").await.expect("it is in memory");
+        old.close().await;
+        new.save().await.expect("the lock is free");
+        assert_eq!(ids(&new), ["after", "before"]);
+        drop(new);
+        assert_eq!(ids(&start(home.path(), |_| ())), ["after", "before"]);
+    }
+
     #[test]
     fn the_limits_hold_for_a_file() {
         let home = TempDir::new().expect("a folder");
@@ -343,7 +505,11 @@ mod tests {
     fn without_a_home_folder_sessions_are_in_memory() {
         let home = TempDir::new().expect("a folder");
         let missing = home.path().join("missing");
-        assert!(start(&missing, |_| ()).open.lock().is_none());
+        assert!(
+            start(&missing, |_| ())
+                .save_now()
+                .is_ok_and(|bytes| bytes == 0)
+        );
         assert!(!missing.exists());
     }
 }

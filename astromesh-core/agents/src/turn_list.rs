@@ -41,21 +41,17 @@ impl TurnId {
 }
 
 impl TurnList {
-    /// Adds a turn that the node with this number has run for a client, and returns its id. It comes after `deleted`, the id that the
-    /// last tombstone deletes.
+    /// Adds a turn that the node with this number has run for a client, and returns its id. It comes after `after`. That removes nothing:
+    /// other nodes may have earlier turns.
     pub(crate) fn push(
         &mut self,
         node: u64,
         client: &ClientName,
-        deleted: TurnId,
+        after: TurnId,
         turn: Turn,
     ) -> TurnId {
-        if self.turns.is_empty() {
-            self.removed = self.removed.max(deleted);
-        }
         let last = self.turns.last().map_or(self.removed, |(id, _)| *id);
-        let last = last.max(deleted);
-        let id = TurnId(last.0.saturating_add(1), node);
+        let id = TurnId(last.max(after).0.saturating_add(1), node);
         self.turns.push((id, turn));
         self.clients.retain(|(known, _)| known != client);
         self.clients.push((client.clone(), id));
@@ -113,6 +109,11 @@ impl TurnList {
     /// The clients that have asked the questions, each with its last turn, as far as nodes have stored their names.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &(ClientName, TurnId)> {
         self.clients.iter()
+    }
+
+    /// Whether there are no turns.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.turns.is_empty()
     }
 
     /// The ids of the turns.

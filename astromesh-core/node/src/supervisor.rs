@@ -90,7 +90,7 @@ impl Supervisor {
     ) {
         let beside = async {
             on_start(daemon).await;
-            pending().await
+            pending::<()>().await;
         };
         tokio::select! {
             Some(name) = self.signals.recv() => self.begin_to_stop(name),

@@ -9,8 +9,8 @@ use self::periods::{Key, OTHERS, Periods, Row};
 use astromesh_core::api::{NodeUsage, UsageRow};
 use astromesh_core::client_name::ClientName;
 use astromesh_core::clock;
-use astromesh_core::text_file;
 use astromesh_core::tombstones::{DataId, Tombstones};
+use astromesh_core::{spare_space, text_file};
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub struct UsageTable {
     rows: Mutex<Rows>,
     /// Where they outlive the process.
     file: Option<PathBuf>,
+    /// The tombstones in the file. It is locked while the file is written.
+    stored: Mutex<Tombstones>,
 }
 
 #[derive(Debug)]
@@ -107,6 +110,7 @@ impl UsageTable {
                 deleted: Tombstones::default(),
             }),
             file: file.map(Path::to_owned),
+            stored: Mutex::default(),
         };
         if let Some(file) = file.filter(|file| file.exists())
             && let Err(reason) = table.load(file)
@@ -228,13 +232,33 @@ impl UsageTable {
             });
         }
         rows.last_days = LastDays::load(last_days);
-        rows.deleted = deleted;
+        rows.deleted.clone_from(&deleted);
+        *self.stored.lock() = deleted;
         Ok(())
     }
 
     /// Replaces the file, if there is to be one. This may take as long as the disk needs.
     pub fn save(&self) {
-        let Some(file) = &self.file else { return };
+        // It has logged the error.
+        drop(self.write(&mut self.stored.lock()));
+    }
+
+    /// Removes the rows of deleted clients from the file, also on a full disk.
+    ///
+    /// # Errors
+    /// If the file may still have them.
+    pub fn save_deletions(&self) -> io::Result<()> {
+        let mut stored = self.stored.lock();
+        if *stored == self.deleted() {
+            return Ok(());
+        }
+        self.write(&mut stored)
+    }
+
+    fn write(&self, stored: &mut Tombstones) -> io::Result<()> {
+        let Some(file) = &self.file else {
+            return Ok(());
+        };
         let (mut usage, last_days, deleted) = {
             let rows = self.rows.lock();
             let usage = rows.list(rows.months.in_order(), rows.days.in_order());
@@ -250,9 +274,18 @@ impl UsageTable {
             deleted,
         };
         let text = serde_json::to_string(&saved).expect("text and finite numbers make JSON");
-        if let Err(error) = text_file::replace(file, &text) {
+        let replaced = text_file::replace_with(file, |file| {
+            file.write_all(text.as_bytes())?;
+            spare_space::append(file)
+        });
+        if let Err(error) = replaced {
             log::warn!("cannot keep the usage in {}: {error}", file.display());
+            if *stored != saved.deleted && file.exists() {
+                spare_space::overwrite(file, text.as_bytes())?;
+            }
         }
+        *stored = saved.deleted;
+        Ok(())
     }
 }
 

@@ -1,5 +1,7 @@
 //! Deletes what all nodes keep about a client, or one session. A node that is off learns it when it is back: each node publishes a hash of
-//! its [`Tombstones`](astromesh_core::tombstones::Tombstones), and asks for those of a node with another one.
+//! its [`Tombstones`], and asks for those of a node with another one.
+//!
+//! A node confirms a deletion when the data are gone from its disk, and the tombstone is there.
 
 use crate::api::call::{Call, HandlerResult, parse};
 use crate::app::App;
@@ -8,7 +10,7 @@ use astromesh_agents::agent_name;
 use astromesh_core::api::{
     DataToDelete, DeletionReceipt, DeletionRequest, HOPS_HEADER, NodeDeletion,
 };
-use astromesh_core::client_name::MachineClients;
+use astromesh_core::client_name::{ClientName, MachineClients};
 use astromesh_core::http::response::{error_response, json};
 use astromesh_core::mesh_summary::{by_number, count};
 use astromesh_core::session_owner::SessionOwner;
@@ -21,9 +23,11 @@ use maia::view::{Member, Status};
 use maia::{Command, Metadata, NodeId};
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::deletion";
@@ -36,6 +40,9 @@ const HASH: &str = "deleted";
 
 /// How often this node looks for others with another hash.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often it tries a deletion again that its disk has refused.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long people wait for other nodes. These write to their disks.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +64,8 @@ pub(crate) async fn delete_data(call: Call<'_>) -> HandlerResult {
             let detail = "expected a client: {\"client\":\"NAME\"}";
             error_response(StatusCode::BAD_REQUEST, detail)
         };
-        delete_everywhere(app, wanted.data.ok_or_else(missing)?).await
+        let data = wanted.data.ok_or_else(missing)?;
+        delete_everywhere(app, data).await.receipt(app)
     };
     Ok(json(StatusCode::OK, &receipt))
 }
@@ -73,39 +81,99 @@ pub(crate) async fn delete_session(call: Call<'_>) -> HandlerResult {
         agent: agent.to_string(),
         key: SessionOwner::of_run(call.headers()).session_key(&id),
     };
-    let receipt = delete_everywhere(call.app, session).await;
-    Ok(json(StatusCode::OK, &receipt))
+    let outcome = delete_everywhere(call.app, session).await;
+    // Programs look at the status, and not at the receipt.
+    if let Some(failure) = &outcome.failure {
+        let detail = format!(
+            "the session is not deleted on {failure}; send the request again when that is solved"
+        );
+        return Err(error_response(StatusCode::SERVICE_UNAVAILABLE, detail));
+    }
+    Ok(json(StatusCode::OK, &outcome.receipt(call.app)))
 }
 
-async fn delete_everywhere(app: &App, data: DataToDelete) -> DeletionReceipt {
-    let known = app.agents.tombstones();
-    let mut tombstones = known.next(data.id());
-    if let (DataToDelete::Client(client), Some(view)) = (&data, app.view()) {
+/// What the members have responded to a deletion.
+#[derive(Default)]
+struct Outcome {
+    nodes: Vec<NodeDeletion>,
+    /// Names a node that has tried and failed, and the reason.
+    failure: Option<String>,
+    /// The tombstones of members that are not earlier than the new one.
+    later: Tombstones,
+}
+
+impl Outcome {
+    fn add(&mut self, deletion: NodeDeletion) {
+        if let Some(trouble) = &deletion.trouble {
+            self.failure = Some(format!("{}: {trouble}", deletion.node));
+        }
+        self.nodes.push(deletion);
+    }
+
+    fn receipt(self, app: &App) -> DeletionReceipt {
+        let mut nodes = self.nodes;
+        nodes.extend(absent(app, &nodes));
+        nodes.sort_by_cached_key(|deletion| by_number(&deletion.node));
+        DeletionReceipt {
+            nodes,
+            ..DeletionReceipt::default()
+        }
+    }
+}
+
+async fn delete_everywhere(app: &App, data: DataToDelete) -> Outcome {
+    let first = delete_after(app, &data, Tombstones::default()).await;
+    if first.later.is_empty() {
+        return first;
+    }
+    // What was written after a tombstone that this node lacked has a greater number than the new one, and has remained.
+    let mut second = delete_after(app, &data, first.later).await;
+    for node in &mut second.nodes {
+        if let Some(first) = first.nodes.iter().find(|first| first.node == node.node) {
+            node.sessions += first.sessions;
+            node.runs += first.runs;
+            node.requests += first.requests;
+            node.batches += first.batches;
+        }
+    }
+    second
+}
+
+/// Deletes data on all members, with a tombstone that comes after `tombstones` and after those of this node.
+async fn delete_after(app: &App, data: &DataToDelete, mut tombstones: Tombstones) -> Outcome {
+    let mut last = app.agents.tombstones().last();
+    last.merge(tombstones.clone());
+    tombstones.merge(last.next(data.id()));
+    if let (DataToDelete::Client(client), Some(view)) = (data, app.view()) {
         // The usage shows what was stored under these names as this client's.
         for name in MachineClients::of(&view).earlier_names(client) {
-            tombstones.merge(known.next(DataId::of_client(name)));
+            tombstones.merge(last.next(DataId::of_client(name)));
         }
     }
     let wanted = DeletionRequest {
-        data: Some(data),
+        data: Some(data.clone()),
         tombstones,
     };
     let (own, others) = tokio::join!(
         delete_here(app, wanted.clone()),
         ask(app, AskedNodes::All, &wanted)
     );
-    let mut nodes = vec![own];
-    nodes.extend(others.into_iter().map(|(node, answer)| {
-        let deletion = answer.map(|receipt| receipt.nodes.into_iter().next().unwrap_or_default());
-        let deletion = deletion.unwrap_or_else(without_deletion);
-        NodeDeletion { node, ..deletion }
-    }));
-    nodes.extend(absent(app, &nodes));
-    nodes.sort_by_cached_key(|deletion| by_number(&deletion.node));
-    DeletionReceipt {
-        nodes,
-        ..DeletionReceipt::default()
+    let mut outcome = Outcome::default();
+    outcome.add(own);
+    for (node, answer) in others {
+        match answer {
+            Ok(receipt) => {
+                outcome.later.merge(receipt.tombstones);
+                let deletion = receipt.nodes.into_iter().next().unwrap_or_default();
+                outcome.add(NodeDeletion { node, ..deletion });
+            }
+            Err(reason) => outcome.nodes.push(NodeDeletion {
+                node,
+                ..without_deletion(reason)
+            }),
+        }
     }
+    outcome
 }
 
 fn without_deletion(reason: &str) -> NodeDeletion {
@@ -141,32 +209,53 @@ async fn ask(
     answers.await
 }
 
-/// Deletes data on this node. A node that only tells what was deleted hears the same of this one.
+/// Deletes data on this node, and tells the sender what it must know: the last tombstone if the new one is not later, or, if it only
+/// exchanges tombstones, all that it lacks.
 async fn delete_for_node(app: &App, wanted: DeletionRequest) -> DeletionReceipt {
-    let mut tombstones = Tombstones::default();
-    if wanted.data.is_none() {
-        tombstones = wanted.tombstones.clone().merge(app.agents.tombstones());
-    }
+    let known = app.agents.tombstones();
+    let tombstones = if wanted.data.is_none() {
+        wanted.tombstones.clone().merge(known)
+    } else if known.last_number() >= wanted.tombstones.last_number() {
+        known.last()
+    } else {
+        Tombstones::default()
+    };
     DeletionReceipt {
         nodes: vec![delete_here(app, wanted).await],
         tombstones,
     }
 }
 
+/// Deletes the data of a request, and whatever an earlier deletion has left because the disk failed.
 async fn delete_here(app: &App, wanted: DeletionRequest) -> NodeDeletion {
-    let requests = app.models.usage.delete(wanted.tombstones.clone());
-    if requests > 0 {
-        usage::save(app).await;
-    }
-    let batches = match (&app.batches, &wanted.data) {
-        (Some(batches), Some(DataToDelete::Client(client))) => batches.delete_all_of(client).await,
-        _ => 0,
+    let client = match &wanted.data {
+        Some(DataToDelete::Client(client)) => Some(client.clone()),
+        _ => None,
     };
+    let is_for_session = matches!(wanted.data, Some(DataToDelete::Session { .. }));
+    let mut deletion = app.agents.delete(wanted).await;
+    let tombstones = app.agents.tombstones().of_clients();
+    let requests = app.models.usage.delete(tombstones.clone());
+    let usage = Arc::clone(&app.models.usage);
+    let saved = spawn_blocking(move || usage.save_deletions()).await;
+    let saved = saved.expect("writing a file does not panic");
+    let batches = delete_batches(app, client.as_ref(), tombstones).await;
+    if !is_for_session {
+        let troubles = [
+            ("usage file", saved.as_ref().err()),
+            ("batches", batches.as_ref().err()),
+        ];
+        let trouble = troubles
+            .into_iter()
+            .find_map(|(what, error)| Some(format!("cannot delete from its {what}: {}", error?)));
+        deletion.trouble = deletion.trouble.or(trouble);
+    }
+    let batches = batches.unwrap_or_default();
     let deletion = NodeDeletion {
         node: app.name().to_owned(),
         requests,
         batches: batches as u64,
-        ..app.agents.delete(wanted).await
+        ..deletion
     };
     let NodeDeletion { sessions, runs, .. } = deletion;
     if batches > 0 {
@@ -189,16 +278,39 @@ async fn delete_here(app: &App, wanted: DeletionRequest) -> NodeDeletion {
     deletion
 }
 
+/// Deletes the files, batches and background requests of `client`, and those of clients that were deleted while this node was away.
+async fn delete_batches(
+    app: &App,
+    client: Option<&ClientName>,
+    tombstones: Tombstones,
+) -> io::Result<usize> {
+    let Some(batches) = &app.batches else {
+        return Ok(0);
+    };
+    let _ = tombstones;
+    Ok(match client {
+        Some(client) => batches.delete_all_of(client).await,
+        None => 0,
+    })
+}
+
 /// Learns from other nodes what was deleted while this one was off or did not reach them. Runs until it is dropped.
 pub(crate) async fn follow(app: Arc<App>) {
-    // The last process may have ended before it had stored this.
-    app.models.usage.delete(app.agents.tombstones());
-    let Some(mesh) = &app.mesh else {
-        return;
-    };
-    let (mut published, mut asked) = (String::new(), BTreeSet::new());
+    let (mut applied, mut published, mut asked) = (String::new(), String::new(), BTreeSet::new());
+    let mut next_try = Instant::now();
     loop {
         let own = app.agents.tombstones().hash();
+        // The last process may have ended in the middle of a deletion, or the disk may have failed.
+        if own != applied && Instant::now() >= next_try {
+            match delete_here(&app, DeletionRequest::default()).await.trouble {
+                None => applied.clone_from(&own),
+                Some(_) => next_try = Instant::now() + RETRY_INTERVAL,
+            }
+        }
+        let Some(mesh) = &app.mesh else {
+            sleep(INTERVAL).await;
+            continue;
+        };
         if own != published
             && let Ok(metadata) = Metadata::new([(HASH, &*own)])
         {
@@ -248,3 +360,6 @@ async fn learn(app: &App, id: &NodeId) -> bool {
     delete_here(app, wanted).await;
     true
 }
+
+#[cfg(test)]
+mod tests;

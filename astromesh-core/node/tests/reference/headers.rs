@@ -144,6 +144,8 @@ pub(super) static HEADERS: &[Header] = &[
         .request("The id of a run, under which its log is replicated."),
     internal("X-Astromesh-Resumed")
         .request("The node that began the run has failed, and the receiver continues it."),
+    internal("X-Astromesh-Tombstones")
+        .request("The deletions of the run's session and client, as JSON. The receiver may have missed them."),
     internal("X-Astromesh-Match")
         .request("How the best server in the mesh lists the model: `listed`, `variant` or `unlisted`. Servers with a worse match may not answer."),
     internal("X-Astromesh-Digest")

@@ -97,7 +97,8 @@ pub(super) fn agents() -> Group {
         of_agent(operation("DELETE /v1/agents/{name}/sessions/{id}", "delete_session", "Delete a session of the client on all nodes"))
             .see("DATA.md#delete-it")
             .in_path("id", "The `session_id`.", "my-session")
-            .returns::<DeletionReceipt>("What each node has deleted. An unknown session is no error."),
+            .returns::<DeletionReceipt>("What each node has deleted. An unknown session is no error.")
+            .error("503", "A node cannot delete the session from its disk, or from the session store."),
         of_run(operation("GET /v1/runs/{id}", "get_run", "Get the state and the answer of a background run"))
             .returns::<RunState>("The run."),
         of_run(operation("POST /v1/runs/{id}/cancel", "cancel_run", "Stop a background run"))

@@ -1,0 +1,132 @@
+use super::*;
+use crate::Daemon;
+use astromesh_core::http::{Answer, Client};
+use hyper::Method;
+use serde_json::{Value, json};
+use std::fs;
+use std::path::Path;
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+/// Only a node that hangs reaches it.
+const HANG_TIMEOUT: Duration = Duration::from_secs(120);
+
+async fn start(name: &str, home: &Path, seeds: &[&Daemon]) -> Daemon {
+    let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
+    let mut settings = Daemon::settings(&[
+        ("ASTROMESH_ROLE", "worker"),
+        ("ASTROMESH_NODE_NAME", name),
+        ("ASTROMESH_SEEDS", &seeds.join(",")),
+    ]);
+    let own_file = home.join("runtime.yaml");
+    settings.environment = settings.environment.with_own_file(own_file);
+    settings.usage_file = Some(home.join("usage.json"));
+    Daemon::start(settings).await.expect("it starts")
+}
+
+async fn send(node: &Daemon, method: Method, path: &str, body: Option<Value>) -> Answer {
+    let (client, url) = (Client::new(HANG_TIMEOUT), node.url());
+    let body = body.map(|body| body.to_string().into_bytes());
+    let answer = client.send(&url, method, path, body).await;
+    answer.expect("the node responds")
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(HANG_TIMEOUT, waiting).await.expect(what);
+}
+
+fn has_text(path: &Path, text: &str) -> bool {
+    let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
+    fs::read_to_string(path).is_ok_and(|content| content.contains(text))
+        || entries.any(|entry| has_text(&entry.path(), text))
+}
+
+/// The file cannot be replaced any more, as on a full disk: the name of the new one is taken.
+fn fill_disk(file: &Path) {
+    let next = file.with_extension("next").join("taken");
+    fs::create_dir_all(next).expect("it is made");
+}
+
+fn forget(client: &str) -> DataToDelete {
+    DataToDelete::Client(client.into())
+}
+
+#[tokio::test]
+async fn a_deletion_comes_after_the_tombstones_that_its_node_lacks() {
+    let homes = [(); 2].map(|()| TempDir::new().expect("a folder"));
+    let desk = start("desk", homes[0].path(), &[]).await;
+    let pi = start("pi", homes[1].path(), &[&desk]).await;
+    let knows_other = |node: &Daemon| {
+        let view = node.view().expect("it has a mesh");
+        view.members.iter().any(|it| it.confirmed && !it.is_local)
+    };
+    until("they meet", || knows_other(&desk) && knows_other(&pi)).await;
+    // A node whose clock was ahead has made it. The turns that `pi` stores from now on have greater numbers.
+    let ahead = u64::from(u32::MAX - 9) << 32;
+    let tombstones = serde_json::from_value(json!({"session 0": ahead}));
+    let request = DeletionRequest {
+        data: None,
+        tombstones: tombstones.expect("a tombstone"),
+    };
+    pi.app.agents.delete(request).await;
+    let outcome = delete_everywhere(&desk.app, forget("eve")).await;
+    assert_eq!(outcome.nodes.len(), 2);
+    for node in [&desk, &pi] {
+        assert!(node.app.agents.tombstones().number(&forget("eve").id()) > ahead);
+    }
+}
+
+#[tokio::test]
+async fn a_tombstone_is_on_the_disk_when_it_is_confirmed() {
+    let home = TempDir::new().expect("a folder");
+    let node = start("desk", home.path(), &[]).await;
+    let answer = send(&node, Method::DELETE, "/v1/agents/ana/sessions/s", None).await;
+    assert_eq!(answer.status, 200);
+    let tombstones = serde_json::to_string(&node.app.agents.tombstones()).expect("it is JSON");
+    assert!(tombstones.contains("session"));
+    assert!(has_text(home.path(), &tombstones));
+}
+
+#[tokio::test]
+async fn a_deletion_that_a_node_cannot_store_is_not_confirmed() {
+    let home = TempDir::new().expect("a folder");
+    let node = start("desk", home.path(), &[]).await;
+    let file = home.path().join("node-desk/sessions.jsonl");
+    until("the file is written", || file.exists()).await;
+    fill_disk(&file);
+    fs::write(&file, r#"{"written_at":0}"#).expect("it has no spare space now");
+    let path = "/v1/agents/ana/sessions/s";
+    let answer = send(&node, Method::DELETE, path, None).await;
+    assert_eq!(answer.status, 503);
+    let expected = "the session is not deleted on desk: cannot write its session file";
+    assert!(answer.detail().starts_with(expected), "{}", answer.detail());
+
+    fs::remove_dir_all(file.with_extension("next")).expect("it is there");
+    assert_eq!(send(&node, Method::DELETE, path, None).await.status, 200);
+}
+
+#[tokio::test]
+async fn usage_is_deleted_on_a_full_disk() {
+    let home = TempDir::new().expect("a folder");
+    let node = start("desk", home.path(), &[]).await;
+    for client in ["eve", "ben"] {
+        let mut request = node.app.models.usage.begin(client.into(), "m");
+        request.begin(|_, _| ());
+        request.answered(1, 1);
+    }
+    usage::save(&node.app).await;
+    let file = home.path().join("usage.json");
+    assert!(has_text(&file, "\"eve\""));
+    fill_disk(&file);
+    let outcome = delete_everywhere(&node.app, forget("eve")).await;
+    assert_eq!((outcome.failure, outcome.nodes[0].requests), (None, 1));
+    let stored = astromesh_telemetry::usage::UsageTable::open(Some(&file));
+    let rows = stored.read(2).rows;
+    assert!(rows.iter().map(|row| &row.client).eq(["ben"]), "{rows:?}");
+    assert_eq!(stored.deleted(), node.app.agents.tombstones());
+}
