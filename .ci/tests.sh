@@ -12,6 +12,7 @@ part_tests() {
     step 'tests' cargo_tests
     step 'tests that need other programs or root' ignored_tests
     background_step 'a real model' optional 'a real model behind the mesh: its packages cannot be installed from PyPI' tests/real_model.sh
+    step 'rules of the history checker' tests/history/test_rules.py
     step 'container entrypoint' tests/entrypoint.sh
     step 'monitoring' tests/monitoring.sh
     step 'documents' tests/documents.sh
@@ -61,6 +62,8 @@ part_faults() {
     apt_tools faketime ip:iproute2 iptables unshare:util-linux || not_run 'some faults: they need faketime, iproute2 and iptables'
     step 'compilation for fault injection' cargo build --locked --release --bin faults --bin astromeshd --bin astromeshctl
     step 'fault injection' cargo run --locked --release -q --bin faults -- --slice
+    step 'the history of clients under faults' optional 'the history checker: it needs root, iproute2 and util-linux' \
+        tests/history/run --programs target/release --seeds 1,2
 }
 
 part_openapi() {
