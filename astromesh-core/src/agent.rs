@@ -42,10 +42,12 @@ pub struct Agent {
 pub enum AgentKind {
     /// An HTTP server.
     Http {
-        /// The `http` URL that requests are posted to.
+        /// The `http` or `https` URL that requests are posted to.
         url: Uri,
         /// Its health check.
         health: HealthCheck,
+        /// The time for one run, if the file sets it.
+        timeout: Option<Duration>,
     },
     /// A model on one of the mesh's inference nodes.
     Llm(Box<Llm>),
@@ -100,7 +102,7 @@ pub struct Orchestration {
     pub pattern: Option<Pattern>,
     /// Requests to the model in one run. 10 by default.
     pub max_iterations: Option<u32>,
-    /// Time for one run. 120 s by default.
+    /// Time for one run. 120 s by default. Without this key, the server of an agent has 300 s to begin its response.
     #[serde(rename = "timeout_seconds", deserialize_with = "optional_duration")]
     pub timeout: Option<Duration>,
     /// Bytes of the history that the model gets: set it for a model with a short context. By default the whole history.
@@ -206,7 +208,7 @@ struct Prompts {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct HttpSection {
-    /// Gets each run as a POST.
+    /// Gets each run as a POST, by http or https.
     #[cfg_attr(feature = "schema", schemars(with = "String"))]
     url: HttpUrl,
     /// A path that must answer GET with 2xx. By default `url` is requested, and any status but 502, 503 and 504 is healthy.
@@ -235,14 +237,6 @@ impl Agent {
                     "remove them: the agent's server has its own tools",
                 );
             }
-            (
-                Some(HttpSection {
-                    url: HttpUrl(url), ..
-                }),
-                None,
-            ) if url.scheme_str() != Some("http") => {
-                return error("spec.http.url", "expected an http URL, not https");
-            }
             (Some(server), None) => {
                 let path = |text: &str| {
                     let path = text.parse().ok().filter(|_| text.starts_with('/'));
@@ -258,6 +252,7 @@ impl Agent {
                         timeout: server.health_timeout.unwrap_or(usual.timeout),
                         interval: server.health_interval.unwrap_or(usual.interval),
                     },
+                    timeout: spec.orchestration.timeout,
                 }
             }
             (None, Some(ModelSection { primary })) => {

@@ -5,6 +5,7 @@
 mod copies;
 mod deletion;
 mod removal;
+mod run_answer;
 mod servers;
 mod sleep;
 mod usage;
@@ -12,6 +13,7 @@ mod usage;
 pub use copies::{PullProgress, PullRequest, is_same_model, model_copies, single_copies, size};
 pub use deletion::{DataToDelete, DeletionReceipt, DeletionRequest, NodeDeletion};
 pub use removal::{KeyChange, RemainingMachine, Removal, RemovalRequest};
+pub use run_answer::{RunAnswer, incomplete_reason};
 pub use servers::{
     AgentServer, ModelServer, ModelStorage, NodeServers, PauseScope, ServerList, ServerOfModel,
     WantedLists, running,
@@ -965,29 +967,6 @@ pub struct ChannelAnswer {
     pub status: u16,
     /// The response of the agent, or an error with `detail`.
     pub body: Value,
-}
-
-/// The response to [`RunRequest`]. A program that embeds `maia` and answers runs itself need only send `answer`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RunAnswer {
-    /// The answer of the agent.
-    pub answer: String,
-    /// The session. Send it with the next request to continue.
-    #[serde(default)]
-    pub session_id: String,
-    /// The model that was used.
-    #[serde(default)]
-    pub model: String,
-    /// The tokens that were used.
-    #[serde(default)]
-    pub usage: Usage,
-    /// The tool calls and other steps of the run, in order.
-    #[serde(default)]
-    pub steps: Vec<Value>,
-    /// The name of the node that ran it.
-    #[serde(default)]
-    pub node: String,
 }
 
 /// A background run. Once it is `completed`, the object also has the fields of the agent's response, such as `answer`.

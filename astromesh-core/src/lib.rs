@@ -21,6 +21,7 @@ pub mod batch_file;
 pub mod client_name;
 pub mod clock;
 pub mod counters;
+pub mod error_reason;
 pub mod event_splitter;
 pub mod http;
 pub mod json_lines;

@@ -90,7 +90,7 @@ fn the_provider_echo_needs_no_model() {
 #[test]
 fn an_agent_file_with_a_server_is_parsed() {
     let agent = agent("  http: {url: 'http://127.0.0.1:9000/run?fast=1', health: /healthz}\n");
-    let AgentKind::Http { url, health } = agent.kind else {
+    let AgentKind::Http { url, health, .. } = agent.kind else {
         panic!("the agent must have a server");
     };
     assert_eq!(url.to_string(), "http://127.0.0.1:9000/run?fast=1");

@@ -1,5 +1,6 @@
 //! Tests of the command line, with daemons that are real or answer from a script.
 
+mod agent_formats;
 mod arguments;
 mod batch;
 mod completion;

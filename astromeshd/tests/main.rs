@@ -11,6 +11,7 @@ mod abilities;
 mod agent_answers;
 mod agent_checks;
 mod agent_pictures;
+mod agent_protocol;
 mod agent_runs;
 mod batches;
 mod bounds;

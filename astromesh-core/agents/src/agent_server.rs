@@ -1,7 +1,8 @@
 //! The server of an agent: its address, its health check, and what checks and runs have found out about it.
 
 use astromesh_core::agent::HealthCheck;
-use astromesh_core::http::{HttpError, Pool, chain, empty, read_bounded};
+use astromesh_core::http::{HttpError, Pool, PoolSettings, Reach, chain, empty, read_bounded};
+use hyper::http::uri::{PathAndQuery, Scheme};
 use hyper::{Request, StatusCode, Uri};
 use maia::{Label, Url};
 use parking_lot::Mutex;
@@ -24,8 +25,10 @@ pub(crate) struct Server {
     pub(crate) client: Pool,
     /// Host and port.
     pub(crate) address: Url,
-    /// The path that gets the runs.
+    /// The URI of the requests for runs: a path, or the whole URL if its scheme is `https`.
     pub(crate) path: Uri,
+    /// The same for health checks.
+    pub(crate) checked_path: Uri,
     pub(crate) health: HealthCheck,
     state: Mutex<State>,
 }
@@ -50,18 +53,35 @@ pub(crate) enum Unhealthy {
 }
 
 impl Server {
-    /// The server that gets runs at `uri`.
+    /// The server that gets runs at `uri`. `client` is for servers without HTTPS.
     pub(crate) fn new(uri: &Uri, health: HealthCheck, client: Pool) -> Result<Self, String> {
         let authority = uri
             .authority()
             .ok_or_else(|| format!("{uri}: expected a URL with a host"))?;
-        let port = authority.port_u16().unwrap_or(80);
+        let is_https = uri.scheme() == Some(&Scheme::HTTPS);
+        let port = authority
+            .port_u16()
+            .unwrap_or(if is_https { 443 } else { 80 });
         let address = Url::new(&format!("http://{}:{port}", authority.host()));
-        let path = uri.path_and_query().cloned();
+        let target = |path: &str| match is_https {
+            true => format!("https://{authority}{path}").parse::<Uri>(),
+            false => path.parse(),
+        };
+        let query = uri.query().map(|query| format!("?{query}"));
+        let path = format!("{}{}", uri.path(), query.unwrap_or_default());
+        let checked_path = health.path.as_ref().map_or(&*path, PathAndQuery::as_str);
         Ok(Self {
-            client,
+            // Only a node that calls such a server loads the certificates of its machine.
+            client: match is_https {
+                true => Pool::new(PoolSettings {
+                    with_tls: true,
+                    ..PoolSettings::new(Reach::Anywhere)
+                }),
+                false => client,
+            },
             address: address.map_err(|error| format!("{uri}: {error}"))?,
-            path: path.map_or_else(|| Uri::from_static("/"), Uri::from),
+            path: target(&path).map_err(|error| format!("{uri}: {error}"))?,
+            checked_path: target(checked_path).map_err(|error| format!("{uri}: {error}"))?,
             health,
             state: Mutex::new(State {
                 result: None,
@@ -72,7 +92,10 @@ impl Server {
 
     /// The URL that gets the runs.
     pub(crate) fn url(&self) -> String {
-        format!("{}{}", self.address, self.path)
+        match self.path.scheme() {
+            Some(_) => self.path.to_string(),
+            None => format!("{}{}", self.address, self.path),
+        }
     }
 
     /// Why the agent is unavailable, if it is.
@@ -137,12 +160,6 @@ impl Server {
         true
     }
 
-    /// The path that a check requests.
-    pub(crate) fn checked_path(&self) -> Uri {
-        let path = self.health.path.clone();
-        path.map_or_else(|| self.path.clone(), Uri::from)
-    }
-
     fn unhealthy(&self) -> Option<Unhealthy> {
         self.state.lock().result.clone()?.err()
     }
@@ -166,7 +183,7 @@ impl Server {
 
     async fn request_health(&self) -> Result<StatusCode, HttpError> {
         let mut request = Request::new(empty());
-        *request.uri_mut() = self.checked_path();
+        *request.uri_mut() = self.checked_path.clone();
         let response = self.client.send(&self.address, request).await?;
         let status = response.status();
         drop(read_bounded(response.into_body(), MAX_PROBE_BYTES).await);
@@ -185,7 +202,6 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_core::http::{PoolSettings, Reach};
 
     #[tokio::test(start_paused = true)]
     async fn a_server_that_never_answers_is_unavailable_even_during_runs() {

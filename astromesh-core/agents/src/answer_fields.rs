@@ -1,20 +1,16 @@
 //! Adds the fields of the node to the JSON answer of an agent's server. The answer is edited as text, so that everything else stays as the
 //! server wrote it: the order of keys, the digits of numbers, and white space.
 
+use astromesh_core::api::Usage;
+use astromesh_core::text::excerpt;
+use astromesh_core::token_counts::TokenCounts;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::fmt;
 
-/// The fields that are added if the server leaves them out, besides `session_id`.
-const DEFAULTS: [(&str, &str); 3] = [
-    ("model", r#""""#),
-    (
-        "usage",
-        r#"{"prompt_tokens":0,"completion_tokens":0,"total_tokens":0}"#,
-    ),
-    ("steps", "[]"),
-];
+/// The value of `usage` if the server reports none.
+const NO_USAGE: &str = r#"{"prompt_tokens":0,"completion_tokens":0,"total_tokens":0}"#;
 
 /// What the node adds to an answer.
 pub(crate) struct NodeFields<'a> {
@@ -29,37 +25,96 @@ pub(crate) struct NodeFields<'a> {
 /// The fields of an object in their order, with the text of each value.
 struct Fields<'a>(Vec<(String, &'a RawValue)>);
 
+/// A field that an object must have.
+struct Wanted<'a> {
+    name: &'a str,
+    /// Its value as JSON.
+    text: &'a str,
+    /// Whether this also replaces a value that is not `null`.
+    replaces: bool,
+}
+
 /// Returns the answer with the fields of the node, or what is wrong with it.
 pub(crate) fn complete(answer: &[u8], own: &NodeFields<'_>) -> Result<Vec<u8>, String> {
-    let Fields(fields) = serde_json::from_slice(answer)
+    let fields: Fields<'_> = serde_json::from_slice(answer)
         .map_err(|error| format!("returned something other than a JSON object: {error}"))?;
-    let find = |wanted: &str| fields.iter().rfind(|(name, _)| name == wanted);
-    if !find("answer").is_some_and(|(_, value)| value.get().starts_with('"')) {
-        return Err("returned JSON without the string answer".to_owned());
+    if !fields
+        .get("answer")
+        .is_some_and(|text| text.starts_with('"'))
+    {
+        let found = excerpt(&String::from_utf8_lossy(answer));
+        return Err(format!("returned JSON without the string answer: {found}"));
     }
     let [node, session_id] = [own.node, own.session_id].map(|text| Value::from(text).to_string());
-    let mut completed = Vec::with_capacity(answer.len() + 256);
-    let mut copied = 0;
-    for (name, value) in &fields {
-        let text = match name.as_str() {
-            "node" => &node,
-            "session_id" if own.replaces_session_id => &session_id,
-            _ => value.get(),
-        };
-        // Each value is a slice of the answer.
-        let start = value.get().as_ptr().addr() - answer.as_ptr().addr();
-        completed.extend_from_slice(&answer[copied..start]);
-        completed.extend_from_slice(text.as_bytes());
-        copied = start + value.get().len();
+    let usage = fields.get("usage").and_then(complete_usage);
+    let wanted = [
+        ("session_id", &*session_id, own.replaces_session_id),
+        ("model", r#""""#, false),
+        (
+            "usage",
+            usage.as_deref().unwrap_or(NO_USAGE),
+            usage.is_some(),
+        ),
+        ("steps", "[]", false),
+        ("node", &*node, true),
+    ];
+    let wanted = wanted.map(|(name, text, replaces)| Wanted {
+        name,
+        text,
+        replaces,
+    });
+    Ok(fields.edit(answer, &wanted))
+}
+
+/// Adds the three counts of the node's API to a `usage` that has other names, such as `input_tokens`. `None` if it is no object.
+fn complete_usage(usage: &str) -> Option<String> {
+    let fields: Fields<'_> = serde_json::from_str(usage).ok()?;
+    if fields.0.is_empty() {
+        return Some(NO_USAGE.to_owned());
     }
-    let all = [("session_id", &*session_id)].into_iter().chain(DEFAULTS);
-    for (name, text) in all.chain([("node", &*node)]) {
-        if find(name).is_none() {
-            completed.extend_from_slice(format!(",\"{name}\":{text}").as_bytes());
+    let counts = Usage::from(TokenCounts::read(&serde_json::from_str(usage).ok()?));
+    let counts = [
+        ("prompt_tokens", counts.prompt_tokens.to_string()),
+        ("completion_tokens", counts.completion_tokens.to_string()),
+        ("total_tokens", counts.total_tokens.to_string()),
+    ];
+    let wanted = counts.each_ref().map(|(name, text)| Wanted {
+        name,
+        text,
+        replaces: false,
+    });
+    String::from_utf8(fields.edit(usage.as_bytes(), &wanted)).ok()
+}
+
+impl Fields<'_> {
+    /// The text of a value. If a name occurs twice, the last field counts.
+    fn get(&self, wanted: &str) -> Option<&str> {
+        let (_, value) = self.0.iter().rfind(|(name, _)| name == wanted)?;
+        Some(value.get())
+    }
+
+    /// Returns the text of the object that has these fields, at least one, with the `wanted` ones. Missing fields are appended.
+    fn edit(&self, object: &[u8], wanted: &[Wanted<'_>]) -> Vec<u8> {
+        let mut edited = Vec::with_capacity(object.len() + 256);
+        let mut copied = 0;
+        for (name, value) in &self.0 {
+            let value = value.get();
+            let field = wanted.iter().find(|field| field.name == name);
+            let field = field.filter(|field| field.replaces || value == "null");
+            // Each value is a slice of the object.
+            let start = value.as_ptr().addr() - object.as_ptr().addr();
+            edited.extend_from_slice(&object[copied..start]);
+            edited.extend_from_slice(field.map_or(value, |field| field.text).as_bytes());
+            copied = start + value.len();
         }
+        for Wanted { name, text, .. } in wanted {
+            if self.get(name).is_none() {
+                edited.extend_from_slice(format!(",\"{name}\":{text}").as_bytes());
+            }
+        }
+        edited.extend_from_slice(&object[copied..]);
+        edited
     }
-    completed.extend_from_slice(&answer[copied..]);
-    Ok(completed)
 }
 
 impl<'de> Deserialize<'de> for Fields<'de> {
@@ -107,5 +162,22 @@ mod tests {
         let sent = answer(r#""secret""#, "[1, 2]");
         assert_eq!(completed(&sent, true), answer(r#""s""#, r#""ana""#));
         assert_eq!(completed(&sent, false), answer(r#""secret""#, r#""ana""#));
+    }
+
+    #[test]
+    fn null_counts_as_missing() {
+        let nulls = r#"{"answer":"a","session_id":null,"model":null,"usage":null,"steps":null}"#;
+        assert_eq!(
+            completed(nulls, false),
+            completed(r#"{"answer":"a"}"#, false)
+        );
+        assert!(completed(r#"{"answer":"a","usage":{ }}"#, false).contains(NO_USAGE));
+    }
+
+    #[test]
+    fn a_usage_with_other_names_gets_those_of_the_api() {
+        let answer = r#"{"answer":"a","usage":{"output_tokens":2, "input_tokens":3,"total_tokens":null,"cost":0.10}}"#;
+        let usage = r#"{"output_tokens":2, "input_tokens":3,"total_tokens":5,"cost":0.10,"prompt_tokens":3,"completion_tokens":2}"#;
+        assert!(completed(answer, false).contains(usage));
     }
 }

@@ -2,28 +2,22 @@
 //!
 //! The last message of the user is the query, and the messages before it are the context of the run. Both can contain pictures.
 
-use crate::event_stream::{DONE, drive, to_event};
+mod completion;
+
 use crate::question::{self, is_text};
 use crate::run_request;
-use crate::{Agents, MAX_ANSWER_BYTES, MAX_BODY};
-use astromesh_core::api::{RunAnswer, Trouble, Usage};
-use astromesh_core::clock;
-use astromesh_core::http::response::{Response, event_stream, is_event_stream, json};
-use astromesh_core::http::{Body, full, read_bounded};
-use astromesh_core::sse::Parser;
+use crate::{Agents, MAX_BODY};
+use astromesh_core::http::response::Response;
 use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};
 use astromesh_router::RequestOrigin;
-use futures_util::stream;
-use http_body_util::BodyExt;
+use completion::ChatCompletion;
 use hyper::StatusCode;
-use hyper::body::Bytes;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use maia::Label;
 use serde::Deserialize;
 use serde_json::{Map, Value, json as value};
 use std::sync::Arc;
-use uuid::Uuid;
 
 /// The field of a chat and of a run that prescribes the form of the answer.
 const RESPONSE_FORMAT: &str = "response_format";
@@ -39,15 +33,6 @@ struct ChatRequest {
     stream_options: Value,
     #[serde(flatten)]
     others: Map<String, Value>,
-}
-
-/// What all parts of an answer repeat.
-struct CompletionHead {
-    id: String,
-    created: i64,
-    model: String,
-    /// Whether a stream ends with the number of tokens.
-    has_usage: bool,
 }
 
 impl Agents {
@@ -70,9 +55,9 @@ impl Agents {
             Ok(run) => run,
             Err(reason) => return error(StatusCode::BAD_REQUEST, &reason),
         };
-        let completion = CompletionHead::new(format!("agent/{name}"), has_usage);
+        let completion = ChatCompletion::new(agent.clone(), is_stream, has_usage);
         if run["query"].as_str().is_some_and(is_background_task) {
-            return completion.nothing(is_stream);
+            return completion.nothing();
         }
         let mut text = run.to_string();
         if text.len() > MAX_BODY.bytes
@@ -86,33 +71,9 @@ impl Agents {
             .run(client, RequestOrigin::Client, &agent, request)
             .await;
         let (mut head, body) = response.into_parts();
-        let is_event_stream = is_event_stream(&head.headers);
+        let mut answer = completion.of_run(&head, body).await;
         head.headers.remove(CONTENT_TYPE);
         head.headers.remove(CONTENT_LENGTH);
-        let mut answer = if head.status.is_success() && is_event_stream {
-            completion.stream(body)
-        } else {
-            let body = read_bounded(body, MAX_ANSWER_BYTES)
-                .await
-                .unwrap_or_default();
-            let answer = serde_json::from_slice::<RunAnswer>(&body).ok();
-            match answer.filter(|_| head.status.is_success()) {
-                Some(answer) if is_stream => completion.stream(full(to_event(&answer))),
-                Some(answer) => completion.whole(Some(&answer.answer), &answer.usage),
-                None => {
-                    let trouble = serde_json::from_slice::<Trouble>(&body);
-                    let status = match head.status.is_success() {
-                        true => StatusCode::BAD_GATEWAY,
-                        false => head.status,
-                    };
-                    let detail = trouble.map_or_else(
-                        |_| format!("agent {name:?} returned something other than an answer"),
-                        |trouble| trouble.detail,
-                    );
-                    error(status, &detail)
-                }
-            }
-        };
         // The fields of the router, such as the name of the node.
         for (name, value) in &head.headers {
             answer.headers_mut().entry(name).or_insert(value.clone());
@@ -196,117 +157,9 @@ fn leave_out_oldest(conversation: &mut Value, mut excess: usize) {
     });
 }
 
-impl CompletionHead {
-    fn new(model: String, has_usage: bool) -> Self {
-        Self {
-            id: format!("chatcmpl-{}", Uuid::new_v4().simple()),
-            created: clock::timestamp().as_second(),
-            model,
-            has_usage,
-        }
-    }
-
-    fn object(&self, kind: &str, choices: &[Value]) -> Value {
-        value!({
-            "id": self.id, "object": kind, "created": self.created, "model": self.model,
-            "choices": choices,
-        })
-    }
-
-    /// The answer to a background task. It has no choices, so Open WebUI takes the question as the title and as the search query.
-    /// With an empty text, it would find nothing in documents.
-    fn nothing(&self, is_stream: bool) -> Response {
-        let usage = Usage::default();
-        match is_stream {
-            true => event_stream(stream::iter([self.end(&value!(usage))])),
-            false => self.whole(None, &usage),
-        }
-    }
-
-    fn whole(&self, text: Option<&str>, usage: &Usage) -> Response {
-        let choice = text.map(|text| {
-            let message = value!({"role": "assistant", "content": text});
-            value!({"index": 0, "message": message, "finish_reason": "stop"})
-        });
-        let mut completion = self.object("chat.completion", choice.as_slice());
-        completion["usage"] = value!(usage);
-        json(StatusCode::OK, &completion)
-    }
-
-    fn chunk(&self, delta: &Value, finish_reason: Option<&str>) -> Bytes {
-        let choice = value!({"index": 0, "delta": delta, "finish_reason": finish_reason});
-        to_event(&self.object("chat.completion.chunk", &[choice]))
-    }
-
-    /// A part of the text.
-    fn part(&self, text: &str) -> Bytes {
-        let delta = value!({"role": "assistant", "content": text});
-        self.chunk(&delta, None)
-    }
-
-    fn end(&self, usage: &Value) -> Bytes {
-        let mut events = vec![self.chunk(&value!({}), Some("stop"))];
-        if self.has_usage {
-            let mut chunk = self.object("chat.completion.chunk", &[]);
-            chunk["usage"] = usage.clone();
-            events.push(to_event(&chunk));
-        }
-        events.push(DONE);
-        events.concat().into()
-    }
-
-    /// Translates the events of a run. Its steps are not for chat programs.
-    fn stream(self, mut body: Body) -> Response {
-        event_stream(drive(|events| async move {
-            let send = |event: Bytes| drop(events.send(event));
-            let (mut parser, mut has_text) = (Parser::default(), false);
-            let fail = |message: &str| {
-                let error = value!({"message": message, "type": "server_error"});
-                send(to_event(&value!({ "error": error })));
-            };
-            while let Some(Ok(frame)) = body.frame().await {
-                let data = frame.into_data().unwrap_or_default();
-                let Ok(received) = parser.take(&data) else {
-                    break;
-                };
-                if received.is_empty() && data.starts_with(b":") {
-                    send(data);
-                }
-                for event in received {
-                    let event: Value = serde_json::from_str(&event.data).unwrap_or_default();
-                    if let Some(text) = event["delta"].as_str() {
-                        has_text = true;
-                        send(self.part(text));
-                    } else if let Some(answer) = event["answer"].as_str() {
-                        if !has_text {
-                            send(self.part(answer));
-                        }
-                        return send(self.end(&event["usage"]));
-                    } else if let Some(detail) = event["detail"].as_str() {
-                        return fail(detail);
-                    }
-                }
-            }
-            // OpenAI's clients take a stream that only lacks `[DONE]` for a complete answer.
-            fail("the run of the agent broke off before its answer was complete; try again");
-        }))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn a_run_that_breaks_off_ends_with_an_error() {
-        let completion = CompletionHead::new("agent/ana".to_owned(), false);
-        let stream = completion.stream(full(to_event(&value!({"delta": "One"}))));
-        let events = read_bounded(stream.into_body(), usize::MAX).await;
-        let events = Parser::default().take(&events.expect("it ends in good order"));
-        let last = events.expect("they are text").pop().expect("an event");
-        let last: Value = serde_json::from_str(&last.data).expect("JSON");
-        assert_eq!(last["error"]["type"], "server_error", "{last}");
-    }
 
     #[test]
     fn the_last_message_of_the_user_is_the_query() {

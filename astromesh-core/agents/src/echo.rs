@@ -13,6 +13,7 @@ pub(crate) async fn run(run: Run) -> Response {
     // Each word counts as a token.
     let tokens = run.body.request.query.split_whitespace().count() as u64;
     let answer = RunAnswer {
+        finish_reason: None,
         answer: run.body.request.query,
         session_id: run.session.id,
         model: "echo".to_owned(),

@@ -57,7 +57,7 @@ impl SharedCheck<'_> {
     fn is_that_of(&self, other: &Server) -> bool {
         let own = self.server;
         (&own.address, &own.health) == (&other.address, &other.health)
-            && own.checked_path() == other.checked_path()
+            && own.checked_path == other.checked_path
     }
 
     async fn repeat(&self, changed: &Notify) {

@@ -144,6 +144,7 @@ impl LlmAgent {
         let (progress, steps) = (tool_loop.progress, tool_loop.steps);
         Ok(RunAnswer {
             answer,
+            finish_reason: tool_loop.incomplete_reason.map(str::to_owned),
             session_id: run.session.id,
             model: progress.model_name,
             usage: progress.usage,

@@ -4,6 +4,7 @@ use crate::MAX_ANSWER_BYTES;
 use crate::error::RunError;
 use crate::event_stream::EventSender;
 use crate::history_message::remove_empty_fields;
+use astromesh_core::error_reason::error_reason;
 use astromesh_core::http::{Body, chain, read_bounded};
 use astromesh_core::sse::Parser;
 use astromesh_core::token_counts::TokenCounts;
@@ -11,6 +12,7 @@ use http_body_util::BodyExt;
 use serde::{Deserialize, Serialize};
 use serde_json::map::Entry;
 use serde_json::{Map, Value, json as value};
+use std::mem::replace;
 
 /// A model's answer.
 #[derive(Debug, Default)]
@@ -104,9 +106,17 @@ impl Completion {
         self
     }
 
-    /// Returns an error if the answer is empty and the model did not end it by itself.
+    /// Returns an error if the server has aborted the answer, or if it is empty and the model did not end it by itself.
     pub(crate) fn check(self) -> Result<Self, RunError> {
         const ENDED_BY_MODEL: [&str; 5] = ["stop", "end_turn", "eos", "eos_token", "stop_sequence"];
+        // vLLM and SGLang, OpenRouter and Mistral, and DeepSeek.
+        const ABORTED: [&str; 3] = ["abort", "error", "insufficient_system_resource"];
+        if let Some(reason) = self.finish_reason.as_deref()
+            && ABORTED.contains(&reason)
+        {
+            let detail = format!("the model's answer broke off (finish_reason {reason})");
+            return Err(RunError::bad_gateway(detail));
+        }
         let is_empty = self.calls.is_empty() && self.text.trim().is_empty();
         let reason = self.finish_reason.as_deref().filter(|_| is_empty);
         let cause = match reason {
@@ -154,7 +164,6 @@ pub(crate) async fn read_stream(
     let mut answer = StreamAccumulator::default();
     let message = &mut answer.completion.message;
     message.insert("content".to_owned(), value!(beginning));
-    let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
             RunError::bad_gateway(format!("the model's answer broke off: {error}"))
@@ -162,15 +171,14 @@ pub(crate) async fn read_stream(
         let Ok(data) = frame.into_data() else {
             continue;
         };
-        bytes += data.len();
-        if bytes > MAX_ANSWER_BYTES {
-            return Err(invalid(format!("longer than {MAX_ANSWER_BYTES} bytes")));
-        }
         for event in parser.take(&data).map_err(invalid)? {
             if event.data == "[DONE]" {
                 return Ok(answer.finish());
             }
             answer.add(&event.data, events)?;
+            if answer.bytes > MAX_ANSWER_BYTES {
+                return Err(invalid(format!("longer than {MAX_ANSWER_BYTES} bytes")));
+            }
         }
     }
     match answer.completion.finish_reason.is_some() {
@@ -188,12 +196,15 @@ struct StreamAccumulator {
     calls: Vec<(u64, Map<String, Value>)>,
     /// The rest of the answer. Some models need all fields of the message back, such as `reasoning_content`.
     completion: Completion,
+    /// The length of what is kept. The stream is some fifty times as long, because each event repeats the id and the model.
+    bytes: usize,
 }
 
 impl StreamAccumulator {
     fn add(&mut self, event: &str, events: &EventSender) -> Result<(), RunError> {
         let mut chunk: Value = serde_json::from_str(event).map_err(invalid)?;
-        if let Some(error) = chunk["error"]["message"].as_str() {
+        if chunk["error"].is_object() || chunk["error"].is_string() {
+            let error = error_reason(event.as_bytes());
             return Err(RunError::bad_gateway(format!("the model failed: {error}")));
         }
         self.completion.add_fields(&chunk);
@@ -214,7 +225,7 @@ impl StreamAccumulator {
                 }
             }
         }
-        merge(&mut self.completion.message, delta);
+        self.bytes += merge(&mut self.completion.message, delta);
         Ok(())
     }
 
@@ -228,8 +239,11 @@ impl StreamAccumulator {
                 && (id.is_empty() || call.get("id").is_none_or(|known| known == id))
         });
         match known {
-            Some((_, call)) => merge(call, part),
-            None => self.calls.push((index, part)),
+            Some((_, call)) => self.bytes += merge(call, part),
+            None => {
+                self.bytes += size_of::<Value>() + value!(part).to_string().len();
+                self.calls.push((index, part));
+            }
         }
     }
 
@@ -249,21 +263,46 @@ impl StreamAccumulator {
     }
 }
 
-/// Adds a part of a streamed object. Text comes in pieces, except for fields that servers send whole and may repeat.
-fn merge(object: &mut Map<String, Value>, part: Map<String, Value>) {
-    for (name, new) in part {
-        let is_whole = matches!(name.as_str(), "id" | "name" | "role" | "type");
-        match object.entry(name) {
-            Entry::Vacant(field) if !new.is_null() => drop(field.insert(new)),
-            Entry::Vacant(_) => {}
+/// Adds a part of a streamed object, and returns by how many bytes that has grown. Text comes in pieces, except for fields that servers
+/// send whole and may repeat.
+fn merge(object: &mut Map<String, Value>, part: Map<String, Value>) -> usize {
+    let length = |value: &Value| value.to_string().len();
+    let mut bytes = 0;
+    for (name, new) in part.into_iter().filter(|(_, new)| !new.is_null()) {
+        let is_whole = matches!(name.as_str(), "format" | "id" | "name" | "role" | "type");
+        bytes += match object.entry(name) {
+            Entry::Vacant(field) => field.key().len() + length(field.insert(new)),
             Entry::Occupied(mut field) => match (field.get_mut(), new) {
-                (Value::String(text), Value::String(more)) if !is_whole => text.push_str(&more),
-                (Value::Array(items), Value::Array(more)) => items.extend(more),
+                (Value::String(text), Value::String(more)) if !is_whole => {
+                    text.push_str(&more);
+                    more.len()
+                }
+                (Value::Array(items), Value::Array(more)) => {
+                    more.into_iter().map(|item| add_item(items, item)).sum()
+                }
                 (Value::Object(fields), Value::Object(more)) => merge(fields, more),
-                (_, Value::Null) => {}
-                (_, Value::String(text)) if text.is_empty() => {}
-                (value, new) => *value = new,
+                (_, Value::String(text)) if text.is_empty() => 0,
+                (value, new) if *value == new => 0,
+                (value, new) => length(&new).saturating_sub(length(&replace(value, new))),
             },
+        };
+    }
+    bytes
+}
+
+/// Adds an item to a streamed list, and returns by how many bytes that has grown. OpenRouter sends an item of `reasoning_details` for
+/// each token, and these are one item in a whole answer.
+fn add_item(items: &mut Vec<Value>, item: Value) -> usize {
+    let is_piece = item["type"] == "reasoning.text" || item["type"] == "reasoning.summary";
+    let is_continued = |last: &&mut Value| {
+        is_piece && last["type"] == item["type"] && last["index"] == item["index"]
+    };
+    match (items.last_mut().filter(is_continued), item) {
+        (Some(Value::Object(last)), Value::Object(piece)) => merge(last, piece),
+        (_, item) => {
+            let bytes = item.to_string().len();
+            items.push(item);
+            bytes
         }
     }
 }
@@ -279,5 +318,51 @@ pub(crate) fn parse_text(content: Option<&Value>) -> String {
                 .collect()
         }
         _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use astromesh_core::http::full;
+
+    async fn read(delta: &Value, count: usize, end: &str) -> Result<Completion, RunError> {
+        let chunk = value!({"id": "x".repeat(2_000), "choices": [{"delta": delta}]});
+        let last = value!({"choices": [{"delta": {"content": "42"}, "finish_reason": end}]});
+        let events = format!("data: {chunk}\n\n").repeat(count) + &format!("data: {last}\n\n");
+        let completion = read_stream(full(events), String::new(), &EventSender::default()).await;
+        completion?.check()
+    }
+
+    #[tokio::test]
+    async fn the_limit_counts_the_answer_and_not_its_stream() {
+        let details = |text: &str| value!([{"type": "reasoning.text", "text": text, "format": "f", "index": 0}]);
+        let delta =
+            value!({"role": "assistant", "reasoning": "hm", "reasoning_details": details("hm")});
+        let completion = read(&delta, 5_000, "stop").await.expect("it is short");
+        assert_eq!(completion.text, "42");
+        assert_eq!(
+            completion.message["reasoning_details"],
+            details(&"hm".repeat(5_000))
+        );
+
+        let long = "x".repeat(MAX_ANSWER_BYTES / 8);
+        let call = value!({"index": 0, "function": {"arguments": long}});
+        for delta in [
+            value!({ "content": long }),
+            value!({ "tool_calls": [call] }),
+            value!({ "images": [long] }),
+        ] {
+            let error = read(&delta, 9, "stop").await.expect_err("it is too long");
+            assert!(error.detail.contains("longer than"), "{}", error.detail);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_aborted_answer_is_an_error() {
+        let error = read(&value!({}), 1, "abort")
+            .await
+            .expect_err("it is a part");
+        assert!(error.detail.contains("broke off"), "{}", error.detail);
     }
 }

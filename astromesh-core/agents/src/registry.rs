@@ -216,9 +216,14 @@ impl Runner {
             return Ok(Self::Echo);
         };
         match &spec.kind {
-            AgentKind::Http { url, health } => {
+            AgentKind::Http {
+                url,
+                health,
+                timeout,
+            } => {
                 let server = Server::new(url, health.clone(), client.clone())?;
-                Ok(Self::Http(Box::new(HttpAgent::new(server))))
+                let timeout = timeout.or(settings.defaults.orchestration.timeout);
+                Ok(Self::Http(Box::new(HttpAgent::new(server, timeout))))
             }
             AgentKind::Llm(llm) => {
                 if !llm.tools.is_empty() && !settings.services.contains(&Service::Tools) {

@@ -1,8 +1,9 @@
-//! The header fields of tool calls: the depth of the run, and a key by which a server recognises a repeated call.
+//! The header fields of tool calls: the depth of the run, its trace, and a key by which a server recognises a repeated call.
 
 use crate::nesting::Depth;
 use astromesh_core::api::IDEMPOTENCY_KEY;
 use astromesh_core::session_owner::hmac_digits;
+use astromesh_telemetry::traces::TraceHeaders;
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
@@ -25,6 +26,8 @@ pub(crate) struct ToolCaller {
 pub(crate) struct ToolCallContext {
     depth: Depth,
     key: Option<HeaderValue>,
+    /// The span of the call, below which its server continues the trace.
+    pub(crate) trace: TraceHeaders,
     /// Notified when the server reports progress.
     pub(crate) progress: Notify,
 }
@@ -54,6 +57,7 @@ impl ToolCaller {
         ToolCallContext {
             depth: self.depth,
             key,
+            trace: TraceHeaders::default(),
             progress: Notify::new(),
         }
     }
@@ -63,6 +67,7 @@ impl ToolCallContext {
     /// Adds the header fields, but keeps a key that is there already.
     pub(crate) fn write(&self, headers: &mut HeaderMap) {
         self.depth.mark(headers);
+        self.trace.write(headers);
         if let Some(key) = &self.key {
             headers.entry(IDEMPOTENCY_KEY).or_insert(key.clone());
         }

@@ -15,7 +15,7 @@ use crate::tools::Tools;
 use crate::tools::text::{STEP_CHARS, excerpt};
 use crate::turn_list::Turn;
 use astromesh_core::agent::{Llm, Pattern};
-use astromesh_core::api::Usage;
+use astromesh_core::api::{Usage, incomplete_reason};
 use astromesh_telemetry::traces::Span;
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
@@ -50,6 +50,8 @@ pub(crate) struct ToolLoop<'a> {
     max_result_bytes: usize,
     pub(crate) progress: RunProgress,
     pub(crate) steps: Vec<Value>,
+    /// Why the final answer is incomplete, if it is.
+    pub(crate) incomplete_reason: Option<&'static str>,
 }
 
 /// Whether the model may call tools.
@@ -90,6 +92,7 @@ impl<'a> ToolLoop<'a> {
                 ..RunProgress::default()
             },
             steps: Vec::new(),
+            incomplete_reason: None,
         }
     }
 
@@ -125,6 +128,8 @@ impl<'a> ToolLoop<'a> {
                     }
                     let message = HistoryMessage::new(&completion.message);
                     if completion.calls.is_empty() {
+                        let finish_reason = completion.finish_reason.as_deref();
+                        self.incomplete_reason = finish_reason.and_then(incomplete_reason);
                         return Ok((completion.text, self.turn(message)));
                     }
                     if self.progress.model_calls >= max_iterations {
@@ -261,13 +266,13 @@ impl<'a> ToolLoop<'a> {
     /// Calls a tool. Errors are text, too, for the model to react to.
     async fn call_tool(&self, call: &ToolCall) -> ToolResult {
         let began = Instant::now();
-        let mut span = Span::start_step(&self.run.trace_headers, || {
+        let (mut span, trace) = Span::start_step(&self.run.trace_headers, || {
             format!("execute_tool {}", call.name)
         });
         span.set_text("gen_ai.operation.name", "execute_tool");
         span.set_text("gen_ai.tool.name", &call.name);
         span.set_text("gen_ai.tool.call.id", &call.id);
-        let result = self.tools.call(&call.name, &call.arguments).await;
+        let result = self.tools.call(&call.name, &call.arguments, trace).await;
         match &result {
             Ok(_) => span.succeed(),
             Err(error) => span.fail(error.kind),

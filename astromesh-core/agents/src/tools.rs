@@ -15,12 +15,13 @@ use crate::tool_names;
 use astromesh_core::agent::tool::{ToolKind, ToolSpec};
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::settings::Environment;
+use astromesh_telemetry::traces::TraceHeaders;
 use endpoint::{Arguments, ToolEndpoint};
 use futures_util::future::join_all;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use secrecy::ExposeSecret;
 use serde_json::{Value, json as value};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,7 +163,8 @@ impl ConfiguredTools {
     /// The tools for a run that begins now.
     pub(crate) async fn available(&self, caller: ToolCaller, repeats_calls: bool) -> Tools {
         let lists = join_all(self.servers.iter().map(|entry| entry.server.tools())).await;
-        let (mut listed, mut missing) = (BTreeMap::new(), Vec::new());
+        let (mut listed, mut missing) = (Vec::new(), Vec::new());
+        let mut known = BTreeSet::new();
         for (entry, list) in self.servers.iter().zip(lists) {
             let list = match list {
                 Ok(list) => list,
@@ -173,8 +175,12 @@ impl ConfiguredTools {
             };
             let mut left_out = Vec::new();
             for tool in list {
+                let full_name = format!("{}.{}", entry.name, tool.name);
+                if !known.insert(full_name.clone()) {
+                    continue;
+                }
                 if self.tools.len() + listed.len() < MAX_TOOLS {
-                    listed.insert(format!("{}.{}", entry.name, tool.name), (entry, tool));
+                    listed.push((full_name, (entry, tool)));
                 } else {
                     left_out.push(tool.name.clone());
                 }
@@ -188,7 +194,9 @@ impl ConfiguredTools {
             }
         }
         let own_names = self.tools.iter().map(|tool| tool.name.as_str());
-        let full_names: Vec<&str> = own_names.chain(listed.keys().map(String::as_str)).collect();
+        let full_names: Vec<&str> = own_names
+            .chain(listed.iter().map(|(name, _)| name.as_str()))
+            .collect();
         let names = tool_names::valid_names(&full_names);
         let names = names.into_iter().skip(self.tools.len());
         let listed = listed.into_iter().zip(names);
@@ -234,8 +242,14 @@ impl Tools {
     }
 
     /// Calls a tool, and returns its result as text for the model.
-    pub(crate) async fn call(&self, name: &str, arguments: &str) -> Result<String, ToolError> {
-        let (tool, arguments, context) = self.begin_call(name, arguments)?;
+    pub(crate) async fn call(
+        &self,
+        name: &str,
+        arguments: &str,
+        trace: TraceHeaders,
+    ) -> Result<String, ToolError> {
+        let (tool, arguments, mut context) = self.begin_call(name, arguments)?;
+        context.trace = trace;
         let error = |kind, detail| ToolError { kind, detail };
         let call = tool.kind.call(&arguments, &context);
         match in_time(tool.timeout, &context.progress, call).await {

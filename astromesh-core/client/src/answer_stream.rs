@@ -174,6 +174,8 @@ impl<D: AnswerDisplay> AnswerReader<'_, D> {
         if !self.has_text {
             self.add_text(&run.answer)?;
         }
+        // The step that says it may have been shown.
+        run.finish_reason = run.incomplete_reason().map(str::to_owned);
         run.steps.drain(..self.steps.min(run.steps.len()));
         self.answer.run = Some(run);
         self.is_complete = true;

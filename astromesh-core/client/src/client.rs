@@ -2,6 +2,7 @@
 
 use crate::error::ClientError;
 use astromesh_core::api::{CLIENT_HEADER, EXPLAIN_HEADER, SystemStatus};
+use astromesh_core::error_reason::error_reason;
 use astromesh_core::http::{Answer, Body, CallError, Client, Stream, empty, full};
 use astromesh_core::sse::{Parser, SseEvent};
 use astromesh_core::text::{excerpt, one_line};
@@ -482,9 +483,7 @@ impl From<Answer> for Response {
 
 /// Returns the message of an error response.
 fn message(body: &[u8]) -> String {
-    let value = serde_json::from_slice(body).unwrap_or_default();
-    let message = error_in(&value).or_else(|| value.get("message")?.as_str().map(excerpt));
-    message.unwrap_or_else(|| shown(body))
+    shown(error_reason(body).as_bytes())
 }
 
 /// Returns the message if this is an error, in an escaped line.

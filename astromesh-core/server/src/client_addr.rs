@@ -24,6 +24,8 @@ pub struct ClientAddr {
     pub key: Option<KeyId>,
     /// Whether the client connected with a code, with which a machine joins the mesh.
     pub is_invited: bool,
+    /// Whether the connection is encrypted: by HTTPS, or with a key or a code of the mesh.
+    pub is_tls: bool,
     /// The temporary key of an invited client.
     pub(crate) invitation: Option<KeyId>,
     pub(crate) activity: Arc<Activity>,
@@ -39,6 +41,7 @@ impl ClientAddr {
             header_value: HeaderValue::from_str(&address).expect("an address is visible ASCII"),
             key: None,
             is_invited: false,
+            is_tls: false,
             invitation: None,
             activity: Arc::default(),
         }

@@ -92,6 +92,10 @@ pub(crate) enum ClientConnection {
 }
 
 impl ClientConnection {
+    pub(crate) fn is_tls(&self) -> bool {
+        matches!(self, Self::Https(_)) || self.key().is_some()
+    }
+
     /// The key of a member.
     pub(crate) fn key(&self) -> Option<KeyId> {
         match self {

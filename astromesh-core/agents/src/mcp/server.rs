@@ -4,10 +4,11 @@ use super::{
     CAPABILITIES_KEY, LATEST, METHOD_HEADER, NAME_HEADER, VERSION_HEADER, VERSION_KEY,
     WITH_HANDSHAKE, is_value_of, program,
 };
-use crate::{MAX_ANSWER_BYTES, tool_names};
-use astromesh_core::api::{AGENT_SERVER_HEADER, AgentStatus};
+use crate::{MAX_RUN_RESPONSE_BYTES, tool_names};
+use astromesh_core::api::{AGENT_SERVER_HEADER, AgentStatus, RunAnswer, Trouble};
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{empty, read_bounded};
+use astromesh_telemetry::traces::TraceHeaders;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_LENGTH, HeaderMap};
@@ -46,6 +47,8 @@ pub(crate) struct McpCall {
     pub(crate) body: Bytes,
     /// The client wants to hear of the progress by this token.
     pub(crate) progress_token: Option<Value>,
+    /// The trace that the client names in `_meta`.
+    pub(crate) trace: Option<Box<TraceHeaders>>,
 }
 
 #[derive(Deserialize)]
@@ -77,6 +80,11 @@ struct Meta {
     capabilities: Option<serde::de::IgnoredAny>,
     #[serde(rename = "progressToken")]
     progress_token: Option<Value>,
+    // An invalid trace context is ignored.
+    #[serde(default)]
+    traceparent: Value,
+    #[serde(default)]
+    tracestate: Value,
 }
 
 /// An error of the protocol.
@@ -127,7 +135,7 @@ impl McpRequest {
         checked.map_err(|failure| bad_request(&id, failure))?;
         match message.method.as_str() {
             "tools/list" => Ok(Self::List(id)),
-            "tools/call" => match McpCall::new(&id, params, meta.progress_token) {
+            "tools/call" => match McpCall::new(&id, params, meta) {
                 Ok(call) => Ok(Self::Call(call)),
                 Err(failure) => Err(error(StatusCode::OK, &id, &failure)),
             },
@@ -151,7 +159,7 @@ impl McpRequest {
 }
 
 impl McpCall {
-    fn new(id: &Value, params: Params<'_>, progress_token: Option<Value>) -> Result<Self, Value> {
+    fn new(id: &Value, params: Params<'_>, meta: Meta) -> Result<Self, Value> {
         let invalid = |reason: &str| rpc_error(INVALID_PARAMS, reason);
         let expected = || invalid("params.name: expected the name of a tool");
         let tool = params.name.ok_or_else(expected)?;
@@ -161,11 +169,15 @@ impl McpCall {
         // The node that runs the agent checks them.
         arguments.retain(|name, _| ["query", "session_id", "context"].contains(&name.as_str()));
         let body = serde_json::to_vec(&arguments).expect("JSON can be written again");
+        let parent = meta.traceparent.as_str();
+        let trace =
+            parent.and_then(|parent| TraceHeaders::of_fields(parent, meta.tracestate.as_str()));
         Ok(Self {
             id: id.clone(),
             tool,
             body: body.into(),
-            progress_token,
+            progress_token: meta.progress_token,
+            trace: trace.map(Box::new),
         })
     }
 
@@ -176,24 +188,33 @@ impl McpCall {
         let mut is_error = !head.status.is_success();
         let is_unknown =
             head.status == StatusCode::NOT_FOUND && !head.headers.contains_key(AGENT_SERVER_HEADER);
-        let body = read_bounded(body, MAX_ANSWER_BYTES).await;
+        let body = read_bounded(body, MAX_RUN_RESPONSE_BYTES).await;
         let body = body.unwrap_or_else(|error| {
             is_error = true;
             format!("the answer of the agent cannot be read: {error}").into()
         });
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let text = match is_error {
-            true => answer["detail"].as_str(),
-            false => answer["answer"].as_str(),
-        };
+        let run = (!is_error).then(|| RunAnswer::find(&body)).flatten();
+        let trouble = is_error.then(|| serde_json::from_slice::<Trouble>(&body).ok());
+        let detail = trouble.flatten().map(|trouble| trouble.detail);
+        let text = detail.as_deref().or(run.as_ref().map(|run| &*run.answer));
         // The server of an agent may answer with anything.
         let whole = String::from_utf8_lossy(&body);
-        let content = value!({"type": "text", "text": text.unwrap_or(&whole)});
-        let mut content = value!({"content": [content], "isError": is_error});
-        if !is_error && text.is_some() {
-            content["structuredContent"] =
-                value!({"answer": text, "session_id": answer["session_id"]});
+        let block = |text: &str| value!({"type": "text", "text": text});
+        let mut blocks = vec![block(text.unwrap_or(&whole))];
+        let mut content = value!({ "isError": is_error });
+        if let Some(run) = &run {
+            let session_id = Some(&run.session_id).filter(|id| !id.is_empty());
+            let mut fields = value!({"answer": run.answer, "session_id": session_id});
+            if let Some(reason) = run.incomplete_reason() {
+                fields["finish_reason"] = reason.into();
+                // The model of the client reads only the text.
+                blocks.push(block(&format!(
+                    "[The answer is incomplete: finish_reason {reason}]"
+                )));
+            }
+            content["structuredContent"] = fields;
         }
+        content["content"] = blocks.into();
         let answer = match is_unknown {
             true => {
                 let failure = rpc_error(INVALID_PARAMS, text.unwrap_or(&whole));
@@ -225,7 +246,8 @@ pub(crate) fn list_tools(id: &Value, agents: &[AgentStatus]) -> Response {
                     "type": "string",
                     "description": "A name for the conversation. Calls with the same name continue it.",
                 },
-                "context": {"description": "More information for the agent, as any JSON."},
+                // A run takes any JSON here, but some model servers reject each request that offers an argument without a type.
+                "context": {"type": "object", "description": "More information for the agent."},
             },
             "required": ["query"],
         }})

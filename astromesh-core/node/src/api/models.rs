@@ -64,7 +64,7 @@ pub(crate) async fn serve(app: &Arc<App>, sender: Sender, request: Request<Body>
     {
         return Ok(response);
     }
-    match agent_of(&call) {
+    match agent_of(app, &call) {
         Some(agent) => Box::pin(chat_with_agent(app, agent, call)).await,
         None => Ok(call.respond().await),
     }
@@ -102,6 +102,14 @@ async fn chat_with_agent(app: &App, agent: String, call: Box<ModelCall>) -> Hand
         let refusal = format.error(StatusCode::FORBIDDEN, &message);
         return Err(app.models.reject(refusal));
     }
+    if call.request.api != ModelApi::ChatCompletions {
+        let (model, path) = (&call.request.model, call.head.uri.path());
+        let message = format!(
+            "{model} is an agent, and agents do not answer at {path}: use Chat Completions (POST /v1/chat/completions), or POST /v1/agents/{agent}/run"
+        );
+        let refusal = ApiFormat::of(call.request.api).invalid_request("model", &message);
+        return Err(app.models.reject(refusal));
+    }
     let (agents, keep_alive) = (Arc::clone(&app.agents), call.keep_alive);
     let run = async move {
         let call = *call;
@@ -114,12 +122,14 @@ async fn chat_with_agent(app: &App, agent: String, call: Box<ModelCall>) -> Hand
 }
 
 /// The agent that a client means by the name of a model.
-fn agent_of(call: &ModelCall) -> Option<String> {
-    let is_chat = call.request.api == ModelApi::ChatCompletions
-        && call.sender.origin == RequestOrigin::Client;
+fn agent_of(app: &App, call: &ModelCall) -> Option<String> {
     let name = call.request.model.strip_prefix(PREFIX)?;
+    // In a chat, the error for an unknown agent suggests a similar name.
+    let is_agent = call.request.api == ModelApi::ChatCompletions
+        || call.sender.may_run_agents && app.agents.names().contains(name);
+    let is_of_client = call.sender.origin == RequestOrigin::Client;
     // An agent never hides a model.
-    (is_chat && !call.is_known()).then(|| name.to_owned())
+    (is_agent && is_of_client && !call.is_known()).then(|| name.to_owned())
 }
 
 fn add_agents(app: &App, list: &mut ModelList) {

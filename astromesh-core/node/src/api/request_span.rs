@@ -6,7 +6,7 @@ use astromesh_core::api::{ATTEMPTS_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_server::ClientAddr;
 use astromesh_telemetry::logging::REQUESTS;
-use astromesh_telemetry::traces::{Span, SpanKind};
+use astromesh_telemetry::traces::Span;
 use hyper::Request;
 use hyper::header::HeaderMap;
 use log::Level;
@@ -41,9 +41,11 @@ impl RequestSpan {
         let logged = is_logged.then(logged);
         let name = || format!("{method} {route}");
         let traces = app.router.traces.as_ref();
-        let mut span = Span::start(traces, SpanKind::Server, request.headers_mut(), name);
+        let mut span = Span::start_server(traces, request, name);
         span.set_text("http.request.method", method.as_str());
         span.set_text("http.route", route);
+        span.set_text("url.path", request.uri().path());
+        span.set_text("url.scheme", if client.is_tls { "https" } else { "http" });
         Self(Some(Work { logged, span }))
     }
 

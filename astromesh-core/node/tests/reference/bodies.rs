@@ -83,6 +83,34 @@ pub(super) struct RunRequest {
     response_format: Option<Map<String, Value>>,
 }
 
+/// A background run. Once it is `completed`, it has the fields of the agent's response.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RunState {
+    #[serde(flatten)]
+    state: api::RunState,
+    /// The answer of the agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    answer: Option<String>,
+    /// Why the answer is incomplete: `length` or `content_filter`. Absent if it is complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    finish_reason: Option<String>,
+    /// The session. Send it with the next request to continue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session_id: Option<String>,
+    /// The model that was used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    model: Option<String>,
+    /// The tokens that were used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<api::Usage>,
+    /// The tool calls and other steps of the run, in order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    steps: Option<Vec<Value>>,
+    /// The name of the node that ran it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
+}
+
 /// A request for a model. These are the fields by which a node routes it. The others are those of the API, and go to the model server.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ModelRequest {

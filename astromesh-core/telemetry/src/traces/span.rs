@@ -5,7 +5,8 @@ use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
 use hyper::header::{HeaderName, HeaderValue};
-use hyper::{HeaderMap, StatusCode};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Request, StatusCode};
 use opentelemetry::propagation::TextMapPropagator;
 use opentelemetry::trace::{
     FutureExt, Span as _, SpanBuilder, SpanId, SpanKind, Status, TraceContextExt, TraceId, Tracer,
@@ -65,11 +66,41 @@ impl TraceHeaders {
         }
     }
 
-    /// Adds them to a request without trace headers.
+    /// Reads a trace context from a message, whose fields have the names of the headers. `None` if it has no valid one.
+    pub fn of_fields(traceparent: &str, tracestate: Option<&str>) -> Option<Self> {
+        let mut headers = HeaderMap::new();
+        headers.insert(TRACEPARENT, traceparent.parse().ok()?);
+        let state = tracestate.and_then(|state| state.parse().ok());
+        headers.extend(state.map(|state| (TRACESTATE, state)));
+        has_parent(&headers).then_some(Self {
+            headers,
+            traces: None,
+        })
+    }
+
+    /// The names and values of the headers, for the fields of a message.
+    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        let headers = self.headers.iter();
+        headers.filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)))
+    }
+
+    /// Adds them to a request, in place of the headers with their names.
     pub fn write(&self, headers: &mut HeaderMap) {
         headers.extend(self.headers.clone());
     }
+
+    /// Moves a request into their trace, unless its client has named one in the headers.
+    pub fn adopt(&self, request: &mut Parts) {
+        if request.extensions.get::<NewTrace>().is_some() || !has_parent(&request.headers) {
+            request.headers.remove(TRACESTATE);
+            self.write(&mut request.headers);
+        }
+    }
 }
+
+/// Marks a request that came without a trace. Its headers name a trace that this node has begun.
+#[derive(Clone, Copy, Debug)]
+struct NewTrace;
 
 /// An operation in progress. It ends when it is dropped. It does nothing if tracing is off or the trace is not sampled.
 #[derive(Debug, Default)]
@@ -125,11 +156,28 @@ impl Span {
         }
     }
 
-    /// Starts a span for a step that this node performs for a request with these trace headers.
-    pub fn start_step(parent: &TraceHeaders, name: impl FnOnce() -> String) -> Self {
-        let mut headers = parent.headers.clone();
+    /// Starts the span of a request that this node has received. Its headers name the span from now on.
+    pub fn start_server<B>(
+        traces: Option<&Arc<Traces>>,
+        request: &mut Request<B>,
+        name: impl FnOnce() -> String,
+    ) -> Self {
+        if traces.is_some() && !has_parent(request.headers()) {
+            request.extensions_mut().insert(NewTrace);
+        }
+        Self::start(traces, SpanKind::Server, request.headers_mut(), name)
+    }
+
+    /// Starts a span for a step that this node performs for a request with these trace headers. Also returns the headers for the requests
+    /// of the step.
+    pub fn start_step(
+        parent: &TraceHeaders,
+        name: impl FnOnce() -> String,
+    ) -> (Self, TraceHeaders) {
+        let mut step = parent.clone();
         let traces = parent.traces.as_ref();
-        Self::start(traces, SpanKind::Internal, &mut headers, name)
+        let span = Self::start(traces, SpanKind::Internal, &mut step.headers, name);
+        (span, step)
     }
 
     /// Makes this span the [`current`] one while `work` runs.
@@ -239,6 +287,10 @@ fn extract(headers: &HeaderMap) -> Context {
         return Context::new();
     }
     TraceContextPropagator::new().extract_with_context(&Context::new(), &HeaderExtractor(headers))
+}
+
+fn has_parent(headers: &HeaderMap) -> bool {
+    extract(headers).span().span_context().is_valid()
 }
 
 fn inject(context: &Context, headers: &mut HeaderMap) {

@@ -11,6 +11,7 @@ use astromesh_core::api::{AGENT_SERVER_HEADER, ROUTED_TO_HEADER, RunAnswer, RunR
 use astromesh_core::mesh_summary::count;
 use astromesh_core::text::{excerpt, one_line, printable};
 use percent_encoding::percent_decode;
+use serde::de::IgnoredAny;
 
 /// Runs an agent, or asks a model if there is no such agent. The conversation goes on with the next call.
 ///
@@ -95,6 +96,8 @@ pub(super) async fn ask(
         conversation.session = Some(run.session_id.clone());
     }
     remarks.extend(run.steps.iter().filter_map(screen::tool_step));
+    let incomplete = |reason| format!("the answer is incomplete (finish_reason {reason})");
+    remarks.extend(run.incomplete_reason().map(incomplete));
     remarks.push(run_summary(&run));
     let output = CommandOutput {
         answer: answer.text,
@@ -109,10 +112,23 @@ fn read_whole(
     daemon: &DaemonClient,
     as_json: bool,
 ) -> Result<StreamedAnswer, CommandError> {
-    let body = daemon.success(answer)?;
-    let run: RunAnswer = daemon.read(&body)?;
+    // The server of an agent chooses its status and its format. Without this header, the response is not from a node.
+    let is_of_agent = answer.headers.contains_key(ROUTED_TO_HEADER);
+    let body = match answer.status {
+        200..=299 if is_of_agent => answer.body,
+        _ => daemon.success(answer)?,
+    };
+    let run = match RunAnswer::find(&body) {
+        Some(run) => run,
+        None if is_of_agent => RunAnswer {
+            answer: daemon.text(&body)?,
+            ..RunAnswer::default()
+        },
+        None => daemon.read(&body)?,
+    };
     let text = match as_json {
-        true => daemon.text(&body)?,
+        true if serde_json::from_slice::<IgnoredAny>(&body).is_ok() => daemon.text(&body)?,
+        true => serde_json::json!(run).to_string(),
         false => printable(&run.answer),
     };
     Ok(StreamedAnswer {

@@ -74,6 +74,10 @@ impl McpServer {
         if let Some((tool, context)) = call {
             context.write(&mut headers);
             message["params"]["_meta"]["progressToken"] = value!(id);
+            // The servers of the official SDKs read the trace only here.
+            for (name, value) in context.trace.fields() {
+                message["params"]["_meta"][name] = value.into();
+            }
             if session.is_latest() {
                 headers.insert(NAME_HEADER, header_value(&tool.name));
                 repeat_arguments(&tool.input_schema, &params["arguments"], &mut headers);

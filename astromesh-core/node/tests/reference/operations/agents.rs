@@ -1,13 +1,11 @@
 //! The operations for agents.
 
-use crate::reference::bodies::RunRequest;
+use crate::reference::bodies::{RunRequest, RunState};
 use crate::reference::operation::{
     ANYTHING, Api, EVENTS, ErrorFormat, Group, JSON, OBJECT, Operation, TEXT, operation,
 };
 use crate::reference::schemas::{SchemaOf, read, written};
-use astromesh_core::api::{
-    Accepted, AgentList, AgentStatus, Deleted, DeletionReceipt, RunAnswer, RunState,
-};
+use astromesh_core::api::{Accepted, AgentList, AgentStatus, Deleted, DeletionReceipt, RunAnswer};
 use serde_json::json;
 
 const MCP: Api = Api {

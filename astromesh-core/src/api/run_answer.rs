@@ -1,0 +1,119 @@
+//! The answer of an agent. Its server must only send the string `answer`, so no other field can make an answer unreadable.
+
+use super::Usage;
+use crate::token_counts::TokenCounts;
+use serde::de::{DeserializeOwned, Deserializer};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The response to a run. The server of an agent, or a program that embeds `maia` and answers runs itself, need only send `answer`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RunAnswer {
+    /// The answer of the agent.
+    pub answer: String,
+    /// Why the answer is incomplete: `length` if a limit on tokens has cut it, or `content_filter`. Absent if it is complete.
+    #[serde(
+        default,
+        deserialize_with = "lenient",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub finish_reason: Option<String>,
+    /// The session. Send it with the next request to continue.
+    #[serde(default, deserialize_with = "lenient")]
+    pub session_id: String,
+    /// The model that was used.
+    #[serde(default, deserialize_with = "lenient")]
+    pub model: String,
+    /// The tokens that were used.
+    #[serde(default, deserialize_with = "usage")]
+    pub usage: Usage,
+    /// The tool calls and other steps of the run, in order.
+    #[serde(default, deserialize_with = "lenient")]
+    pub steps: Vec<Value>,
+    /// The name of the node that ran it.
+    #[serde(default, deserialize_with = "lenient")]
+    pub node: String,
+}
+
+impl RunAnswer {
+    /// Finds the answer in the body of a response: the body itself, or the last line of JSON Lines that is one.
+    pub fn find(body: &[u8]) -> Option<Self> {
+        let read = |json: &[u8]| {
+            // serde also takes a list for the fields of a struct.
+            let is_object = json.trim_ascii_start().starts_with(b"{");
+            is_object.then(|| serde_json::from_slice(json).ok())?
+        };
+        // 0x1e separates the values of `application/json-seq`.
+        let mut lines = body.rsplit(|byte| matches!(byte, b'\n' | 0x1e));
+        read(body).or_else(|| lines.find_map(read))
+    }
+
+    /// Why the answer is incomplete, if it is: see [`incomplete_reason`].
+    pub fn incomplete_reason(&self) -> Option<&'static str> {
+        // Nodes of release 0.1.2 report it only in the step of the model.
+        let of_step = || {
+            let step = self.steps.iter().rfind(|step| step["type"] == "model")?;
+            step["finish_reason"].as_str()
+        };
+        incomplete_reason(self.finish_reason.as_deref().or_else(of_step)?)
+    }
+}
+
+/// Returns `length` or `content_filter` if a server means one of these by its `finish_reason`.
+pub fn incomplete_reason(finish_reason: &str) -> Option<&'static str> {
+    match finish_reason.to_ascii_lowercase().as_str() {
+        "length" | "max_tokens" | "max_output_tokens" | "model_length" => Some("length"),
+        "content_filter" => Some("content_filter"),
+        _ => None,
+    }
+}
+
+/// A value of another type, such as `null`, counts as missing.
+fn lenient<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
+    json: D,
+) -> Result<T, D::Error> {
+    Ok(serde_json::from_value(Value::deserialize(json)?).unwrap_or_default())
+}
+
+fn usage<'de, D: Deserializer<'de>>(json: D) -> Result<Usage, D::Error> {
+    Ok(TokenCounts::read(&Value::deserialize(json)?).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn find(body: &str) -> Option<RunAnswer> {
+        RunAnswer::find(body.as_bytes())
+    }
+
+    #[test]
+    fn only_the_answer_is_required() {
+        let plain = find(r#"{"answer":"a"}"#).expect("an answer");
+        for body in [
+            r#"{"answer":"a","session_id":null,"model":null,"usage":null,"steps":null,"node":null}"#,
+            r#"{"answer":"a","session_id":7,"model":{"id":"m"},"usage":"none","steps":3,"finish_reason":1}"#,
+            "{\"delta\":\"a\"}\n{\"answer\":\"a\"}\n",
+        ] {
+            assert_eq!(find(body).as_ref(), Some(&plain), "{body}");
+        }
+        for other in [r#"{"answer":null}"#, r#"["a"]"#, "a", ""] {
+            assert_eq!(find(other), None, "{other}");
+        }
+        let counted = find(r#"{"answer":"a","usage":{"input_tokens":3,"output_tokens":2}}"#);
+        assert_eq!(counted.expect("an answer").usage.total_tokens, 5);
+    }
+
+    #[test]
+    fn only_the_last_step_of_the_model_can_cut_the_answer() {
+        let reason = |first: &str, last: &str| {
+            let step = |reason| format!(r#"{{"type":"model","finish_reason":"{reason}"}}"#);
+            let steps = format!(r#"[{},{},{{"type":"history"}}]"#, step(first), step(last));
+            find(&format!(r#"{{"answer":"a","steps":{steps}}}"#))?.incomplete_reason()
+        };
+        assert_eq!(reason("length", "stop"), None);
+        assert_eq!(reason("tool_calls", "max_tokens"), Some("length"));
+        assert_eq!(reason("stop", "content_filter"), Some("content_filter"));
+    }
+}

@@ -1,0 +1,62 @@
+//! The reason in the error response of another program.
+
+use serde_json::Value;
+
+/// The longest reason.
+const MAX_CHARS: usize = 1_000;
+
+/// Where errors have their message: ours and FastAPI's, OpenAI's and Anthropic's, Ollama's, and those of many web frameworks.
+const PLACES: [&str; 4] = ["/detail", "/error/message", "/error", "/message"];
+
+/// Returns the message in the body of an error, or else the beginning of the body. The text is not escaped.
+pub fn error_reason(body: &[u8]) -> String {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    let mut places = PLACES.iter();
+    let message = places.find_map(|place| Some(json.pointer(place)?.as_str()?.to_owned()));
+    let message = message.or_else(|| invalid_fields(&json["detail"]));
+    let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned());
+    message.trim().chars().take(MAX_CHARS).collect()
+}
+
+/// FastAPI lists each invalid field with its place, and repeats the whole request in each item.
+fn invalid_fields(detail: &Value) -> Option<String> {
+    let describe = |field: &Value| {
+        let steps = field["loc"].as_array()?.iter();
+        let steps = steps.map(|step| {
+            step.as_str()
+                .map_or_else(|| step.to_string(), str::to_owned)
+        });
+        let place = steps.collect::<Vec<_>>().join(".");
+        Some(format!("{place}: {}", field["msg"].as_str()?))
+    };
+    let fields: Option<Vec<_>> = detail.as_array()?.iter().map(describe).collect();
+    Some(fields?.join("; ")).filter(|text| !text.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_is_found_in_each_format() {
+        for (body, reason) in [
+            (r#"{"detail":"no"}"#, "no"),
+            (r#"{"error":{"message":"no","type":"t"}}"#, "no"),
+            (r#"{"error":"no"}"#, "no"),
+            (r#"{"message":"no"}"#, "no"),
+            (
+                r#"{"detail":[{"loc":["body","user"],"msg":"Field required","input":{}},{"loc":["a",0],"msg":"b"}]}"#,
+                "body.user: Field required; a.0: b",
+            ),
+            (r#"{"detail":{"code":7}}"#, r#"{"detail":{"code":7}}"#),
+            ("Internal Server Error\n", "Internal Server Error"),
+            ("", ""),
+        ] {
+            assert_eq!(error_reason(body.as_bytes()), reason);
+        }
+        assert_eq!(
+            error_reason("é".repeat(5_000).as_bytes()),
+            "é".repeat(MAX_CHARS)
+        );
+    }
+}
