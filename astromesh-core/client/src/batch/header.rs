@@ -11,6 +11,12 @@ use astromesh_core::text::excerpt;
 /// What spreadsheet programs put between cells, depending on the country.
 pub(super) const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 
+/// The name of the column that a batch adds. Later batches add `answer_2` and so on.
+pub(super) const ANSWER: &str = "answer";
+
+/// Another name for that column in a prompt, unless a column has it.
+pub(super) const FIRST_ANSWER: &str = "answer_1";
+
 /// The header is among so many first rows.
 const FIRST_ROWS: usize = 50;
 
@@ -109,6 +115,7 @@ impl Header {
         let exact = places(&|other| other.trim() == name.trim());
         match (&exact[..], &places(&|other| is_same(other, name))[..]) {
             ([place], _) | (_, [place]) => Ok(Some(*place)),
+            (_, []) if is_same(name, FIRST_ANSWER) => self.column(ANSWER),
             (_, []) => Ok(None),
             _ => Err(format!("has several columns {name:?}: rename all but one")),
         }
@@ -156,7 +163,8 @@ impl<'a> Sample<'a> {
 
 /// Whether a row has all words that a prompt has in braces, and at least one of its names.
 fn has_names(row: &Row<'_>, template: &Template) -> bool {
-    let has = |name: &str| row.cells.iter().any(|cell| is_same(cell, name));
+    let has_cell = |name: &str| row.cells.iter().any(|cell| is_same(cell, name));
+    let has = |name: &str| has_cell(name) || is_same(name, FIRST_ANSWER) && has_cell(ANSWER);
     template.names().all(|name| has(name) || !is_word(name)) && template.names().any(has)
 }
 

@@ -1,9 +1,10 @@
 //! The file of a batch: requests as OpenAI's batches have them, a prompt on each line, or a table with a prompt for each row.
 
-use crate::batch::header::SEPARATORS;
+use crate::batch::header::{SEPARATORS, is_same};
 use crate::batch::results::{Identified, Results};
-use crate::batch::table::Table;
-use crate::batch::template::Template;
+use crate::batch::rows::Rows;
+use crate::batch::table::{PROMPT, Table};
+use crate::batch::template::{Template, is_word};
 use crate::batch::text::FileText;
 use astromesh_core::batch_file::{CheckedFile, LineError, MAX_FILE_BYTES, MAX_REQUESTS};
 use astromesh_core::text::excerpt;
@@ -26,6 +27,8 @@ pub struct Input {
     pub(super) prompt: String,
     /// The table that gets the answers. `None` if the file has requests.
     table: Option<Table>,
+    /// How a file was read that can be meant in another way. It follows the name of the file.
+    pub remark: Option<&'static str>,
 }
 
 /// How a file becomes requests. A file that has requests already needs none of it.
@@ -66,6 +69,8 @@ impl Input {
         let file = FileText::decode(&bytes, options.encoding).map_err(fail)?;
         drop(bytes);
         let ending = path.extension().unwrap_or_default().to_ascii_lowercase();
+        let is_table = ending == "csv" || ending == "tsv";
+        let (mut prompt, mut remark) = (options.prompt.unwrap_or_default(), None);
         let table = match template {
             None if is_json(&file.text) || ending == "jsonl" => {
                 return Self::of_requests(file.text, options.model).map_err(fail);
@@ -74,15 +79,26 @@ impl Input {
                 let why = "is JSON, and --prompt needs a table: save it as CSV";
                 return Err(fail(why.to_owned()));
             }
-            None if (ending == "csv" || ending == "tsv") && has_columns(&file.text) => {
-                let why = "is a table: name its columns, as in --prompt 'Translate {name}', or rename it to .txt if each line is a prompt";
-                return Err(fail(why.to_owned()));
+            None if ending != "txt"
+                && first_cell(&file.text).is_some_and(|it| is_same(&it, PROMPT)) =>
+            {
+                prompt = "{prompt}";
+                let template = Template::read(prompt).map_err(InputError::Prompt)?;
+                Table::read(file, template).map_err(fail)?
+            }
+            None if is_table => {
+                check_no_header(&file.text).map_err(fail)?;
+                remark = Some(
+                    "each row is a prompt, also the first one; if that is a header, name its column with --prompt",
+                );
+                Table::of_cells(file).map_err(fail)?
             }
             None => Table::of_lines(file),
             Some(template) => Table::read(file, template).map_err(fail)?,
         };
         let model = options.model.ok_or(InputError::NoModel)?;
-        Self::of_table(table, model, options.prompt.unwrap_or_default()).map_err(fail)
+        let input = Self::of_table(table, model, prompt).map_err(fail)?;
+        Ok(Self { remark, ..input })
     }
 
     fn of_requests(requests: String, model: Option<&str>) -> Result<Self, String> {
@@ -103,6 +119,7 @@ impl Input {
             endpoint: checked.endpoint.unwrap_or_default(),
             prompt: String::new(),
             table: None,
+            remark: None,
         })
     }
 
@@ -132,6 +149,7 @@ impl Input {
             endpoint: CHAT.to_owned(),
             prompt: template.to_owned(),
             table: Some(table),
+            remark: None,
         })
     }
 
@@ -194,9 +212,98 @@ fn is_json(text: &str) -> bool {
     ) || first_line.contains("\"custom_id\":")
 }
 
+/// The first row of a table that has one column.
+fn first_cell(text: &str) -> Option<String> {
+    let row = Rows::new(text, None).next()?.ok()?;
+    Some(row.cells.first()?.trim().to_owned())
+}
+
+/// Fails if a table that comes without `--prompt` has several columns, or begins with the name of one.
+fn check_no_header(text: &str) -> Result<(), String> {
+    const AS_TEXT: &str = "or rename it to .txt if each line is a prompt";
+    if has_columns(text) || text.starts_with("sep=") {
+        return Err(format!(
+            "is a table: name its columns, as in --prompt 'Translate {{name}}', {AS_TEXT}"
+        ));
+    }
+    match first_cell(text) {
+        Some(name) if is_word(&name) && name.split_whitespace().count() <= 2 => {
+            let name = excerpt(&name);
+            Err(format!(
+                "begins with {name:?}, which may be a header or a prompt: add --prompt '{{{name}}}' if it is a header, {AS_TEXT}"
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Whether the first lines all have the same separator.
 fn has_columns(text: &str) -> bool {
     let lines = || text.lines().filter(|line| !line.trim().is_empty()).take(2);
     let has = |separator: &char| lines().filter(|line| line.contains(*separator)).count() == 2;
     SEPARATORS.iter().any(has)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The prompts of a file that comes without `--prompt`, and whether the user gets a remark.
+    fn prompts(name: &str, text: &str) -> Result<(Vec<String>, bool), String> {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join(name);
+        std::fs::write(&path, text).expect("it is writable");
+        let options = InputOptions {
+            model: Some("m"),
+            prompt: None,
+            encoding: None,
+        };
+        let input = Input::read(&path, options).map_err(|error| error.to_string())?;
+        let prompts = input.table.as_ref().expect("a table").prompts();
+        Ok((
+            prompts.map(|(_, prompt)| prompt).collect(),
+            input.remark.is_some(),
+        ))
+    }
+
+    #[test]
+    fn a_table_with_one_column_is_read_as_a_table() {
+        let cells = "\"Say \"\"it\"\", please\"\r\n\"Two\nlines\"\r\nOne, two\r\n";
+        let expected = ["Say \"it\", please", "Two\nlines", "One, two"].map(str::to_owned);
+        for (name, header) in [
+            ("a.csv", "prompt\r\n"),
+            ("a.TSV", "\u{feff}\"Prompt\"\n"),
+            ("stdin", "prompt\n"),
+            ("a.csv", ""),
+        ] {
+            let found = prompts(name, &format!("{header}{cells}"));
+            assert_eq!(
+                found,
+                Ok((expected.to_vec(), header.is_empty())),
+                "{header}"
+            );
+        }
+        let lines = ["prompt", "\"a\""].map(str::to_owned);
+        assert_eq!(
+            prompts("a.txt", "prompt\n\"a\""),
+            Ok((lines.to_vec(), false))
+        );
+    }
+
+    #[test]
+    fn a_table_whose_prompts_are_unclear_is_refused() {
+        for (text, expected) in [
+            ("question\nWhy?\n", "--prompt '{question}'"),
+            ("\"Product name\"\nA chair\n", "--prompt '{Product name}'"),
+            ("id,prompt\n1,Why?\n", "is a table"),
+            ("sep=;\nprompt\nWhy?\n", "is a table"),
+            (
+                "Is it so?\n\"Why\n",
+                "line 2: a cell begins with a quotation mark",
+            ),
+        ] {
+            let error = prompts("a.csv", text).expect_err(text);
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 }

@@ -2,27 +2,28 @@
 //!
 //! Only the text is kept. Its rows are read again when they are needed, so a table takes little more memory than its file.
 
-use crate::batch::header::{Header, is_same};
+use crate::batch::header::{ANSWER, FIRST_ANSWER, Header, is_same};
 use crate::batch::rows::{Row, Rows};
 use crate::batch::template::Template;
 use crate::batch::text::FileText;
 use astromesh_core::spreadsheet::is_formula;
 use astromesh_core::text::printable;
 use csv::{Terminator, WriterBuilder};
-
-/// The name of the new column.
-const ANSWER: &str = "answer";
+use std::borrow::Cow;
+use std::iter::once;
 
 /// The name of the only column of a text.
-const PROMPT: &str = "prompt";
+pub(super) const PROMPT: &str = "prompt";
 
 /// A table, or a text with a prompt on each line.
 #[derive(Debug)]
 pub struct Table {
     file: FileText,
     header: Header,
-    /// `None` for a text, which has no header and no quoted cells.
+    /// `None` if the file has no header, and each row is a prompt.
     template: Option<Template>,
+    /// Whether cells may be in quotation marks. The lines of a text are taken as they are.
+    has_quotes: bool,
     /// The column for each name of the template.
     columns: Vec<Option<usize>>,
 }
@@ -34,6 +35,7 @@ impl Table {
     /// If it lacks a column, or can be read in more than one way. The message follows the name of the file.
     pub fn read(file: FileText, template: Template) -> Result<Self, String> {
         let header = Header::find(&file.text, &template)?;
+        check_step(&header, &template)?;
         let columns = template.names().map(|name| header.column(name));
         let columns = columns.collect::<Result<_, _>>()?;
         let width = header.names.len();
@@ -51,6 +53,7 @@ impl Table {
             file,
             header,
             template: Some(template),
+            has_quotes: true,
             columns,
         })
     }
@@ -65,8 +68,21 @@ impl Table {
                 names: vec![PROMPT.to_owned()],
             },
             template: None,
+            has_quotes: false,
             columns: vec![Some(0)],
         }
+    }
+
+    /// A table with one column and no header.
+    ///
+    /// # Errors
+    /// If a quotation mark is not closed. The message follows the name of the file.
+    pub fn of_cells(file: FileText) -> Result<Self, String> {
+        Rows::new(&file.text, None).try_for_each(|row| row.map(drop))?;
+        Ok(Self {
+            has_quotes: true,
+            ..Self::of_lines(file)
+        })
     }
 
     /// The prompts, each with the place of its row. Totals, units and empty rows have none: they have nothing in the prompt's columns.
@@ -134,18 +150,40 @@ impl Table {
 
     fn rows(&self) -> Box<dyn Iterator<Item = Row<'_>> + '_> {
         let text = &self.file.text;
+        // The constructors have found no error.
+        let rows = Rows::new(text, self.header.separator).flatten();
         if self.template.is_some() {
-            // `read` has found no error.
-            return Box::new(Rows::new(text, self.header.separator).flatten());
+            return Box::new(rows);
+        }
+        let row = |cell| Row {
+            line: 0,
+            cells: vec![Cow::Borrowed(cell)],
+        };
+        let header = once(row(PROMPT));
+        if self.has_quotes {
+            return Box::new(header.chain(rows));
         }
         let lines = text.split(['\n', '\r']).map(str::trim);
-        let lines = [PROMPT]
-            .into_iter()
-            .chain(lines.filter(|it| !it.is_empty()));
-        Box::new(lines.map(|line| Row {
-            line: 0,
-            cells: vec![line.into()],
-        }))
+        Box::new(header.chain(lines.filter(|it| !it.is_empty()).map(row)))
+    }
+}
+
+/// Fails if the table is the output of several batches, and `{answer}` may mean the answer of the first or of the last. A prompt that also
+/// names a later one is clear.
+fn check_step(header: &Header, template: &Template) -> Result<(), String> {
+    let has = |name: &str| header.names.iter().any(|other| is_same(other, name));
+    let later = (2..).map(|number| format!("{ANSWER}_{number}"));
+    let later: Vec<String> = later.take_while(|name| has(name)).collect();
+    let is_named = |name: &str| template.names().any(|other| is_same(other, name));
+    match later.last() {
+        Some(last)
+            if is_named(ANSWER) && !has(FIRST_ANSWER) && !later.iter().any(|it| is_named(it)) =>
+        {
+            Err(format!(
+                "has the answers of several batches, so {{{ANSWER}}} is not clear: write {{{last}}} for the latest one, or {{{FIRST_ANSWER}}} for the first"
+            ))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -268,10 +306,26 @@ mod tests {
 
     #[test]
     fn a_second_step_gets_a_column_of_its_own() {
-        let found = answer(b"n,Answer,answer_2\na,b,c", None, "<{answer}>");
+        let file = b"n,Answer,answer_2\na,b,c";
+        for (prompt, expected) in [
+            ("<{answer_1}>", "<b>"),
+            ("<{answer_2}>", "<c>"),
+            ("{answer}{answer_2}", "bc"),
+        ] {
+            let expected = format!("n,Answer,answer_2,answer_3\na,b,c,{expected}");
+            assert_eq!(answer(file, None, prompt), Ok(expected));
+        }
+        let error = answer(b"n,answer,answer_2,answer_3\na,b,c,d", None, "{n} {answer}");
+        let error = error.expect_err("it may mean three columns");
+        assert!(error.contains("{answer_3} for the latest one"), "{error}");
+        let own = answer(
+            b"answer,answer_1,answer_2\na,b,c",
+            None,
+            "{answer}{answer_1}",
+        );
         assert_eq!(
-            found.as_deref(),
-            Ok("n,Answer,answer_2,answer_3\na,b,c,<b>")
+            own.as_deref(),
+            Ok("answer,answer_1,answer_2,answer_3\na,b,c,ab")
         );
     }
 
