@@ -1053,6 +1053,9 @@ pub struct Model {
     pub owned_by: String,
     /// The name for people.
     pub display_name: String,
+    /// `active`, for Anthropic's clients, unless the provider reports `deprecated` or `retired`.
+    #[serde(default = "active")]
+    pub lifecycle: String,
     /// The hash of its files, as an Ollama server reports it: 64 hexadecimal digits. Absent for other servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
@@ -1062,6 +1065,10 @@ pub struct Model {
     /// What else its server says of it, such as the longest prompt: each server has fields of its own.
     #[serde(flatten)]
     pub more: Map<String, Value>,
+}
+
+fn active() -> String {
+    "active".to_owned()
 }
 
 impl Model {

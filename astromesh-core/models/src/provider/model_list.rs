@@ -138,6 +138,11 @@ pub(crate) fn parse(provider: &str, list: &[u8]) -> Result<Vec<Model>, serde_jso
             text("display_name"),
         );
         Some(Model {
+            lifecycle: entry["lifecycle"]
+                .as_str()
+                .filter(|it| ["deprecated", "retired"].contains(it))
+                .unwrap_or("active")
+                .to_owned(),
             more: entry.as_object().map(passed_on).unwrap_or_default(),
             ..model
         })
@@ -199,6 +204,7 @@ pub fn model(id: &str, created: Option<i64>, owned_by: &str, display_name: Optio
         created_at: created.to_string(),
         owned_by: owned_by.to_owned(),
         display_name: display_name.unwrap_or(id).to_owned(),
+        lifecycle: "active".to_owned(),
         digest: None,
         size: None,
         more: Map::new(),
