@@ -5,6 +5,7 @@
 
 pub mod folder;
 pub mod tool;
+mod unsupported;
 
 use crate::config_file::{ConfigFile, FileContent, optional_duration};
 use crate::error::ConfigError;
@@ -22,6 +23,24 @@ use tool::{ToolSection, ToolSpec};
 /// The end of the name of every agent file.
 pub const FILE_SUFFIX: &str = ".agent.yaml";
 
+/// Fields of a model request that an agent's parameters cannot set.
+const RESERVED_PARAMETERS: [&str; 6] = [
+    "model",
+    "messages",
+    "tools",
+    "tool_choice",
+    "stream",
+    "stream_options",
+];
+
+/// Keys that only apply to an agent that a model runs.
+const KEYS_FOR_MODELS: [&str; 4] = [
+    "spec.prompts.system",
+    "spec.orchestration.pattern",
+    "spec.orchestration.max_iterations",
+    "spec.orchestration.history_bytes",
+];
+
 /// One agent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Agent {
@@ -35,6 +54,8 @@ pub struct Agent {
     pub idempotency_key: bool,
     /// What runs the agent.
     pub kind: AgentKind,
+    /// The keys of its file that have no effect, each with the cause and the way out.
+    pub warnings: Vec<String>,
 }
 
 /// What runs an agent.
@@ -83,7 +104,7 @@ pub struct Llm {
     pub model: String,
     /// The provider's `http` or `https` URL, if it is not the usual one.
     pub endpoint: Option<Uri>,
-    /// Parameters for every request to the provider, unchanged.
+    /// Parameters for every request to the provider, without those that the node sets itself.
     pub parameters: Map<String, Value>,
     /// The system prompt.
     pub system_prompt: Option<String>,
@@ -228,7 +249,14 @@ impl Agent {
     /// The first error with its line and key.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let file = ConfigFile::new(&path.display().to_string(), text, "Agent")?;
+        unsupported::check(&file)?;
         let FileContent { metadata, spec, .. } = file.content::<AgentSpec>()?;
+        let mut warnings = Vec::new();
+        let mut ignore = |key: &str, reason: &str| {
+            if file.get(key).is_some() {
+                warnings.push(format!("{key} is ignored, because {reason}"));
+            }
+        };
         let error = |key, reason| Err(file.error(key, reason));
         let kind = match (spec.http, spec.model) {
             (Some(_), None) if !spec.tools.is_empty() => {
@@ -238,6 +266,12 @@ impl Agent {
                 );
             }
             (Some(server), None) => {
+                for key in KEYS_FOR_MODELS {
+                    ignore(
+                        key,
+                        "the agent has its own server: set this there, and remove the key",
+                    );
+                }
                 let path = |text: &str| {
                     let path = text.parse().ok().filter(|_| text.starts_with('/'));
                     path.ok_or_else(|| Invalid::new("health", "expected a path, such as /healthz"))
@@ -255,7 +289,16 @@ impl Agent {
                     timeout: spec.orchestration.timeout,
                 }
             }
-            (None, Some(ModelSection { primary })) => {
+            (None, Some(ModelSection { mut primary })) => {
+                ignore(
+                    "spec.model.primary.endpoint",
+                    "inference nodes call the model: put the URL into spec.providers there, and remove the key",
+                );
+                for name in RESERVED_PARAMETERS {
+                    primary.parameters.remove(name);
+                    let key = format!("spec.model.primary.parameters.{name}");
+                    ignore(&key, "the node sets this field itself: remove the key");
+                }
                 // The built-in provider has one model.
                 let usual = (primary.provider == "echo").then(|| "echo".to_owned());
                 let Some(model) = primary.model.or(usual) else {
@@ -282,6 +325,7 @@ impl Agent {
             idempotent: spec.idempotent,
             idempotency_key: spec.idempotency_key,
             kind,
+            warnings,
         })
     }
 }

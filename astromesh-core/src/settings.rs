@@ -18,6 +18,7 @@ pub(crate) mod address;
 mod certificate;
 mod channels;
 mod failure_detection;
+mod ignored;
 mod key;
 mod layers;
 mod limits;
@@ -196,7 +197,7 @@ pub enum Service {
     Tools,
     /// Accepts messages for channels.
     Channels,
-    /// Only a label that other nodes see.
+    /// Only a label that other nodes see: the daemon has no retrieval. On by default; a file that sets it to true gets a warning.
     Rag,
     /// Has /metrics.
     Observability,
@@ -482,7 +483,10 @@ impl Settings {
         file.check_names("spec.peers", peers.iter().map(|peer| peer.name.as_str()))?;
         if spec.mesh.enabled && !peers.is_empty() {
             peers.clear();
-            ignore("spec.peers", "the mesh is on");
+            ignore(
+                "spec.peers",
+                "the mesh is on: remove it, or set spec.mesh.enabled to false",
+            );
         }
         if services.contains(&Service::Inference) {
             providers = providers::providers(spec.providers, &file, environment)?;
@@ -495,7 +499,10 @@ impl Settings {
         if services.contains(&Service::Channels) {
             channels = channels::channels(spec.channels, &file, environment)?;
         } else if !spec.channels.is_empty() {
-            ignore("spec.channels", "the service channels is off");
+            ignore(
+                "spec.channels",
+                "the service channels is off: set spec.services.channels to true",
+            );
         }
         let mut agents_dir = None;
         if services.contains(&Service::Agents) {
@@ -505,7 +512,10 @@ impl Settings {
         if services.contains(&Service::Memory) {
             session_store = spec.memory.check(&spec.mesh.name, &file, environment)?;
         } else if spec.memory.url.is_some() {
-            ignore("spec.memory", "the service memory is off");
+            ignore(
+                "spec.memory",
+                "the service memory is off: set spec.services.memory to true",
+            );
         }
         let traces = traces::endpoint(environment)?;
         warnings.extend(providers::warnings(&providers));
@@ -523,7 +533,7 @@ impl Settings {
         let key = MeshKey::new(&api, &file, environment)?;
         if key.is_none() && api.plain == PlainNodes::Accepted {
             warnings.push(
-                "spec.api.plain (ASTROMESH_PLAIN) is ignored, because this node has no key"
+                "spec.api.plain (ASTROMESH_PLAIN) is ignored, because this node has no key: set ASTROMESH_KEY, or remove it"
                     .to_owned(),
             );
         }
@@ -543,7 +553,7 @@ impl Settings {
             mesh.config.requires_key = key.as_ref().is_some_and(|key| !key.accepts_plain);
             mesh.find_members &= mesh.config.requires_key;
         }
-        Ok(Self {
+        let mut settings = Self {
             warnings,
             was_removed,
             role: file.parse("metadata.name", role, Name::new)?,
@@ -572,7 +582,10 @@ impl Settings {
             environment: environment.clone(),
             flags: flags.clone(),
             file,
-        })
+        };
+        let ignored = ignored::warnings(&settings);
+        settings.warnings.extend(ignored);
+        Ok(settings)
     }
 
     /// Reads the same file again, with the same flags and variables.
@@ -652,7 +665,7 @@ impl Settings {
 fn is_unconfigured(origin: &Origin, flags: &Flags, environment: &Environment) -> bool {
     let is_setting = |name: &str| name.starts_with("ASTROMESH_") || ProviderKind::reads(name);
     let has_flag = flags.host.is_some() || !flags.seeds.is_empty();
-    matches!(origin, Origin::BuiltIn(_)) && !has_flag && !environment.has_any(is_setting)
+    matches!(origin, Origin::BuiltIn(_)) && !has_flag && !environment.names().any(is_setting)
 }
 
 fn api(mut api: Api, file: &ConfigFile) -> Result<Api, ConfigError> {

@@ -117,10 +117,6 @@ fn the_health_check_has_a_timeout_and_an_interval() {
 fn an_error_has_its_line_and_key() {
     for (text, message) in [
         (
-            file("  http:\n    url: https://a:1/run\n"),
-            "7: spec.http.url: expected an http URL, not https",
-        ),
-        (
             file("  http: {url: /run}\n"),
             "6: spec.http.url: expected an http or https URL",
         ),
@@ -149,7 +145,7 @@ fn an_error_has_its_line_and_key() {
             "7: spec.tools: remove them",
         ),
         (
-            model("  orchestration: {pattern: swarm}\n"),
+            model("  orchestration: {pattern: herd}\n"),
             r#"7: spec.orchestration.pattern: unknown value; expected one of react, plan_and_execute"#,
         ),
         (

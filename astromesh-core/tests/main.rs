@@ -4,6 +4,7 @@
 mod agents;
 mod anything;
 mod http;
+mod ignored;
 mod key_settings;
 mod mistakes;
 mod providers;

@@ -764,7 +764,9 @@ fn with_a_mesh_peers_are_ignored_with_a_warning() {
     assert_eq!(settings.peers, []);
     assert_eq!(
         settings.warnings,
-        ["spec.peers is ignored, because the mesh is on"]
+        [
+            "spec.peers is ignored, because the mesh is on: remove it, or set spec.mesh.enabled to false"
+        ]
     );
 }
 

@@ -24,16 +24,6 @@ use tokio::time::timeout;
 /// The default of `spec.orchestration.timeout_seconds`.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Fields of a model request that an agent's parameters cannot set.
-const RESERVED_PARAMETERS: [&str; 6] = [
-    "model",
-    "messages",
-    "tools",
-    "tool_choice",
-    "stream",
-    "stream_options",
-];
-
 /// An agent that a model runs.
 #[derive(Debug)]
 pub(crate) struct LlmAgent {
@@ -56,8 +46,6 @@ impl LlmAgent {
         memory: &Arc<AgentMemory>,
     ) -> Result<Self, String> {
         spec.orchestration = spec.orchestration.or(&settings.defaults.orchestration);
-        let parameters = &mut spec.parameters;
-        parameters.retain(|name, _| !RESERVED_PARAMETERS.contains(&name.as_str()));
         Ok(Self {
             tools: ConfiguredTools::new(&spec.tools, &settings.environment)?,
             spec,

@@ -114,6 +114,12 @@ impl AgentRegistry {
         self.rejected.iter().cloned().chain(failed).collect()
     }
 
+    /// The keys in the files of the agents that have no effect.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let specs = self.agents.values().filter_map(|agent| agent.spec.as_ref());
+        specs.flat_map(warnings)
+    }
+
     /// All agents that the settings allow, available or not.
     pub fn servers(&self) -> Vec<AgentServer> {
         let agents = self.agents.iter();
@@ -215,6 +221,7 @@ impl Runner {
         let Some(spec) = spec else {
             return Ok(Self::Echo);
         };
+        warnings(spec).for_each(|warning| log::warn!("{warning}"));
         match &spec.kind {
             AgentKind::Http {
                 url,
@@ -231,15 +238,14 @@ impl Runner {
                         "the agent has tools, and the service tools is off on this node".to_owned(),
                     );
                 }
-                if llm.endpoint.is_some() {
-                    log::warn!(
-                        "agent {}: ignoring spec.model.primary.endpoint; configure providers on the inference nodes (spec.providers)",
-                        spec.name
-                    );
-                }
                 let agent = LlmAgent::new(spec, Llm::clone(llm), settings, memory)?;
                 Ok(Self::Llm(Arc::new(agent)))
             }
         }
     }
+}
+
+fn warnings(agent: &Agent) -> impl Iterator<Item = String> {
+    let warnings = agent.warnings.iter();
+    warnings.map(|warning| format!("agent {}: {warning}", agent.name))
 }

@@ -147,10 +147,10 @@ impl Environment {
         is_own.then(|| own_file.with_file_name(name))
     }
 
-    /// Whether a variable is set whose name `is_wanted`.
-    pub(super) fn has_any(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
-        let mut names = self.variables.keys();
-        names.any(|name| is_wanted(name) && self.get(name).is_some())
+    /// The names of the variables that are set.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        let names = self.variables.keys().map(String::as_str);
+        names.filter(|name| self.get(name).is_some())
     }
 
     /// Checks the value of a variable, if it is set.

@@ -8,7 +8,7 @@ use maia::{Invalid, MeshNames};
 use secrecy::SecretString;
 use serde::Deserialize;
 
-const PASSWORD: &str = "ASTROMESH_MEMORY_PASSWORD";
+pub(super) const PASSWORD: &str = "ASTROMESH_MEMORY_PASSWORD";
 
 /// A Redis or Valkey server that stores the history of sessions. All nodes that use it can continue all sessions.
 #[derive(Clone, Debug)]

@@ -35,10 +35,12 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
 }
 
 fn row((name, is_on): (String, bool)) -> TableRow {
-    let (status, style) = if is_on {
-        ("on", Style::new())
-    } else {
-        ("off", Style::new().dimmed())
+    let (status, style) = match is_on {
+        true if name == Service::Rag.to_string() => {
+            ("no effect: only a label", Style::new().dimmed())
+        }
+        true => ("on", Style::new()),
+        false => ("off", Style::new().dimmed()),
     };
     let cells = vec![name, status.to_owned()];
     TableRow { cells, style }

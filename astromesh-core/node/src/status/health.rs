@@ -223,6 +223,7 @@ fn node(app: &App) -> NodeStatus {
     let services = app.settings.services.iter();
     let agents = app.agents.hosted.registry();
     let mut warnings = app.warnings.load().to_vec();
+    warnings.extend(agents.warnings());
     if app.batches.is_none() {
         warnings.extend(app.settings.folder_problem());
     }
