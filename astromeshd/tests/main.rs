@@ -10,6 +10,8 @@ mod a_year;
 mod abilities;
 mod agent_answers;
 mod agent_checks;
+mod agent_https;
+mod agent_order;
 mod agent_pictures;
 mod agent_protocol;
 mod agent_runs;

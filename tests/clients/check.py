@@ -15,7 +15,10 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import anthropic
+import fastapi
 import openai
+import pydantic
+import uvicorn
 
 GATEWAY = sys.argv[1]
 TOKEN = os.environ["ASTROMESH_TOKEN"]
@@ -75,6 +78,37 @@ class WaitingAgent(BaseHTTPRequestHandler):
         pass
 
 
+class Question(pydantic.BaseModel):
+    query: str
+
+
+class QuestionOfUser(Question):
+    user: str
+
+
+class Answer(pydantic.BaseModel):
+    """FastAPI writes the optional fields as null."""
+
+    answer: str
+    session_id: str | None = None
+    model: str | None = None
+    usage: dict[str, int] | None = None
+
+
+own_server = fastapi.FastAPI()
+
+
+@own_server.post("/fastapi")
+def repeat(question: Question) -> Answer:
+    usage = {"input_tokens": 3, "output_tokens": 2} if question.query == "count" else None
+    return Answer(answer=question.query, usage=usage)
+
+
+@own_server.post("/strict")
+def refuse(question: QuestionOfUser) -> Answer:
+    return Answer(answer=question.user)
+
+
 def user_message(text="Say hello."):
     return [{"role": "user", "content": text}]
 
@@ -89,8 +123,8 @@ def raises(kind, call):
 
 def wait_for_model():
     deadline = time.monotonic() + 60
-    while MODEL not in {model.id for model in gpt.models.list()}:
-        assert time.monotonic() < deadline, "no node lists the model"
+    while missing := {MODEL, "agent/fastapi", "agent/strict", "agent/wait"} - {model.id for model in gpt.models.list()}:
+        assert time.monotonic() < deadline, f"no node lists {missing}"
         time.sleep(0.2)
 
 
@@ -184,7 +218,8 @@ def anthropic_messages():
     with claude.messages.stream(model=MODEL, max_tokens=8, messages=user_message()) as stream:
         assert "".join(stream.text_stream)
     assert claude.messages.count_tokens(model=MODEL, messages=user_message()).input_tokens > 0
-    assert claude.models.retrieve(MODEL).type == "model"
+    strict = anthropic.Anthropic(**CLIENT_OPTIONS, _strict_response_validation=True)
+    assert strict.models.retrieve(MODEL).type == "model"
 
 
 def openai_agents():
@@ -225,6 +260,57 @@ def litellm():
             max_tokens=8,
         )
         assert response.choices[0].message.content, response
+
+
+def agent_streams():
+    with gpt.chat.completions.stream(model="agent/brief", messages=user_message("Tell a long story.")) as stream:
+        chunks = [event.chunk for event in stream if event.type == "chunk"]
+        choice = stream.current_completion_snapshot.choices[0]
+    assert len(chunks) > 2 and choice.message.role == "assistant", choice
+    whole = gpt.chat.completions.create(model="agent/brief", messages=user_message("Tell a long story."))
+    assert choice.message.content == whole.choices[0].message.content, (choice, whole)
+    assert choice.finish_reason == whole.choices[0].finish_reason == "length", (choice, whole)
+    assert whole.usage.completion_tokens == 4, whole
+
+
+def agent_structured_output():
+    class Verdict(pydantic.BaseModel):
+        reasoning: str = pydantic.Field(max_length=12)
+        answer: bool
+
+    question = {"messages": user_message("Is 7 a prime?"), "response_format": Verdict}
+    message = gpt.chat.completions.parse(model="agent/helper", **question).choices[0].message
+    assert list(json.loads(message.content)) == ["reasoning", "answer"], message
+    raises(openai.LengthFinishReasonError, lambda: gpt.chat.completions.parse(model="agent/brief", **question))
+
+
+def agent_with_own_server():
+    for query, tokens in [("hello", 0), ("count", 5)]:
+        question = {"model": "agent/fastapi", "messages": user_message(query)}
+        with gpt.chat.completions.stream(**question, stream_options={"include_usage": True}) as stream:
+            streamed = stream.get_final_completion()
+        for response in [gpt.chat.completions.create(**question), streamed]:
+            assert (response.choices[0].message.content, response.usage.total_tokens) == (query, tokens), response
+    question = {"model": "agent/strict", "messages": user_message()}
+    error = raises(openai.UnprocessableEntityError, lambda: gpt.chat.completions.create(**question))
+    assert "body.user: Field required" in error.message, error
+
+
+def agent_in_frameworks():
+    import agents
+    import langchain_openai
+
+    error = raises(
+        openai.BadRequestError, lambda: agents.Runner.run_sync(agents.Agent(name="a", model="agent/echo"), "hello")
+    )
+    assert "/v1/chat/completions" in error.message, error
+    model = agents.OpenAIChatCompletionsModel("agent/echo", openai.AsyncOpenAI(**CLIENT_OPTIONS))
+    assert agents.Runner.run_sync(agents.Agent(name="a", model=model), "hello").final_output == "hello"
+    chat = langchain_openai.ChatOpenAI(model="agent/echo")
+    assert "".join(chunk.content for chunk in chat.stream("hello, mesh")) == "hello, mesh"
+    question = {"model": "agent/echo", "max_tokens": 8, "messages": user_message()}
+    error = raises(anthropic.BadRequestError, lambda: claude.messages.create(**question))
+    assert "/v1/chat/completions" in error.message, error
 
 
 def agents_as_tools():
@@ -339,6 +425,8 @@ def servers_down():
 
 agent = ThreadingHTTPServer(("127.0.0.1", int(os.environ["WAITING_AGENT"])), WaitingAgent)
 threading.Thread(target=agent.serve_forever, daemon=True).start()
+options = {"host": "127.0.0.1", "port": int(os.environ["FASTAPI_AGENT"]), "log_level": "error"}
+threading.Thread(target=uvicorn.run, args=[own_server], kwargs=options, daemon=True).start()
 wait_for_model()
 failed = []
 for check in [
@@ -353,6 +441,10 @@ for check in [
     pydantic_ai,
     langchain,
     litellm,
+    agent_streams,
+    agent_structured_output,
+    agent_with_own_server,
+    agent_in_frameworks,
     agents_as_tools,
     long_tool_calls,
     ollama_library,
