@@ -2,6 +2,7 @@
 
 use crate::record::Fingerprint;
 use crate::rng::Rng;
+use crate::selector::routing_table::Capacity;
 use crate::selector::{Candidate, LeastConnections, RequestInfo, Selector, is_any_half_open};
 
 /// Sends requests with the same [affinity key](RequestInfo::affinity_key) to the same member, unless it is much busier than
@@ -27,16 +28,18 @@ impl BoundedAffinity {
         }
     }
 
-    /// Whether a member may get a further request because of its key. The limit is for each server of a member. A member that must
-    /// warm up has cached nothing, so it gets no requests for their keys.
+    /// Whether a member may get a further request because of its key. Its share of all requests is that of its slots or servers. A
+    /// member that must warm up has cached nothing, so it gets no requests for their keys.
     fn allows(&self, available: &[Candidate<'_>]) -> impl Fn(&Candidate<'_>) -> bool {
         let in_flight = |member: &Candidate<'_>| member.load.in_flight() as f32;
         let total: f32 = available.iter().map(in_flight).sum();
-        let servers: f32 = available.iter().map(|member| member.servers as f32).sum();
-        let limit = self.load_factor * total / servers.max(1.0) + self.extra_requests;
+        let capacity = Capacity::common_to(available);
+        let size = move |member: &Candidate<'_>| capacity.of(member) as f32;
+        let share = self.load_factor * total / available.iter().map(size).sum::<f32>().max(1.0);
+        let extra_requests = self.extra_requests;
         let warm_up = available.iter().map(|member| member.warm_up).min();
         move |member| {
-            in_flight(member) <= limit * member.servers as f32
+            in_flight(member) <= share * size(member) + extra_requests * member.servers as f32
                 && !member.load.is_full()
                 && Some(member.warm_up) == warm_up
         }

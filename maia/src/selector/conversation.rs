@@ -3,9 +3,11 @@
 use crate::id::NodeId;
 use crate::rng::Rng;
 use crate::selector::affinity::score;
+use crate::selector::routing_table::Capacity;
 use crate::selector::{
     Candidate, LeastConnections, RequestInfo, Selector, is_any_half_open, least,
 };
+use std::time::Duration;
 
 /// Keeps the requests of a conversation on one member, which has cached its beginning, unless that is much busier than the others.
 ///
@@ -29,6 +31,7 @@ pub struct Conversation {
     last: Option<NodeId>,
     /// How many requests a member may have beyond one and a half times those of the least busy one.
     margin: u32,
+    takes_any_slot: bool,
 }
 
 /// The margin if several nodes choose for one conversation. None of them learns that another one has moved it, so each move is undone
@@ -51,6 +54,7 @@ impl Conversation {
             last,
             // To read the conversation again takes about as long as another request.
             margin: 1,
+            takes_any_slot: false,
         }
     }
 
@@ -60,6 +64,16 @@ impl Conversation {
         Self {
             margin: SHARED_MARGIN,
             ..Self::resume(None)
+        }
+    }
+
+    /// If its member has no free slot, the request takes the first one of any member. For a conversation that is read again sooner than
+    /// a request ends. By default, only the first request of a conversation does that.
+    #[must_use]
+    pub fn or_any_slot(self) -> Self {
+        Self {
+            takes_any_slot: true,
+            ..self
         }
     }
 }
@@ -78,7 +92,8 @@ impl Selector for Conversation {
             return LeastConnections.select(request, available, rng);
         };
         if self.is_new {
-            let rank = |member: &Candidate<'_>| (member.turn(), member.pressure(), member.swap);
+            let capacity = Capacity::common_to(available);
+            let rank = |it: &Candidate<'_>| (it.turn(), it.pressure(capacity), it.swap);
             let least = least(available.iter().copied(), rank);
             return least
                 .into_iter()
@@ -104,5 +119,15 @@ impl Selector for Conversation {
 
     fn follows_key(&self) -> bool {
         !self.is_new
+    }
+
+    fn spill_delay(
+        &self,
+        request: &RequestInfo<'_>,
+        _: &Candidate<'_>,
+        _: &Candidate<'_>,
+    ) -> Option<Duration> {
+        let may_move = self.is_new || self.takes_any_slot || request.affinity_key.is_none();
+        may_move.then_some(Duration::ZERO)
     }
 }

@@ -34,6 +34,8 @@ pub struct MemberLoad {
     peaks: [AtomicU32; 2],
     /// How many requests the member runs, if it is this node and counts them itself.
     running: AtomicU32,
+    /// How many requests the member runs at once, by its metadata; 0 if that does not say it.
+    slots: AtomicU32,
     /// The health in `monitor`, to be read without a lock.
     health: AtomicU8,
     is_delayed: AtomicBool,
@@ -168,6 +170,14 @@ impl MemberLoad {
         self.running.load(Ordering::Relaxed)
     }
 
+    pub(super) fn slots(&self) -> Option<u32> {
+        Some(self.slots.load(Ordering::Relaxed)).filter(|slots| *slots > 0)
+    }
+
+    pub(super) fn set_slots(&self, slots: Option<u32>) {
+        self.slots.store(slots.unwrap_or(0), Ordering::Relaxed);
+    }
+
     /// Counts a request that this node runs, until the guard is dropped.
     pub(crate) fn run(self: &Arc<Self>) -> Running {
         self.running.fetch_add(1, Ordering::Relaxed);
@@ -181,15 +191,22 @@ impl MemberLoad {
 
     /// Counts a request as in flight until the guard is dropped.
     pub fn begin(self: &Arc<Self>) -> RequestGuard {
+        let mut guard = self.begin_waiting();
+        let is_half_open = self.health() == Health::HalfOpen;
+        guard.is_probe = is_half_open && self.change_health(HealthMonitor::begin);
+        guard
+    }
+
+    /// The same for a request that is not sent yet, and therefore tests no half-open member.
+    pub(super) fn begin_waiting(self: &Arc<Self>) -> RequestGuard {
         let before = self.counts.fetch_add(1, Ordering::Relaxed);
         let now = (before & FROM_HERE) as u32 + 1;
         if now > self.peaks[0].load(Ordering::Relaxed) {
             self.peaks[0].fetch_max(now, Ordering::Relaxed);
         }
-        let is_half_open = self.health() == Health::HalfOpen;
         RequestGuard {
             load: Arc::clone(self),
-            is_probe: is_half_open && self.change_health(HealthMonitor::begin),
+            is_probe: false,
         }
     }
 

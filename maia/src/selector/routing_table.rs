@@ -14,6 +14,13 @@ use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+/// The key in the metadata of a member whose value is the number of its [slots](Candidate::slots). [`Handle::limit`](crate::Handle::limit)
+/// sets it.
+pub const SLOTS_KEY: &str = "maia.slots";
+
+/// In a comparison of loads, a server counts as so many slots at most. One that begins any number of requests becomes slow with many.
+pub const MAX_SLOTS: u32 = 8;
+
 /// The members that can run each kind of request, with their load and health. Update it with every [`View`].
 #[derive(Debug, Default)]
 pub struct RoutingTable {
@@ -66,6 +73,9 @@ pub struct Candidate<'a> {
     /// How many servers the member has for the request, usually 1. With two, four requests keep it as busy as two keep another
     /// member with one.
     pub servers: u32,
+    /// How many such requests the member runs at once, by its [metadata](SLOTS_KEY) unless you set it. If all available members have a
+    /// number, their loads are compared per slot, with at most [`MAX_SLOTS`] for each server. Only such members get reservations.
+    pub slots: Option<u32>,
     /// What the member must do before it can run the request, such as loading a model: as long as so many requests. Usually 0.
     pub warm_up: u32,
     /// What others lose if the member runs the request, such as a model in its memory. Decides among equally busy members; the
@@ -75,6 +85,33 @@ pub struct Candidate<'a> {
     standing: Standing,
     /// How many other members could take the request.
     pub(super) alternatives: u16,
+}
+
+/// What the loads of members are divided by.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Capacity {
+    Slots,
+    Servers,
+}
+
+impl Capacity {
+    /// Slots, unless one of the members does not say them: it would get an eighth of its share.
+    pub(super) fn common_to(members: &[Candidate<'_>]) -> Self {
+        if members.iter().all(|member| member.slots.is_some()) {
+            Self::Slots
+        } else {
+            Self::Servers
+        }
+    }
+
+    #[inline]
+    pub(super) fn of(self, member: &Candidate<'_>) -> u32 {
+        let servers = member.servers.max(1);
+        match (self, member.slots) {
+            (Self::Slots, Some(slots)) => slots.clamp(1, servers.saturating_mul(MAX_SLOTS)),
+            _ => servers,
+        }
+    }
 }
 
 /// How certain it is that a member is alive. The best comes first.
@@ -113,6 +150,10 @@ impl RoutingTable {
         if !has_same_routes {
             let members = view.members.iter();
             routes.loads = members.map(|one| self.loads.member(one.id())).collect();
+            for (member, load) in view.members.iter().zip(&*routes.loads) {
+                let slots = member.metadata().get(SLOTS_KEY);
+                load.set_slots(slots.and_then(|slots| slots.parse().ok()));
+            }
             let agents = self.groups(view, &last.agents, "agent", Member::agents);
             let services = self.groups(view, &last.services, "service", Member::services);
             (routes.agents, routes.services) = (Arc::new(agents), Arc::new(services));
@@ -261,6 +302,7 @@ impl<'a> Candidate<'a> {
             trust,
             preference: 0,
             servers: 1,
+            slots: load.slots(),
             warm_up: 0,
             swap: 0,
             standing: Standing::default(),
@@ -289,6 +331,11 @@ impl<'a> Candidate<'a> {
         }
     }
 
+    /// Whether its replica has missed several requests in a row.
+    pub(super) fn keeps_missing(&self) -> bool {
+        self.standing.is_persistent
+    }
+
     /// A lower value is better.
     #[inline]
     fn fitness(&self, ignores_ejection: bool) -> (u8, Trust, u8) {
@@ -307,11 +354,11 @@ impl<'a> Candidate<'a> {
         self.load.in_flight().saturating_add(self.warm_up)
     }
 
-    /// How busy the member is for a further request: first, how many requests wait for each server, and then, how many each of
-    /// them has. In units that are small enough for a comparison of members with different numbers of servers.
-    pub(super) fn pressure(&self) -> (u64, u64) {
+    /// How busy the member is for a further request: first, how many requests wait for each slot or server, and then, how many
+    /// each of them has. In units that are small enough for a comparison of members with different numbers of these.
+    pub(super) fn pressure(&self, capacity: Capacity) -> (u64, u64) {
         const UNIT: u64 = 1 << 16;
-        let (requests, servers) = (u64::from(self.requests()), u64::from(self.servers.max(1)));
+        let (requests, servers) = (u64::from(self.requests()), u64::from(capacity.of(self)));
         let waiting = (requests + 1).saturating_sub(servers);
         // Most members have one server, and divisions take time in a large mesh.
         let for_each = |requests: u64| match servers {

@@ -5,9 +5,17 @@ use crate::record::Fingerprint;
 use crate::rng::Rng;
 use crate::selector::replica_request::ReplicaRequest;
 use crate::selector::replicas::Placement;
-use crate::selector::{Candidate, Candidates, RequestInfo, Selector};
+use crate::selector::waiting_list::{Offer, Reservation, WaitingList};
+use crate::selector::{Candidate, Candidates, RequestInfo, Selector, Turn};
+use crate::time::Instant;
+use std::time::Duration;
 
-/// Chooses one member after the other for a request, until one has run it. No member is chosen twice.
+/// How much longer a request waits before it takes a slot of a member that [waits for its turn](Turn::Waiting). A member that refuses
+/// requests always has a free slot.
+const OUT_OF_TURN_DELAY: Duration = Duration::from_secs(1);
+
+/// Chooses one member after the other for a request, until one has run it. No member is chosen twice, unless it has
+/// [declined](Selection::declined) the request.
 ///
 /// ```
 /// use maia::{Label, Rng};
@@ -43,6 +51,25 @@ pub struct Selection<S> {
     selector: S,
     rng: Rng,
     tried: Vec<NodeId>,
+    may_decline: bool,
+    /// The warm-up of the member that was chosen last.
+    warm_up: u32,
+    binding: Binding,
+    /// When the request began to wait for a slot, on the clock of the waiting list.
+    waits_since: Option<Instant>,
+}
+
+/// How a request comes to a slot.
+#[derive(Debug, PartialEq, Eq)]
+enum Binding {
+    /// A member without a free slot may decline it.
+    Late,
+    /// This member has declined it.
+    Declined(NodeId),
+    /// This member holds a slot for it.
+    Granted(NodeId),
+    /// No member takes reservations, so it waits in the queue of the chosen one.
+    Early,
 }
 
 impl<S: Selector> Selection<S> {
@@ -52,12 +79,16 @@ impl<S: Selector> Selection<S> {
             selector,
             rng,
             tried: Vec::new(),
+            may_decline: false,
+            warm_up: 0,
+            binding: Binding::Late,
+            waits_since: None,
         }
     }
 
     /// Chooses the next member; `None` if there is no other one. `suits` says whether a member can run the request, and may set
-    /// what it knows of the member: [`Candidate::preference`], [`Candidate::servers`], [`Candidate::warm_up`] and
-    /// [`Candidate::swap`].
+    /// what it knows of the member: [`Candidate::preference`], [`Candidate::servers`], [`Candidate::slots`],
+    /// [`Candidate::warm_up`] and [`Candidate::swap`].
     pub fn next<'a>(
         &mut self,
         candidates: &'a Candidates,
@@ -66,7 +97,24 @@ impl<S: Selector> Selection<S> {
     ) -> Option<Candidate<'a>> {
         let tried = &self.tried;
         let suitable = candidates.suitable(|member| !tried.contains(member.id()) && suits(member));
-        let mut chosen = self.selector.select(request, &suitable, &mut self.rng)?;
+        let granted = match &self.binding {
+            Binding::Granted(id) => suitable.iter().copied().find(|member| member.id() == id),
+            _ => None,
+        };
+        let mut chosen =
+            granted.or_else(|| self.selector.select(request, &suitable, &mut self.rng))?;
+        let is_alternative = |other: &Candidate<'_>| {
+            other.slots.is_some()
+                && other.id() != chosen.id()
+                && self.selector.spill_delay(request, &chosen, other).is_some()
+        };
+        self.may_decline = false;
+        if self.binding != Binding::Early {
+            self.may_decline =
+                granted.is_none() && chosen.slots.is_some() && suitable.iter().any(is_alternative);
+            self.binding = Binding::Late;
+        }
+        self.warm_up = chosen.warm_up;
         chosen.alternatives = u16::try_from(suitable.len().saturating_sub(1)).unwrap_or(u16::MAX);
         self.tried.push(chosen.id().clone());
         Some(chosen)
@@ -92,6 +140,99 @@ impl<S: Selector> Selection<S> {
             alternatives: chosen.alternatives,
         };
         ReplicaRequest::new(candidates.replicas(), chosen.id(), chosen.load, placement)
+    }
+
+    /// Whether the member that was chosen last should decline the request if it has no free slot, because another one could run it.
+    /// Otherwise the request should wait in that member's queue.
+    pub fn may_decline(&self) -> bool {
+        self.may_decline
+    }
+
+    /// A chosen member has declined the request, so it can be chosen again. That is no failure: [cancel](ReplicaRequest::cancel) the
+    /// outcome. Then [wait](Selection::wait) for a slot.
+    pub fn declined(&mut self, member: &NodeId) {
+        self.tried.retain(|tried| tried != member);
+        self.binding = Binding::Declined(member.clone());
+    }
+
+    /// Waits until a member holds a slot for a [declined](Selection::declined) request, and returns its id with the grant.
+    /// [`Selection::next`] then chooses that member. `None` if no member takes reservations: then the request waits at the next one.
+    ///
+    /// `queue` names the requests that can use each other's slots: those of one client for one service or model. `candidates` returns the
+    /// current members, and `suits` is that of [`Selection::next`]. `start` spawns [`Reservation::keep`].
+    ///
+    /// The request waits for all available members with [slots](Candidate::slots), each after the [delay](Selector::spill_delay) of the
+    /// selector, but not for one that would have to [warm up](Candidate::warm_up). Meanwhile it counts as load of the member that has
+    /// declined it. There is no time limit: drop the future to give up.
+    pub async fn wait<G>(
+        &mut self,
+        list: &WaitingList<G>,
+        queue: &str,
+        candidates: impl Fn() -> Candidates,
+        request: &RequestInfo<'_>,
+        suits: impl Fn(&mut Candidate<'_>) -> bool,
+        start: impl FnMut(Reservation<G>),
+    ) -> Option<(NodeId, G)> {
+        let since = *self.waits_since.get_or_insert_with(|| list.now());
+        let _load = {
+            let candidates = candidates();
+            let chosen = candidates.iter().find(|member| self.has_declined(member));
+            chosen.map(|chosen| chosen.load.begin_waiting())
+        };
+        let offers = |refusals: &[NodeId]| self.offers(&candidates(), request, &suits, refusals);
+        let grant = list.wait(queue, since, offers, start).await;
+        self.binding = match &grant {
+            Some((member, _)) => Binding::Granted(member.clone()),
+            None => Binding::Early,
+        };
+        grant
+    }
+
+    /// The member that was chosen last.
+    pub(crate) fn last(&self) -> Option<&NodeId> {
+        self.tried.last()
+    }
+
+    fn has_declined(&self, member: &Candidate<'_>) -> bool {
+        matches!(&self.binding, Binding::Declined(id) if id == member.id())
+    }
+
+    /// The members that a declined request waits for.
+    fn offers(
+        &self,
+        candidates: &Candidates,
+        request: &RequestInfo<'_>,
+        suits: impl Fn(&mut Candidate<'_>) -> bool,
+        refusals: &[NodeId],
+    ) -> Vec<Offer> {
+        let mut members = candidates.suitable(|it| !self.has_tried(it.id()) && suits(it));
+        members.retain(|member| {
+            // The chosen member may be warming up for an earlier request.
+            let warm_up = if self.has_declined(member) {
+                self.warm_up
+            } else {
+                0
+            };
+            member.slots.is_some() && member.warm_up <= warm_up && !refusals.contains(member.id())
+        });
+        let chosen = members.iter().find(|member| self.has_declined(member));
+        let delay = |member: &Candidate<'_>| {
+            let delay = match chosen {
+                Some(chosen) if chosen.id() == member.id() => return Some(Duration::ZERO),
+                Some(chosen) => self.selector.spill_delay(request, chosen, member)?,
+                None => Duration::ZERO,
+            };
+            match member.turn() {
+                Turn::Waiting if member.keeps_missing() => None,
+                Turn::Waiting => Some(delay.saturating_add(OUT_OF_TURN_DELAY)),
+                Turn::Due | Turn::Free => Some(delay),
+            }
+        };
+        let offer = |member: &Candidate<'_>| {
+            let (after, member) = (delay(member)?, member.member.clone());
+            Some(Offer { member, after })
+        };
+        members.iter().filter_map(offer).collect()
     }
 
     /// Whether this member has been chosen.

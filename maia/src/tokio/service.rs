@@ -63,7 +63,8 @@ impl Mesh {
     /// Sends `request` to a member that was chosen with [`Mesh::choose`], and reports how it went. Of its URI only path and query
     /// are used. The connections are those of the mesh: with TLS if it has a key.
     ///
-    /// A response with a status of 500 or more counts as a failure of the member, and is returned like any other.
+    /// A response with a status of 500 or more counts as a failure of the member, and is returned like any other. If the member
+    /// [may decline](Choice::may_decline) the request, 429 counts as that.
     ///
     /// The request has no timeout, but it ends when the member does, even if a frozen process keeps the connection open. That is when the
     /// member is marked dead. A member that has left has `dead_timeout` and `forget_after` (90 s) to finish its responses.
@@ -88,6 +89,8 @@ impl Mesh {
                 let status = response.status();
                 if status.is_server_error() {
                     member.failed();
+                } else if status == http::StatusCode::TOO_MANY_REQUESTS && member.may_decline() {
+                    member.declined();
                 } else if status.is_client_error() {
                     member.rejected();
                 } else {

@@ -1,0 +1,111 @@
+//! What a server has probably cached: the prefixes of the prompts that were sent to it.
+
+use crate::selector::prompt::Prompt;
+use crate::selector::routing_table::MAX_SLOTS;
+use std::collections::BTreeMap;
+
+/// How much text is remembered for each slot of a server.
+const BYTES_PER_SLOT: usize = 512 * 1_024;
+
+/// A prefix is recent if the server has read at most so much new text for each slot since its last use.
+const RECENT_BYTES: u64 = 8 * 1_024;
+
+/// The prefixes of the prompts that a member has sent to one server: about 512 KiB of text for each slot, at most for eight. The least
+/// recently used ones are removed first. It stores hashes, and no text.
+///
+/// ```
+/// use maia::selector::{Prompt, PromptCache};
+///
+/// let mut prompt = Prompt::new("a model");
+/// prompt.push(&[b'a'; 6_000]);
+/// let (mut cache, slots) = (PromptCache::default(), 4);
+/// cache.insert(prompt.prefixes(), slots);
+/// prompt.push(&[b'b'; 3_000]);
+/// assert_eq!(cache.quote(prompt.prefixes(), slots).cached_bytes, 5 * 1_024);
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct PromptCache {
+    prefixes: BTreeMap<u64, LastUse>,
+    /// How much new text the server has got.
+    read_bytes: u64,
+    last_serial: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastUse {
+    /// [`PromptCache::read_bytes`] at that time.
+    read_bytes: u64,
+    /// The order of removal.
+    serial: u64,
+}
+
+/// What a member says about a prompt, for [`LowestCost`](crate::selector::LowestCost). The size of a server's cache is not known, so a
+/// quote also says how old its match is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Quote {
+    /// The length of the longest prefix that the server has got before.
+    pub cached_bytes: usize,
+    /// How much new text the server has got for each slot since the last use of that prefix.
+    pub age_bytes: u64,
+    /// The length of the longest prefix whose age is at most 8 KiB.
+    pub recent_bytes: usize,
+}
+
+impl PromptCache {
+    /// Compares the [prefixes](Prompt::prefixes) of a prompt with those of a server that has so many `slots`.
+    pub fn quote(&self, prefixes: &[u64], slots: u32) -> Quote {
+        let mut quote = Quote::default();
+        for used in prefixes.iter().map_while(|hash| self.prefixes.get(hash)) {
+            quote.cached_bytes += Prompt::BLOCK_BYTES;
+            quote.age_bytes = (self.read_bytes - used.read_bytes) / weight(slots) as u64;
+            if quote.age_bytes <= RECENT_BYTES {
+                quote.recent_bytes = quote.cached_bytes;
+            }
+        }
+        quote
+    }
+
+    /// The server gets a prompt now. Returns its new prefixes: [remove](Self::remove) them if the server fails the request.
+    pub fn insert<'a>(&mut self, prefixes: &'a [u64], slots: u32) -> &'a [u64] {
+        let known = prefixes.partition_point(|hash| self.prefixes.contains_key(hash));
+        let new = &prefixes[known..];
+        self.read_bytes += (new.len() * Prompt::BLOCK_BYTES) as u64;
+        // The end of a prompt is removed before its beginning.
+        for hash in prefixes.iter().rev() {
+            self.last_serial += 1;
+            let used = LastUse {
+                read_bytes: self.read_bytes,
+                serial: self.last_serial,
+            };
+            self.prefixes.insert(*hash, used);
+        }
+        self.shrink(weight(slots) * BYTES_PER_SLOT / Prompt::BLOCK_BYTES);
+        new
+    }
+
+    /// The server has not cached these prefixes.
+    pub fn remove(&mut self, prefixes: &[u64]) {
+        for hash in prefixes {
+            self.prefixes.remove(hash);
+        }
+    }
+
+    /// The server has lost its cache, for example by a restart.
+    pub fn clear(&mut self) {
+        self.prefixes.clear();
+    }
+
+    /// Removes the oldest prefixes beyond `room`. That reads all of them, so it waits until an eighth more have come.
+    fn shrink(&mut self, room: usize) {
+        if self.prefixes.len() <= room + room / 8 {
+            return;
+        }
+        let mut serials: Vec<_> = self.prefixes.values().map(|used| used.serial).collect();
+        let (_, oldest, _) = serials.select_nth_unstable(self.prefixes.len() - room);
+        self.prefixes.retain(|_, used| used.serial >= *oldest);
+    }
+}
+
+fn weight(slots: u32) -> usize {
+    slots.clamp(1, MAX_SLOTS) as usize
+}

@@ -1,0 +1,352 @@
+//! Slots, late binding and cache-aware selection, as a program that embeds the library gets them.
+
+use maia::selector::{
+    ConcurrencyLimit, LowestCost, Permit, Prompt, PromptCache, Quote, Reservation, SLOTS_KEY,
+    WaitingList,
+};
+use maia::tokio::SystemClock;
+use maia::{Balancer, Choice, Identity, Metadata, NodeId, StaticMembership};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+const KIB: usize = 1_024;
+
+/// Members that run requests, and one gateway. Messages take no time.
+#[derive(Clone)]
+struct Service {
+    members: Balancer,
+    limits: Arc<BTreeMap<NodeId, Arc<ConcurrencyLimit>>>,
+    waiting: WaitingList<Permit>,
+    /// How many reservations the members have got, and whether they refuse them.
+    reservations: Arc<AtomicUsize>,
+    refuses: Arc<AtomicBool>,
+    start: Instant,
+}
+
+impl Service {
+    /// A member with 0 slots says nothing about them, and runs one request at a time.
+    fn new(slots: &[(&str, u32)]) -> Self {
+        let identity = |&(name, slots): &(&str, u32)| {
+            let url = format!("http://{name}:80").parse().expect("a URL");
+            let slots = (slots > 0).then(|| slots.to_string());
+            let pair = slots.as_deref().map(|slots| (SLOTS_KEY, slots));
+            Identity {
+                services: vec!["jobs".parse().expect("a label")],
+                metadata: Metadata::new(pair).expect("it is valid"),
+                ..Identity::new(id(name), name.parse().expect("a name"), url)
+            }
+        };
+        let limit = |&(name, slots): &(&str, u32)| {
+            let slots = slots.max(1) as usize;
+            (
+                id(name),
+                ConcurrencyLimit::new(slots, 2_000, SystemClock::start()),
+            )
+        };
+        let members = StaticMembership::new(slots.iter().map(identity));
+        Self {
+            members: Balancer::new(members, SystemClock::start()),
+            limits: Arc::new(slots.iter().map(limit).collect()),
+            waiting: WaitingList::new(SystemClock::start()),
+            reservations: Arc::default(),
+            refuses: Arc::default(),
+            start: Instant::now(),
+        }
+    }
+
+    fn with(&self, cost: LowestCost) -> Self {
+        let members = self.members.clone().with_selector(cost);
+        Self {
+            members,
+            ..self.clone()
+        }
+    }
+
+    /// Takes a slot behind the back of the gateway, as another gateway does.
+    fn occupy(&self, name: &str) -> Permit {
+        self.limits[&id(name)]
+            .try_acquire("other")
+            .expect("it is free")
+    }
+
+    /// Runs a request that takes so many seconds. Returns its member, and the second in which it began.
+    fn run(&self, client: &'static str, seconds: u64) -> JoinHandle<(String, u64)> {
+        let service = self.clone();
+        tokio::spawn(async move {
+            let (member, _permit) = service.slot(client).await;
+            let began = service.start.elapsed().as_secs();
+            member.answered();
+            sleep(Duration::from_secs(seconds)).await;
+            (member.name().to_string(), began)
+        })
+    }
+
+    async fn slot(&self, client: &'static str) -> (Choice, Permit) {
+        let mut members = self.members.choose_service("jobs");
+        let (mut member, mut granted) = (members.next().await.expect("a member"), None);
+        loop {
+            let limit = &self.limits[member.id()];
+            if let Some(permit) = granted.or_else(|| limit.try_acquire(client)) {
+                return (member, permit);
+            }
+            if !member.may_decline() {
+                return (member, limit.acquire(client).await.expect("there is room"));
+            }
+            member.declined();
+            drop(member);
+            let next = members.wait(&self.waiting, client, |it| self.keep(client, it));
+            (member, granted) = next.await.expect("a member");
+        }
+    }
+
+    fn keep(&self, client: &'static str, reservation: Reservation<Permit>) {
+        let (service, id) = (self.clone(), reservation.member().id().clone());
+        tokio::spawn(async move {
+            let (service, limit) = (&service, &service.limits[&id]);
+            let reserve = |age| async move {
+                service.reservations.fetch_add(1, Ordering::Relaxed);
+                if service.refuses.load(Ordering::Relaxed) {
+                    return None;
+                }
+                limit.reserve(client, age).await.ok()
+            };
+            reservation.keep(reserve).await;
+        });
+    }
+
+    async fn assert_nothing_is_left(&self) {
+        sleep(Duration::from_secs(6)).await;
+        assert_eq!(
+            (self.waiting.waiting(), self.waiting.reservations()),
+            (0, 0)
+        );
+        for limit in self.limits.values() {
+            assert_eq!(
+                (limit.running(), limit.queued(), limit.reservations()),
+                (0, 0, 0)
+            );
+        }
+    }
+
+    /// The members of so many requests that stay open.
+    async fn choose(&self, requests: usize) -> (String, Vec<Choice>) {
+        let mut open = Vec::new();
+        for _ in 0..requests {
+            open.push(
+                self.members
+                    .choose_service("jobs")
+                    .next()
+                    .await
+                    .expect("a member"),
+            );
+        }
+        (open.iter().map(|it| it.name().as_str()).collect(), open)
+    }
+}
+
+fn id(name: &str) -> NodeId {
+    name.parse().expect("an id")
+}
+
+async fn ended(request: JoinHandle<(String, u64)>) -> String {
+    let (member, began) = request.await.expect("it ends");
+    format!("{member} at {began}")
+}
+
+/// A prompt with so many KiB of each letter.
+fn prompt(parts: &[(u8, usize)]) -> Prompt {
+    let mut prompt = Prompt::new("m");
+    for (letter, kib) in parts {
+        prompt.push(&vec![*letter; kib * KIB]);
+    }
+    prompt
+}
+
+/// The rule for a prompt of 16 KiB. Each quote has the cached KiB, their age and the recent KiB.
+fn cost(quotes: &[(&str, usize, u64, usize)]) -> LowestCost {
+    let quotes = quotes.iter().map(|&(name, cached, age_bytes, recent)| {
+        let (cached_bytes, recent_bytes) = (cached * KIB, recent * KIB);
+        (
+            id(name),
+            Quote {
+                cached_bytes,
+                age_bytes,
+                recent_bytes,
+            },
+        )
+    });
+    LowestCost::new(&prompt(&[(b'a', 16)]), quotes)
+}
+
+#[tokio::test(start_paused = true)]
+async fn loads_are_compared_per_slot_if_all_members_say_theirs() {
+    for (slots, requests, expected) in [([8, 1], 9, 8), ([64, 2], 10, 8), ([8, 0], 8, 4)] {
+        let service = Service::new(&[("a", slots[0]), ("b", slots[1])]);
+        let (names, _open) = service.choose(requests).await;
+        assert_eq!(names.matches('a').count(), expected, "{slots:?}: {names}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_requests_take_the_first_free_slot_in_their_order() {
+    let service = Service::new(&[("a", 1), ("b", 1)]);
+    let (long, short) = (service.occupy("a"), service.occupy("b"));
+    let requests = [(); 3].map(|()| service.run("ana", 10));
+    sleep(Duration::from_secs(5)).await;
+    drop(short);
+    for (request, expected) in requests.into_iter().zip(["b at 5", "b at 15", "b at 25"]) {
+        assert_eq!(ended(request).await, expected);
+    }
+    drop(long);
+    service.assert_nothing_is_left().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thousand_requests_need_one_reservation_a_member_and_delay_no_other_client() {
+    let service = Service::new(&[("a", 1), ("b", 1)]);
+    let flood: Vec<_> = (0..1_002).map(|_| service.run("script", 10)).collect();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(service.waiting.waiting(), 1_000);
+    assert_eq!(service.reservations.load(Ordering::Relaxed), 2);
+    assert_eq!(service.run("person", 1).await.expect("it ends").1, 10);
+    flood.iter().for_each(JoinHandle::abort);
+    service.assert_nothing_is_left().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_that_nobody_needs_leaves_the_queue_of_a_busy_member() {
+    let service = Service::new(&[("a", 1), ("b", 1)]);
+    let _busy = (service.occupy("a"), service.occupy("b"));
+    let request = service.run("ana", 1);
+    sleep(Duration::from_secs(12)).await;
+    assert_eq!(service.limits[&id("a")].reservations(), 1);
+    request.abort();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(service.limits[&id("a")].reservations(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_reservations_a_request_waits_at_its_member() {
+    for (slots, refuses) in [(1, true), (0, false)] {
+        let service = Service::new(&[("a", 1), ("b", slots)]);
+        service.refuses.store(refuses, Ordering::Relaxed);
+        let busy = (service.occupy("a"), service.occupy("b"));
+        let requests = [(); 2].map(|()| service.run("ana", 1));
+        sleep(Duration::from_secs(3)).await;
+        let queued: usize = service.limits.values().map(|limit| limit.queued()).sum();
+        assert_eq!((queued, service.waiting.waiting()), (2, 0));
+        drop(busy);
+        for request in requests {
+            request.await.expect("it ends");
+        }
+        service.assert_nothing_is_left().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cached_prompt_is_worth_eight_times_the_load() {
+    let service = Service::new(&[("a", 8), ("b", 8)]).with(cost(&[("b", 16, 0, 16)]));
+    assert_eq!(service.choose(9).await.0, "bbbbbbbab");
+}
+
+#[tokio::test(start_paused = true)]
+async fn beside_the_best_match_only_recent_ones_count() {
+    let service = Service::new(&[("a", 8), ("b", 8), ("c", 8)]);
+    let old = service.with(cost(&[("a", 16, 90_000, 0), ("b", 16, 80_000, 0)]));
+    assert_eq!(old.choose(7).await.0, "bbbbbbb");
+    let recent = service.with(cost(&[("a", 16, 900, 16), ("b", 16, 800, 16)]));
+    let (names, _open) = recent.choose(8).await;
+    assert_eq!(
+        (names.matches('a').count(), names.matches('b').count()),
+        (4, 4)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_conversation_waits_for_its_cache_a_second_for_two_kib() {
+    for (is_conversation, busy_for, expected) in [
+        (true, 3, "a at 3"),
+        (true, 60, "b at 6"),
+        (false, 60, "b at 0"),
+    ] {
+        let rule = cost(&[("a", 16, 0, 16), ("b", 4, 0, 4)]).in_conversation(is_conversation);
+        let service = Service::new(&[("a", 1), ("b", 1)]).with(rule);
+        let busy = service.occupy("a");
+        let request = service.run("ana", 1);
+        sleep(Duration::from_secs(busy_for)).await;
+        drop(busy);
+        assert_eq!(ended(request).await, expected);
+        service.assert_nothing_is_left().await;
+    }
+}
+
+#[test]
+fn the_hashes_of_a_prompt_do_not_depend_on_its_pieces_or_the_release() {
+    let text: Vec<u8> = (0..5_000_u32)
+        .map(|place| (place * place % 251) as u8)
+        .collect();
+    for size in [1, 7, KIB, KIB + 1, text.len()] {
+        let mut prompt = Prompt::new("m");
+        text.chunks(size).for_each(|piece| prompt.push(piece));
+        assert_eq!((prompt.bytes(), prompt.prefixes().len()), (5_000, 4));
+        assert_eq!(
+            prompt.prefixes()[3],
+            641_367_277_560_092_940,
+            "pieces of {size}"
+        );
+    }
+}
+
+#[test]
+fn each_byte_changes_all_later_hashes() {
+    let hashes = |text: &[u8]| {
+        let mut prompt = Prompt::new("m");
+        prompt.push(text);
+        prompt.prefixes().to_vec()
+    };
+    let plain = hashes(&[b' '; 3 * KIB]);
+    for place in KIB..2 * KIB {
+        let mut text = [b' '; 3 * KIB];
+        text[place] = b'!';
+        let is_same: Vec<_> = hashes(&text)
+            .iter()
+            .zip(&plain)
+            .map(|(a, b)| a == b)
+            .collect();
+        assert_eq!(is_same, [true, false, false], "byte {place}");
+    }
+}
+
+#[test]
+fn a_match_ages_with_the_new_text_for_each_slot() {
+    let (mut cache, slots) = (PromptCache::default(), 2);
+    let conversation = prompt(&[(b's', 4), (b'a', 6)]);
+    cache.insert(conversation.prefixes(), slots);
+    // The same system prompt, and 20 KiB of other text.
+    cache.insert(prompt(&[(b's', 4), (b'b', 20)]).prefixes(), slots);
+    let expected = Quote {
+        cached_bytes: 10 * KIB,
+        age_bytes: 10 * 1_024,
+        recent_bytes: 4 * KIB,
+    };
+    assert_eq!(cache.quote(conversation.prefixes(), slots), expected);
+    let failed = prompt(&[(b's', 4), (b'c', 2)]);
+    let new = cache.insert(failed.prefixes(), slots);
+    cache.remove(new);
+    assert_eq!(cache.quote(failed.prefixes(), slots).cached_bytes, 4 * KIB);
+}
+
+#[test]
+fn the_end_of_the_oldest_prompt_is_forgotten_first() {
+    let mut cache = PromptCache::default();
+    let prompts = [b'a', b'b', b'c'].map(|letter| prompt(&[(letter, 200)]));
+    for prompt in &prompts {
+        cache.insert(prompt.prefixes(), 1);
+    }
+    let cached = prompts.map(|prompt| cache.quote(prompt.prefixes(), 1).cached_bytes / KIB);
+    assert_eq!(cached, [112, 200, 200]);
+}
