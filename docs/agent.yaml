@@ -14,6 +14,7 @@ spec:
   # With true, the agent's server, or those of its tools, recognise a repeated request by its header Idempotency-Key.
   # Then requests that have this header are repeated.
   idempotency_key: false
+  parallel: 8
   http:
     # Gets each run as a POST.
     url: http://127.0.0.1:9000/run

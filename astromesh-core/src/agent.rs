@@ -16,6 +16,7 @@ use maia::Invalid;
 use maia::Label;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value};
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::Duration;
 use tool::{ToolSection, ToolSpec};
@@ -52,6 +53,8 @@ pub struct Agent {
     pub idempotent: bool,
     /// Whether its server, or those of its tools, recognise a repeated request by the header `Idempotency-Key`. `false` by default.
     pub idempotency_key: bool,
+    /// How many of its runs a node does at once, if the file limits that.
+    pub parallel: Option<usize>,
     /// What runs the agent.
     pub kind: AgentKind,
     /// The keys of its file that have no effect, each with the cause and the way out.
@@ -179,6 +182,9 @@ pub(crate) struct AgentSpec {
     /// With true, the agent's server, or those of its tools, recognise a repeated request by its header Idempotency-Key. Then requests
     /// that have this header are repeated.
     idempotency_key: bool,
+    /// How many runs of this agent the node does at once: its slots. Further runs take the first free slot of any node. By default only
+    /// the node's `limits.concurrent_requests` applies, which all agents share.
+    parallel: Option<NonZeroUsize>,
     http: Option<HttpSection>,
 }
 
@@ -324,6 +330,7 @@ impl Agent {
             description: spec.identity.description,
             idempotent: spec.idempotent,
             idempotency_key: spec.idempotency_key,
+            parallel: spec.parallel.map(NonZeroUsize::get),
             kind,
             warnings,
         })

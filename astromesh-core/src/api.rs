@@ -8,6 +8,7 @@ mod removal;
 mod run_answer;
 mod servers;
 mod sleep;
+mod slots;
 mod usage;
 
 pub use copies::{PullProgress, PullRequest, is_same_model, model_copies, single_copies, size};
@@ -19,6 +20,7 @@ pub use servers::{
     WantedLists, running,
 };
 pub use sleep::{SleepAnswer, SleepRequest, WakeRequest};
+pub use slots::{PromptQuote, QuoteRequest, SlotGrant, SlotReservation, SlotTarget, WantedModel};
 pub use usage::{NodeUsage, UsageList, UsageRow, grouped};
 
 use hyper::header::HeaderName;
@@ -49,6 +51,9 @@ pub const DEPTH_HEADER: HeaderName = HeaderName::from_static("x-astromesh-depth"
 pub const ACTIVE_HEADER: HeaderName = HeaderName::from_static("x-astromesh-active");
 /// Response header between nodes: `true` if the request may run twice. Earlier releases learn it only from this.
 pub const IDEMPOTENT_HEADER: HeaderName = HeaderName::from_static("x-astromesh-idempotent");
+/// Request header between nodes: `if-free` if the request may not wait for a slot, or the number of a [`SlotGrant`]. Response header:
+/// `declined` if no slot was free.
+pub const SLOT_HEADER: HeaderName = HeaderName::from_static("x-astromesh-slot");
 /// Response header: how many nodes were tried.
 pub const ATTEMPTS_HEADER: HeaderName = HeaderName::from_static("x-astromesh-attempts");
 /// Response header: the time in the router in milliseconds, without waiting for the node that ran the request.

@@ -14,6 +14,8 @@ use astromesh_core::settings::{Environment, Service, Settings};
 use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::body::Bytes;
+use maia::selector::ConcurrencyLimit;
+use maia::tokio::SystemClock;
 use maia::{Label, Url};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +36,10 @@ pub(crate) struct RegisteredAgent {
     /// The agent's file; `None` for the built-in agent.
     spec: Option<Agent>,
     runner: Runner,
+    /// Its own limit, if its file has one.
+    pub(crate) limit: Option<Arc<ConcurrencyLimit>>,
+    /// How many of its runs this node does at once, by that limit and the one for all agents.
+    pub(crate) slots: usize,
     /// Each run holds a clone.
     runs: Arc<()>,
 }
@@ -66,7 +72,25 @@ impl AgentRegistry {
             let agent = match unchanged {
                 Some(agent) => Ok(Arc::clone(agent)),
                 None => Runner::new(spec, settings, memory, client).map(|runner| {
+                    let (limits, parallel) =
+                        (&settings.limits, spec.and_then(|spec| spec.parallel));
+                    let limit = |slots| {
+                        // The runs of the earlier file still have their slots.
+                        let earlier = present.and_then(|agent| agent.limit.clone());
+                        let same = earlier.filter(|limit| limit.slots() == slots);
+                        same.unwrap_or_else(|| {
+                            ConcurrencyLimit::new(
+                                slots,
+                                limits.queued_requests,
+                                SystemClock::start(),
+                            )
+                        })
+                    };
                     Arc::new(RegisteredAgent {
+                        limit: parallel.map(limit),
+                        slots: limits
+                            .concurrent_requests
+                            .min(parallel.unwrap_or(usize::MAX)),
                         spec: spec.cloned(),
                         runner,
                         runs: Arc::default(),
@@ -124,6 +148,12 @@ impl AgentRegistry {
     pub fn servers(&self) -> Vec<AgentServer> {
         let agents = self.agents.iter();
         agents.map(|(name, agent)| agent.server(name)).collect()
+    }
+
+    /// How many runs wait for the limit of their agent.
+    pub(crate) fn queued(&self) -> usize {
+        let limits = self.agents.values().flat_map(|agent| &agent.limit);
+        limits.map(|limit| limit.queued()).sum()
     }
 
     /// The agents that have a server of their own.
@@ -193,13 +223,14 @@ impl RegisteredAgent {
             idempotency_key: spec.is_some_and(|spec| spec.idempotency_key),
             resumes: matches!(&self.runner, Runner::Llm(agent) if agent.resumes()),
             trouble: self.error(),
+            parallel: Some(self.slots),
             recent_requests: Vec::new(),
             active_requests: self.active_runs(),
         }
     }
 
     /// Why the agent is unavailable, if it is.
-    fn error(&self) -> Option<String> {
+    pub(crate) fn error(&self) -> Option<String> {
         self.http_server()?.error()
     }
 

@@ -9,6 +9,7 @@ use crate::fit::history::{PauseState, covers};
 use crate::fit::names::NameMatch;
 use crate::request::Wanted;
 use astromesh_core::api::{ModelServer, NodeServers};
+use maia::selector::MAX_SLOTS;
 use std::cmp::Ordering;
 
 /// Loading a model takes as long as a request. If another one has to leave the memory, somebody will wait for that one, too.
@@ -20,6 +21,8 @@ pub(crate) const REPLACING: u32 = 4;
 pub(crate) struct ServerFit {
     pub(crate) name: NameMatch,
     pub(crate) pause: PauseState,
+    /// Whether other servers of its node come first.
+    pub(crate) is_fallback: bool,
     /// What it must do first, as long as so many requests.
     pub(crate) warm_up: u32,
     /// What it may have to remove from its memory.
@@ -32,6 +35,24 @@ pub(crate) struct NodeFit {
     pub(crate) best: ServerFit,
     /// How many of its servers fit as well.
     pub(crate) servers: u32,
+    /// What these count as together. `None` if the node does not say it.
+    pub(crate) slots: Option<SlotWeight>,
+}
+
+/// As how many slots servers count when loads are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SlotWeight {
+    pub(crate) count: u32,
+    /// Whether none of them has a guessed limit.
+    pub(crate) is_known: bool,
+}
+
+impl SlotWeight {
+    /// That of one server with this limit.
+    pub(crate) fn new(limit: Option<usize>, is_known: bool) -> Self {
+        let count = limit.map_or(MAX_SLOTS, |limit| limit.clamp(1, MAX_SLOTS as usize) as u32);
+        Self { count, is_known }
+    }
 }
 
 impl ServerFit {
@@ -60,6 +81,7 @@ impl ServerFit {
         Some(Self {
             name,
             pause: listed_pause(server, listed, wanted),
+            is_fallback: server.fallback,
             warm_up: match must_load || must_replace {
                 true if has_other => REPLACING,
                 true => LOADING,
@@ -105,16 +127,26 @@ fn listed_pause(server: &ModelServer, listed: &str, wanted: &Wanted) -> PauseSta
 
 impl NodeFit {
     /// The fit of a node whose servers fit so well. `None` if there are none.
-    pub(crate) fn of(servers: impl Iterator<Item = ServerFit>) -> Option<Self> {
-        let nodes = servers.map(|best| Self { best, servers: 1 });
+    pub(crate) fn of(
+        servers: impl Iterator<Item = (ServerFit, Option<SlotWeight>)>,
+    ) -> Option<Self> {
+        let nodes = servers.map(|(best, slots)| Self {
+            best,
+            servers: 1,
+            slots,
+        });
         nodes.reduce(|one, other| {
-            let rank = |node: &Self| (node.best.name, node.best.pause);
+            let rank = |node: &Self| (node.best.name, node.best.pause, node.best.is_fallback);
             match rank(&one).cmp(&rank(&other)) {
                 Ordering::Less => one,
                 Ordering::Greater => other,
                 Ordering::Equal => Self {
                     best: one.best.min(other.best),
                     servers: one.servers + other.servers,
+                    slots: one.slots.zip(other.slots).map(|(one, other)| SlotWeight {
+                        count: one.count + other.count,
+                        is_known: one.is_known && other.is_known,
+                    }),
                 },
             }
         })
@@ -122,8 +154,12 @@ impl NodeFit {
 
     /// The fit of another node, by its list. An outdated list may lack what the node has by now.
     pub(crate) fn of_list(node: &NodeServers, is_current: bool, wanted: &Wanted) -> Option<Self> {
-        let servers = node.models.iter();
-        let fit = Self::of(servers.filter_map(|server| ServerFit::of(server, wanted)));
+        let fit = Self::of(node.models.iter().filter_map(|server| {
+            let slots = server
+                .slots_known
+                .map(|is_known| SlotWeight::new(server.parallel, is_known));
+            Some((ServerFit::of(server, wanted)?, slots))
+        }));
         fit.or_else(|| (!is_current && !node.models.is_empty()).then_some(Self::UNKNOWN))
     }
 
@@ -132,10 +168,12 @@ impl NodeFit {
         best: ServerFit {
             name: NameMatch::Unlisted,
             pause: PauseState::Paused,
+            is_fallback: false,
             warm_up: 0,
             swap: 0,
         },
         servers: 1,
+        slots: None,
     };
 }
 

@@ -30,6 +30,10 @@ impl Halt {
         self.0.send_modify(|reasons| drop(reasons.remove(&cause)));
     }
 
+    pub(crate) fn has_begun(&self) -> bool {
+        !self.0.borrow().is_empty()
+    }
+
     /// Waits until this node runs no models, and returns the reason.
     pub(crate) async fn begun(&self) -> String {
         let mut reasons = self.0.subscribe();

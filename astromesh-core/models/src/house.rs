@@ -41,7 +41,8 @@ async fn simulate(plan: &Plan, policy: Policy, seed: u64) -> Vec<Question> {
     house.servers.ledger.questions()
 }
 
-/// Writes the ledgers of many houses into the file `HOUSE_LEDGER`, for `tests/house.py`.
+/// Writes the ledgers of many houses into the file `HOUSE_LEDGER`, for `tests/house.py`. `HOUSE_ONLY=hangs|errors` selects houses by
+/// their names.
 #[tokio::test(start_paused = true)]
 #[ignore = "takes long, and only writes a file"]
 async fn ledger() {
@@ -52,10 +53,11 @@ async fn ledger() {
         _ => Policy::Product,
     };
     let (count, seeds) = (number("HOUSE_COUNT", 100), number("HOUSE_SEEDS", 10));
-    let mut lines = String::new();
+    let (only, mut lines) = (variable("HOUSE_ONLY"), String::new());
     for plan in houses::usual(count)
         .chain(houses::scenes().map(|(plan, _)| plan))
         .chain(houses::rare(count))
+        .filter(|plan| only.split('|').any(|word| plan.name.contains(word)))
     {
         for seed in 0..seeds {
             for question in simulate(&plan, policy, seed).await {
@@ -108,8 +110,10 @@ async fn scenes_stay_within_their_limits() {
 async fn few_people_are_better_off_with_the_plainest_policy() {
     /// One run says little about a person.
     const SEEDS: u64 = 4;
+    let is_exhaustive = std::env::var_os("EXHAUSTIVE").is_some();
+    let (count, most) = if is_exhaustive { (20, 11) } else { (2, 2) };
     let mut better = Vec::new();
-    for plan in houses::rare(20) {
+    for plan in houses::rare(count) {
         let (mut product, mut plainest) = (Vec::new(), Vec::new());
         for seed in 0..SEEDS {
             product.extend(simulate(&plan, Policy::Product, seed).await);
@@ -123,5 +127,5 @@ async fn few_people_are_better_off_with_the_plainest_policy() {
             }
         }
     }
-    assert!(better.len() <= 11, "{better:#?}");
+    assert!(better.len() <= most, "{better:#?}");
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod model_list;
 pub(crate) mod route;
+mod slots;
 
 use crate::fit::NodeFit;
 use crate::fit::history::{PauseState, ServerHistory};

@@ -38,6 +38,8 @@ use hyper::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
 };
 use hyper::{Method, Request, StatusCode, Uri};
+use maia::selector::PromptCache;
+use parking_lot::Mutex;
 use secrecy::ExposeSecret;
 use std::borrow::Cow;
 use std::sync::atomic::AtomicBool;
@@ -62,6 +64,8 @@ pub(crate) struct Provider {
     knows_usage_option: OnceLock<bool>,
     /// The requests that it runs, and those that wait for it.
     pub(crate) slots: Arc<Slots>,
+    /// The prompts that it has got.
+    prompts: Mutex<PromptCache>,
     /// What it has, by the settings and its last lists.
     server: ArcSwap<ModelServer>,
     known_models: KnownModels,
@@ -89,6 +93,7 @@ impl Provider {
         let provider = Self {
             secrets: SecretFilter::new(key.chain(headers)),
             slots: Arc::new(Slots::new(settings.parallel)),
+            prompts: Mutex::default(),
             knows_usage_option: OnceLock::new(),
             settings,
             history: ServerHistory::default(),
@@ -141,6 +146,11 @@ impl Provider {
     pub(crate) fn begin_alone(&self, wanted: &Wanted) -> bool {
         let wanted = self.own_request(wanted);
         self.history.begin_alone(&wanted, Instant::now())
+    }
+
+    /// Whether requests that wait for any server should avoid this one.
+    pub(crate) fn is_in_doubt(&self, wanted: &Wanted, now: Instant) -> bool {
+        self.history.is_in_doubt(&self.own_request(wanted), now)
     }
 
     /// The server has refused a request that another one has answered.

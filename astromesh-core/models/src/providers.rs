@@ -5,14 +5,16 @@ pub(crate) mod find;
 pub(crate) mod no_answer;
 pub(crate) mod selection;
 pub(crate) mod sets;
+mod slots;
 
 use crate::fit::history::PauseState;
 use crate::fit::names::NameMatch;
 use crate::fit::vectors::VectorSources;
-use crate::fit::{NodeFit, ServerFit};
+use crate::fit::{NodeFit, ServerFit, SlotWeight};
 use crate::provider::Provider;
 use crate::provider::client::ProviderClient;
 use crate::provider::model_list::{RETRY_INTERVAL, TTL, model};
+use crate::provider::open_request::Claim;
 use crate::provider::trace_names;
 use crate::providers::echo::ECHO;
 use crate::providers::no_answer::{Obstacles, with_provider};
@@ -24,11 +26,11 @@ use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::Response;
 use astromesh_core::session_id;
 use astromesh_core::settings::{self, HttpLimits, Service, Settings};
-use astromesh_router::add_queue_time;
+use astromesh_router::{Admission, add_queue_time, declined};
 use astromesh_telemetry::usage::ModelUse;
 use hyper::header::HeaderMap;
-use maia::Rng;
-use maia::selector::Candidate;
+use maia::selector::{Candidate, Selection, Selector};
+use maia::{NodeId, Rng};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
@@ -47,6 +49,14 @@ pub struct Providers {
     pub(crate) servers: Servers,
     pub(crate) has_echo: bool,
     pub(crate) client: ProviderClient,
+}
+
+/// What the node that has chosen this one allows a request.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    /// Servers that list the model worse would answer with another one.
+    pub(crate) worst: NameMatch,
+    pub(crate) admission: Admission,
 }
 
 impl Providers {
@@ -83,8 +93,8 @@ impl Providers {
         }
     }
 
-    /// Forwards a request with these headers to a provider that lists the model at least as well as `worst`: the one with the fewest
-    /// requests in flight, and the next one if that one fails, has reached its rate limit, or does not offer the API. `model_use` is told
+    /// Forwards a request with these headers to a provider that meets the `terms`: the best one by its load and its
+    /// cache, and the next one if that one fails, has reached its rate limit, or does not offer the API. `model_use` is told
     /// when a server gets it. `rng` decides among equals. `known` has the names of all models in the mesh, to suggest one of them.
     ///
     /// # Errors
@@ -92,28 +102,46 @@ impl Providers {
     pub(crate) async fn forward(
         &self,
         request: &ModelRequest,
-        worst: NameMatch,
+        terms: Terms,
         headers: &HeaderMap,
         model_use: &mut ModelUse,
         rng: Rng,
         known: impl Fn() -> BTreeSet<String> + Send,
     ) -> Result<Response, Response> {
-        let wanted = request.wanted();
+        let (wanted, Terms { worst, admission }) = (request.wanted(), terms);
         let listed = self.refresh_lists(&wanted).await;
         let worst = listed.map_or(worst, |name| name.min(worst));
         let mut obstacles = Obstacles::new(headers);
         let candidates = self.servers.candidates(request);
-        let mut selection = self.servers.select(request, rng);
-        let mut queued = Duration::ZERO;
-        let home = self.home_of_voice(request, &wanted, worst, &model_use.client);
+        let (mut may_decline, mut reserved) = match admission {
+            Admission::Queue => (false, None),
+            Admission::IfFree => (true, None),
+            Admission::Reserved(permit) => (false, Some(permit)),
+        };
+        let client = model_use.client.clone();
+        let available = || candidates.suitable(|it| self.suits(request, &wanted, worst, false, it));
+        let cost = self.lowest_cost(request, available);
+        // A request runs in its reserved slot, unless another server has its conversation.
+        let is_bound = request.conversation.stored.is_some()
+            || cost.as_ref().is_some_and(Selector::follows_key);
+        let home = self
+            .home_of_voice(request, &wanted, worst, &client)
+            .or_else(|| {
+                let permit = reserved.as_ref().filter(|_| !is_bound)?;
+                let mut ready = self.ready(&wanted, worst).map(|(provider, _)| provider);
+                Some(ready.find(|provider| provider.slots.has(permit))?.name())
+            });
         let suits = |server: &mut Candidate<'_>| {
             let is_away = home.is_some_and(|home| home != server.id().as_str());
             self.suits(request, &wanted, worst, is_away, server)
         };
+        let mut selection =
+            Selection::new(request.selector(cost, &self.servers.conversations), rng);
+        let mut queued = Duration::ZERO;
         while let Some((server, outcome)) =
             Servers::next(&mut selection, &candidates, request, suits)
         {
-            let Some(provider) = self.provider(&server) else {
+            let Some(provider) = self.provider(server.id()) else {
                 break;
             };
             let name = provider.name();
@@ -122,16 +150,51 @@ impl Providers {
                 obstacles.add_failure(format!("{name} no longer responds"));
                 continue;
             }
+            let places = provider.places(request.api, &request.model, request.is_batch, &client);
+            let granted = reserved.take();
+            let permit = places.as_ref().and_then(|places| {
+                let granted = granted.filter(|permit| permit.is_of(&places.limit));
+                granted.or_else(|| places.limit.try_acquire(client.as_str()))
+            });
+            if let (Some(places), None) = (&places, &permit) {
+                let has_free_slot =
+                    || self.has_free_slot(request, &client, &candidates.suitable(suits));
+                if may_decline && !(selection.may_decline() && has_free_slot()) {
+                    return Err(declined());
+                }
+                if selection.may_decline() {
+                    may_decline = false;
+                    drop(outcome);
+                    selection.declined(server.id());
+                    let (_waiting, start) = (provider.slots.count_waiting(), Instant::now());
+                    let waiting =
+                        self.wait_for_slot(request, &client, &mut selection, &candidates, suits);
+                    let patience = self.client.queue_timeout(&client, queued);
+                    let Ok(permit) = timeout(patience, Box::pin(waiting)).await else {
+                        let reason = provider.too_busy(request.api, places.limit.retry_after());
+                        obstacles.add(request, provider, reason);
+                        break;
+                    };
+                    (reserved, queued) = (permit, queued + start.elapsed());
+                    continue;
+                }
+            }
+            // The gateway would not learn which servers have failed.
+            may_decline = false;
             let must_load = server.warm_up > 0;
             let has_others = self.providers.len() > 1;
-            let in_flight = server.load.begin();
+            let claim = Claim {
+                places,
+                permit,
+                in_flight: server.load.begin(),
+            };
             let sent = provider.send(
                 &self.client,
                 request,
                 headers,
                 model_use,
                 &mut queued,
-                in_flight,
+                claim,
             );
             let answer = tokio::select! {
                 answer = sent => answer,
@@ -219,7 +282,7 @@ impl Providers {
         is_away: bool,
         server: &mut Candidate<'_>,
     ) -> bool {
-        let Some(provider) = self.provider(server) else {
+        let Some(provider) = self.provider(server.id()) else {
             return false;
         };
         let now = Instant::now();
@@ -227,16 +290,21 @@ impl Providers {
         let Some(fit) = fit.filter(|fit| fit.name <= worst) else {
             return false;
         };
-        // Paid services and local servers do not share the work. The kind of the first provider in the file gets it.
-        let first = self.providers.first();
-        let is_other_kind = first.is_some_and(|first| first.uses_tls() != provider.uses_tls());
         let lacks_conversation = is_away || self.servers.lacks_conversation(request, server);
         let is_ready = fit.is_ready() && !provider.history.has_left(request, now);
-        server.preference =
-            4 * u8::from(lacks_conversation) + 2 * u8::from(!is_ready) + u8::from(is_other_kind);
+        server.preference = 4 * u8::from(lacks_conversation)
+            + 2 * u8::from(!is_ready)
+            + u8::from(self.is_fallback(provider));
         (server.warm_up, server.swap) = (fit.warm_up, fit.swap);
-        server.servers = provider.slots.at_once();
+        server.servers = provider.slot_weight().count;
+        server.slots = Some(server.servers).filter(|_| !provider.is_in_doubt(wanted, now));
         true
+    }
+
+    /// Paid services and local servers do not share the work. The kind of the first provider in the file gets it.
+    fn is_fallback(&self, provider: &Provider) -> bool {
+        let first = self.providers.first();
+        first.is_some_and(|first| first.uses_tls() != provider.uses_tls())
     }
 
     /// The provider that speaks to this client with a voice: each server has its own sound for a name, and answers are read aloud sentence by
@@ -298,9 +366,9 @@ impl Providers {
         fits.filter(move |(_, fit)| fit.name <= worst && fit.is_ready())
     }
 
-    fn provider(&self, server: &Candidate<'_>) -> Option<&Arc<Provider>> {
+    fn provider(&self, server: &NodeId) -> Option<&Arc<Provider>> {
         let mut providers = self.providers.iter();
-        providers.find(|provider| provider.name() == server.id().as_str())
+        providers.find(|provider| provider.name() == server.as_str())
     }
 
     /// The name for traces of the provider with this name.
@@ -316,14 +384,21 @@ impl Providers {
     pub(crate) fn fit(&self, wanted: &Wanted) -> Option<NodeFit> {
         let now = Instant::now();
         let providers = self.providers.iter();
-        let fits = providers.filter_map(|provider| provider.fit(wanted, now));
+        let fits = providers.filter_map(|provider| {
+            let fit = ServerFit {
+                is_fallback: self.is_fallback(provider),
+                ..provider.fit(wanted, now)?
+            };
+            Some((fit, Some(provider.slot_weight())))
+        });
         let echo = self.has_echo(wanted).then_some(ServerFit {
             name: NameMatch::Listed,
             pause: PauseState::Ready,
+            is_fallback: false,
             warm_up: 0,
             swap: 0,
         });
-        NodeFit::of(fits.chain(echo))
+        NodeFit::of(fits.chain(echo.map(|fit| (fit, Some(SlotWeight::new(None, true))))))
     }
 
     /// What the servers of this node have under the name in a request for vectors.
@@ -375,12 +450,14 @@ impl Providers {
         let servers = providers.map(|(provider, (name, requests))| {
             let mut server = provider.as_server(requests);
             server.trouble = server.trouble.or_else(|| self.servers.ejection(name));
+            server.fallback = self.is_fallback(provider);
             server
         });
         let echo = self.has_echo.then(|| ModelServer {
             name: ECHO.to_owned(),
             apis: echo::APIS.map(|api| api.name().to_owned()).to_vec(),
             models: vec![model(ECHO, None, "astromesh", None)],
+            slots_known: Some(true),
             ..ModelServer::default()
         });
         servers.chain(echo).collect()

@@ -10,3 +10,4 @@ mod openapi;
 mod request_count;
 mod request_span;
 pub(crate) mod routes;
+mod slots;

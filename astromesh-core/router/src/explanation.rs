@@ -50,6 +50,13 @@ impl Explanation {
         });
     }
 
+    /// Records that the node with this name had no free slot.
+    pub(crate) fn declined(&mut self, node: &str) {
+        if let Some(choice) = self.0.last_mut().filter(|choice| choice.node == node) {
+            choice.reason += "; but it had no free slot";
+        }
+    }
+
     /// Returns the choices as a header value: JSON, percent-encoded outside visible ASCII.
     pub(crate) fn into_header(self) -> HeaderValue {
         let json = serde_json::to_string(&self.0).expect("text keys always make JSON");

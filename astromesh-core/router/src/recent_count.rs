@@ -35,12 +35,6 @@ impl WindowCounter {
         self.total_at(self.second())
     }
 
-    /// Returns the number of events a second since the first one in the window; `None` if there is none. A quiet time before
-    /// does not count.
-    pub(crate) fn per_second(&self) -> Option<f64> {
-        self.per_second_at(self.second())
-    }
-
     fn second(&self) -> u64 {
         self.start.elapsed().as_secs()
     }
@@ -60,11 +54,6 @@ impl WindowCounter {
 
     fn total_at(&self, second: u64) -> u64 {
         self.slots_at(second).map(|(_, count)| count).sum()
-    }
-
-    fn per_second_at(&self, second: u64) -> Option<f64> {
-        let first = self.slots_at(second).map(|(second, _)| second).min()?;
-        Some(self.total_at(second) as f64 / (second - first + 1) as f64)
     }
 
     /// Returns the seconds of the window that have events, with their number.
@@ -91,14 +80,5 @@ mod tests {
         assert_eq!(events.total_at(29), 2 * (SECONDS + 1));
         assert_eq!(events.total_at(35), 2 * (SECONDS - 5));
         assert_eq!(events.total_at(100), 0);
-    }
-    #[test]
-    fn a_quiet_time_before_does_not_lower_the_rate() {
-        let events = WindowCounter::default();
-        assert_eq!(events.per_second_at(50), None);
-        (0..4).for_each(|_| events.add_at(50));
-        assert_eq!(events.per_second_at(50), Some(4.0));
-        assert_eq!(events.per_second_at(51), Some(2.0));
-        assert_eq!(events.per_second_at(90), None);
     }
 }

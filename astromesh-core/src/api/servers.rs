@@ -66,6 +66,9 @@ pub struct AgentServer {
     /// Why the node cannot run it now. Absent if it can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    /// How many of its runs the node does at once: its slots. Absent for nodes of earlier releases, which take no reservations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parallel: Option<usize>,
     /// Its runs on the node.
     #[serde(default)]
     pub active_requests: u32,
@@ -128,9 +131,16 @@ pub struct ModelServer {
     /// How many of these wait on the node until the server has room.
     #[serde(default)]
     pub queued_requests: u32,
-    /// How many requests the server runs at once. Absent if that is not known.
+    /// How many requests the server gets at once: its slots. Absent if there is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<usize>,
+    /// Whether `parallel` is what the server really runs at once, and no guess. Cache-aware routing needs that. Absent for nodes of earlier
+    /// releases, which take no reservations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots_known: Option<bool>,
+    /// Whether it gets only the requests that the first providers of its node cannot run, as a paid service after a local server does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fallback: bool,
     /// The requests in flight in the last ten minutes: the most in each ten seconds, the latest last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recent_requests: Vec<u32>,
@@ -278,7 +288,7 @@ impl NodeServers {
         }
         for server in &mut self.models {
             (server.active_requests, server.recent_requests) = (0, Vec::new());
-            (server.queued_requests, server.parallel) = (0, None);
+            server.queued_requests = 0;
             server.loaded.clear();
         }
         self

@@ -290,6 +290,15 @@ impl ServerHistory {
         left.any(|client| client.try_id == try_id && client.is_recent(now))
     }
 
+    /// Whether such requests have failed here and not worked since, or several clients in a row have left without an answer. A server that
+    /// fails or hangs has free slots, so it should get no requests that wait for other servers.
+    pub(crate) fn is_in_doubt(&self, wanted: &Wanted, now: Instant) -> bool {
+        let ended = self.0.lock();
+        let has_failed = |pause: &Pause| pause.cause == Cause::Failure && pause.covers(wanted);
+        let mut left = ended.left.iter().filter(|client| client.is_recent(now));
+        ended.pauses.iter().any(has_failed) || left.nth(1).is_some()
+    }
+
     /// The server answers health checks. Returns whether it could not be reached until now.
     pub(crate) fn reached(&self) -> bool {
         let mut ended = self.0.lock();

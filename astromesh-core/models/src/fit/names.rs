@@ -24,18 +24,24 @@ impl NameMatch {
 
     /// How nodes tell each other the worst match that may answer.
     pub(crate) const fn as_header(self) -> HeaderValue {
-        HeaderValue::from_static(match self {
+        HeaderValue::from_static(self.as_str())
+    }
+
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
             Self::Listed => "listed",
             Self::Variant => "variant",
             Self::Unlisted => "unlisted",
-        })
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.as_str() == name)
     }
 
     /// What the node says that forwarded a request. Earlier releases say nothing.
     pub(crate) fn from_header(headers: &HeaderMap) -> Option<Self> {
-        let value = headers.get(MATCH_HEADER)?;
-        let mut names = Self::ALL.into_iter();
-        names.find(|name| name.as_header() == *value)
+        Self::named(headers.get(MATCH_HEADER)?.to_str().ok()?)
     }
 }
 

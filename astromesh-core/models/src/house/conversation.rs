@@ -15,6 +15,9 @@ use tokio::time::{Instant, sleep};
 /// How long people and programs wait after an error before they try again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// How much text a server reads in a millisecond: about a thousand tokens a second.
+const BYTES_PER_MILLISECOND: usize = 4;
+
 /// The least and the most of something random, in seconds.
 type Range = (f64, f64);
 
@@ -199,13 +202,20 @@ impl<'a> Conversation<'a> {
     }
 
     /// Returns when the first word has come.
-    async fn send(&self, task: Task, mut rng: Rng) -> Result<Instant, ()> {
+    async fn send(&self, mut task: Task, mut rng: Rng) -> Result<Instant, ()> {
         let items = match self.api {
             Responses | Embeddings => "input",
             _ => "messages",
         };
-        // As with Claude Code, the system prompt differs in each request.
-        let system = format!("{:020}", rng.draw());
+        // As with Claude Code, the first line differs in each request. The rest is as long as the server takes to read the prompt.
+        let first = format!("x-anthropic-billing-header: {:020}", rng.draw());
+        let bytes = match self.api {
+            Embeddings => 0,
+            _ => BYTES_PER_MILLISECOND * (task.fresh - task.cached) as usize,
+        };
+        let rest = format!("{:016x}", self.id).repeat(bytes / 16);
+        task.ignored += first.len() + rest.len();
+        let system = json!([{"text": first}, {"text": rest}]);
         let body = json!({
             "model": self.model, "system": system, items: self.items, "house": task,
         });
@@ -225,7 +235,7 @@ impl<'a> Conversation<'a> {
         Task {
             question: 0,
             conversation: self.id,
-            picture: self.picture,
+            ignored: self.picture,
             fresh: cached + (1_000.0 * fresh) as u64,
             cached,
             answer: answer.as_millis() as u64,

@@ -6,13 +6,14 @@ use super::servers::{Kind, Line, Servers};
 use crate::fit::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::client::{ProviderClient, SimulatedNetwork};
-use crate::providers::selection;
+use crate::providers::{Terms, selection};
 use crate::{Halt, ModelRequest, Providers};
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::Response;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::settings::{HttpLimits, ProviderKind, ProviderSettings};
+use astromesh_router::Admission;
 use astromesh_telemetry::usage::UsageTable;
 use futures_util::future::join_all;
 use hyper::header::HeaderMap;
@@ -81,7 +82,15 @@ impl House {
         let worst = fit.map_or(NameMatch::Unlisted, |fit| fit.best.name);
         let client = ClientName::of_address(IpAddr::V4(Ipv4Addr::from(person as u32)));
         let mut model_use = self.usage.begin(client, &request.model);
-        let answer = gateway.forward(&request, worst, headers, &mut model_use, rng, BTreeSet::new);
+        let admission = Admission::Queue;
+        let answer = gateway.forward(
+            &request,
+            Terms { worst, admission },
+            headers,
+            &mut model_use,
+            rng,
+            BTreeSet::new,
+        );
         let answer = timeout(patience, answer).await.map_err(drop)?;
         let first = finish(answer.map_err(drop)?).await?;
         let tokens = first.elapsed().as_millis() / 20;

@@ -96,8 +96,8 @@ pub(super) struct Task {
     /// Its place in the ledger.
     pub(super) question: usize,
     pub(super) conversation: u64,
-    /// The bytes of pictures in it.
-    pub(super) picture: usize,
+    /// The bytes of pictures and of the system prompt in it, which make no request [long](LONG).
+    pub(super) ignored: usize,
     /// How long a server reads the prompt, without and with the conversation in its cache.
     pub(super) fresh: u64,
     pub(super) cached: u64,
@@ -271,7 +271,7 @@ impl Servers {
         task: &Task,
         bytes: usize,
     ) -> Option<Response> {
-        let (now, is_long) = (Instant::now(), bytes - task.picture > LONG);
+        let (now, is_long) = (Instant::now(), bytes - task.ignored > LONG);
         match server.is {
             Trait::Errors if self.is_between(20, 60) => {
                 sleep(Duration::from_millis(300)).await;

@@ -2,6 +2,7 @@
 
 use crate::Halt;
 use crate::fit::verdict::Ending;
+use astromesh_core::client_name::ClientName;
 use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::{Body, HttpError, chain, full, read_bounded};
@@ -46,6 +47,13 @@ impl ProviderClient {
             #[cfg(test)]
             simulated: None,
         }
+    }
+
+    /// How much longer a request of `client` may wait for a slot, after it has `waited` so long.
+    pub(crate) fn queue_timeout(&self, client: &ClientName, waited: Duration) -> Duration {
+        let left = self.first_byte_timeout.saturating_sub(waited);
+        // A batch asks again, so its request need not begin when little time is left for the answer.
+        if client.is_batch() { left / 2 } else { left }
     }
 
     /// The same client for a request that has waited so long already.

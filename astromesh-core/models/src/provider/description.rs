@@ -132,7 +132,7 @@ impl Provider {
             found_on_port: self.settings.found_on_port,
             models: self.server.load().models.len(),
             trouble: self.trouble(false),
-            assumed_parallel: self.slots.assumed(),
+            assumed_parallel: self.slots.assumed(self.queue()),
             requests: self.counters.snapshot(),
         }
     }
@@ -146,13 +146,15 @@ impl Provider {
             let refused = self.history.refused(self.own_name(name));
             (!refused.is_empty()).then(|| (name.clone(), refused))
         };
+        let (parallel, is_known) = self.slot_count();
         ModelServer {
             refused: names.clone().filter_map(refused).collect(),
             paused: names.filter(is_paused).cloned().collect(),
             pauses: Some(self.history.published(now)),
             trouble: self.trouble(true),
             active_requests,
-            parallel: self.slots.parallel(),
+            parallel,
+            slots_known: Some(is_known),
             queued_requests: self.slots.queued() as u32,
             ..ModelServer::clone(&server)
         }

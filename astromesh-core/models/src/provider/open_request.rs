@@ -6,19 +6,18 @@ use crate::fit::history::{Cause, NewPause};
 use crate::fit::names::NameMatch;
 use crate::fit::verdict::{self, Ending, Now, Verdict};
 use crate::provider::client::ProviderClient;
+use crate::provider::slots::Places;
 use crate::provider::stream_usage::{UnwantedUsage, asking_for_usage, without_option};
-use crate::request::{ModelRequest, Wanted, runs_model};
+use crate::request::{ModelRequest, Wanted};
 use astromesh_core::http::local_address::{CHECK_INTERVAL, LocalAddress};
 use astromesh_core::http::response::{Response, retry_after};
 use astromesh_core::http::{Body, BoxError, empty};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_servers::Queue;
-use astromesh_router::Permit;
 use astromesh_telemetry::usage::ModelUse;
 use futures_util::future::{BoxFuture, FutureExt};
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
 use hyper::{HeaderMap, StatusCode};
-use maia::selector::RequestGuard;
+use maia::selector::{Permit, Prompt, RequestGuard};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -122,7 +121,50 @@ impl Drop for OpenRequest {
     }
 }
 
+/// What a request has added to the prompts of a server. Requests with the same beginning follow it at once, and not only after its answer.
+/// Without an answer it is removed again, so that a server that fails or hangs draws no further requests.
+struct NewPrefixes<'a> {
+    provider: &'a Provider,
+    prefixes: &'a [u64],
+}
+
+impl<'a> NewPrefixes<'a> {
+    fn insert(provider: &'a Provider, prompt: &'a Prompt) -> Self {
+        let slots = provider.slot_weight().count;
+        let prefixes = provider.prompts.lock().insert(prompt.prefixes(), slots);
+        Self { provider, prefixes }
+    }
+
+    fn keep(mut self) {
+        self.prefixes = &[];
+    }
+}
+
+impl Drop for NewPrefixes<'_> {
+    fn drop(&mut self) {
+        self.provider.prompts.lock().remove(self.prefixes);
+    }
+}
+
+/// A request that is to run on a server.
+pub(crate) struct Claim {
+    /// `None` if it needs no slot.
+    pub(crate) places: Option<Arc<Places>>,
+    /// `None` if it has to wait for one.
+    pub(crate) permit: Option<Permit>,
+    pub(crate) in_flight: RequestGuard,
+}
+
 impl Provider {
+    /// The answer to a request that has waited for a slot too long.
+    pub(crate) fn too_busy(&self, api: ModelApi, retry_after: Duration) -> NoAnswer {
+        let message = format!(
+            "provider {} has too many requests, and had no time for this one: try again later",
+            self.name()
+        );
+        NoAnswer::too_many(api, &message, retry_after)
+    }
+
     /// Waits until the server can run a request, which then begins. Short requests need no permit.
     ///
     /// # Errors
@@ -130,40 +172,26 @@ impl Provider {
     async fn slot(
         &self,
         request: &ModelRequest,
+        claim: &mut Claim,
         model_use: &mut ModelUse,
         patience: Duration,
     ) -> Result<Option<Permit>, NoAnswer> {
-        let is_private = self.is_private.get() == Some(&true);
-        let is_batch = request.is_batch && is_private;
-        // These take milliseconds, beside the others.
-        let is_short = !runs_model(request.api)
-            || request.api.makes_vectors()
-            || request.api == ModelApi::Rerank;
-        if is_short && !is_batch {
+        let Some(places) = claim.places.take() else {
             model_use.begin(|_, _| ());
             return Ok(None);
-        }
-        let queue = match is_private {
-            true => self.product().queue,
-            false => Queue::None,
         };
-        let (model, client) = (self.own_name(&request.model), &model_use.client);
-        let places = self.slots.places(queue, client, model, is_batch);
-        let permit = timeout(patience, places.limit.acquire(client)).await;
-        let permit = permit.unwrap_or_else(|_| Err(places.limit.retry_after()));
-        let permit = permit.map_err(|after| {
-            let message = format!(
-                "provider {} has too many requests, and had no time for this one: try again later",
-                self.name()
-            );
-            NoAnswer::too_many(request.api, &message, after)
-        })?;
-        let running = permit.running;
-        model_use.begin(move |took, tokens| {
-            if !is_batch {
-                places.answered(running, took, tokens);
+        let permit = match claim.permit.take() {
+            Some(permit) => permit,
+            None => {
+                let permit = timeout(patience, places.limit.acquire(model_use.client.as_str()));
+                let permit = permit.await.ok().and_then(Result::ok);
+                permit.ok_or_else(|| self.too_busy(request.api, places.limit.retry_after()))?
             }
-        });
+        };
+        // A batch sends only as many requests as there are slots.
+        let wants_more = permit.has_waited() || model_use.client.is_batch();
+        let running = permit.running();
+        model_use.begin(move |took, tokens| places.answered(running, wants_more, took, tokens));
         Ok(Some(permit))
     }
 
@@ -176,19 +204,15 @@ impl Provider {
         headers: &HeaderMap,
         model_use: &mut ModelUse,
         queued: &mut Duration,
-        in_flight: RequestGuard,
+        mut claim: Claim,
     ) -> Result<Response, NoAnswer> {
         let start = Instant::now();
-        let mut patience = client.first_byte_timeout.saturating_sub(*queued);
-        if model_use.client.is_batch() {
-            // A batch asks again, so its request need not begin when little time is left for the answer.
-            patience /= 2;
-        }
-        let slot = self.slot(request, model_use, patience).await;
+        let patience = client.queue_timeout(&model_use.client, *queued);
+        let slot = self.slot(request, &mut claim, model_use, patience).await;
         let now = Instant::now();
         *queued += now - start;
         let slot = slot?;
-        let late = (now - start >= LONG_WAIT).then(|| client.after(*queued));
+        let late = (*queued >= LONG_WAIT).then(|| client.after(*queued));
         let client = late.as_ref().unwrap_or(client);
         let fit = self.fit(&request.wanted(), now);
         let is_listed = fit.is_some_and(|fit| fit.name != NameMatch::Unlisted);
@@ -220,6 +244,9 @@ impl Provider {
             start: now,
             is_over: false,
         };
+        let remembered = request
+            .prompt()
+            .map(|prompt| NewPrefixes::insert(self, prompt));
         let answer = match request.continues {
             Some(tokens) => {
                 let rest = self.exchange_rest(client, request, headers, tokens);
@@ -230,6 +257,7 @@ impl Provider {
         let (ending, response, reason) = match answer {
             Ok(response) if response.status().is_success() => {
                 self.counters.count("answered");
+                remembered.into_iter().for_each(NewPrefixes::keep);
                 let Wanted { model, window, .. } = &open.wanted;
                 if self.states.must_load(model) {
                     // While Ollama loads a model, its list does not have it yet, and an idle server is not asked again soon.
@@ -240,7 +268,13 @@ impl Provider {
                 if request.continues.is_some() {
                     self.describe_rest(&mut response);
                 }
-                return Ok(AnswerBody::around(response, client, open, in_flight, slot));
+                return Ok(AnswerBody::around(
+                    response,
+                    client,
+                    open,
+                    claim.in_flight,
+                    slot,
+                ));
             }
             Ok(response) => self.read_error(client, response).boxed().await,
             Err((ending, reason)) => (ending, Response::default(), reason),

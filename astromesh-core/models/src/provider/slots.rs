@@ -2,15 +2,19 @@
 //! many requests would be in front of everybody else.
 //!
 //! The settings or the server may say the number. Public services, vLLM and SGLang begin each request at once. For others the node finds out
-//! whether more at once bring more answers, as soon as several clients use the server.
+//! whether more at once bring more answers: for Ollama as soon as requests wait, and else as soon as several clients use the server.
 //!
 //! Ollama has places for each model. Batches of texts for vectors have a few of their own on each server, so that a search does not wait for
 //! all batches of an index.
 
-use crate::fit::names;
+use super::Provider;
+use crate::fit::{SlotWeight, names};
+use crate::request::runs_model;
 use astromesh_core::client_name::ClientName;
+use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_servers::Queue;
-use astromesh_router::ConcurrencyLimit;
+use maia::selector::{ConcurrencyLimit, Permit, Quote};
+use maia::tokio::SystemClock;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::HashMap;
@@ -18,9 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many requests an Ollama server gets for a model, as long as one client uses it. By default it runs one at a time
-/// (`OLLAMA_NUM_PARALLEL`), and three more in its own queue are few.
-const OLLAMA: usize = 4;
+/// How many requests an Ollama server gets for a model at first. By default it runs one at a time (`OLLAMA_NUM_PARALLEL`), and a request
+/// in its own queue could not move to a server that becomes free.
+const OLLAMA: usize = 1;
 
 /// How many requests an unknown server gets when several clients begin to use it.
 const UNKNOWN: usize = 8;
@@ -49,6 +53,8 @@ pub(crate) struct Slots {
     /// How many it runs at once, by the settings.
     parallel: Option<usize>,
     known: Mutex<Known>,
+    /// Each request holds a clone that has found this server full, and waits for any server of the node.
+    waiting: Arc<()>,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +63,7 @@ struct Known {
     asked: Option<Instant>,
     told: Option<usize>,
     first_client: Option<ClientName>,
-    /// Whether several clients use the server, or a batch uses an Ollama server.
+    /// Whether several clients use the server.
     is_shared: bool,
     places: HashMap<Key, Arc<Places>>,
 }
@@ -96,11 +102,58 @@ struct Mean {
     count: u32,
 }
 
+impl Provider {
+    /// What the server does with more requests than it can run.
+    pub(super) fn queue(&self) -> Queue {
+        match self.is_private.get() {
+            Some(true) => self.product().queue,
+            Some(false) | None => Queue::None,
+        }
+    }
+
+    /// The places for a request of `client` for `model`. `None` if it needs none. `many_texts` says whether it asks for many vectors.
+    pub(crate) fn places(
+        &self,
+        api: ModelApi,
+        model: &str,
+        many_texts: bool,
+        client: &ClientName,
+    ) -> Option<Arc<Places>> {
+        let is_batch = many_texts && self.is_private.get() == Some(&true);
+        // These take milliseconds, beside the others.
+        let is_short = !runs_model(api) || api.makes_vectors() || api == ModelApi::Rerank;
+        if is_short && !is_batch {
+            return None;
+        }
+        Some((self.slots).places(self.queue(), client, self.own_name(model), is_batch))
+    }
+
+    /// How many requests the server gets at once, if there is a limit, and whether that is what it really runs.
+    pub(super) fn slot_count(&self) -> (Option<usize>, bool) {
+        let (limit, is_known) = self.slots.count(self.queue());
+        let is_judged = self.is_private.get().is_some() || limit.is_some();
+        (limit, is_known && is_judged)
+    }
+
+    /// The same for the choice of a server.
+    pub(crate) fn slot_weight(&self) -> SlotWeight {
+        let (limit, is_known) = self.slot_count();
+        SlotWeight::new(limit, is_known)
+    }
+
+    /// How much of a prompt with these prefixes the server has got before.
+    pub(crate) fn quote(&self, prefixes: &[u64]) -> Quote {
+        let slots = self.slot_weight().count;
+        self.prompts.lock().quote(prefixes, slots)
+    }
+}
+
 impl Slots {
     pub(crate) fn new(parallel: Option<usize>) -> Self {
         Self {
             parallel,
             known: Mutex::default(),
+            waiting: Arc::default(),
         }
     }
 
@@ -116,27 +169,28 @@ impl Slots {
         let mut known = self.known.lock();
         let is_other =
             !is_batch && known.first_client.get_or_insert_with(|| client.clone()) != client;
-        // A batch keeps the server full for hours, and its requests would time out in Ollama's queue.
-        let fills_queue = !is_batch && client.is_batch() && queue == Queue::ForEachModel;
-        if (is_other || fills_queue) && !known.is_shared {
+        let is_ollama = queue == Queue::ForEachModel;
+        if is_other && !known.is_shared {
             known.is_shared = true;
-            if self.parallel.or(known.told).is_none() {
+            if self.parallel.or(known.told).is_none() && !is_ollama {
                 known.begin_again(self.number(queue, &known), Some(Search::default()));
             }
         }
         let number = match self.number(queue, &known) {
+            _ if is_batch && self.parallel.is_none() && is_ollama && !known.is_shared => BATCHES,
             number if is_batch && self.parallel.is_none() => BATCHES.min(number),
             number => number,
         };
         let key = Key {
-            model: (queue == Queue::ForEachModel).then(|| names::short(model).to_lowercase()),
+            model: is_ollama.then(|| names::short(model).to_lowercase()),
             is_batch,
         };
         if known.places.len() >= MAX_IDLE && !known.places.contains_key(&key) {
             let is_used = |places: &Arc<Places>| Arc::strong_count(&places.limit) > 1;
             known.places.retain(|_, places| is_used(places));
         }
-        let is_searched = known.is_shared && self.parallel.or(known.told).is_none() && !is_batch;
+        let is_searched =
+            (known.is_shared || is_ollama) && self.parallel.or(known.told).is_none() && !is_batch;
         let search = is_searched.then(Search::default);
         let places = || Arc::new(Places::new(number, search));
         Arc::clone(known.places.entry(key).or_insert_with(places))
@@ -146,8 +200,7 @@ impl Slots {
     fn number(&self, queue: Queue, known: &Known) -> usize {
         match (self.parallel.or(known.told), queue, known.is_shared) {
             (Some(number), ..) => number,
-            (None, Queue::ForEachModel, true) => 1,
-            (None, Queue::ForEachModel, false) => OLLAMA,
+            (None, Queue::ForEachModel, _) => OLLAMA,
             (None, Queue::Unknown | Queue::Props, true) => UNKNOWN,
             (None, Queue::Unknown | Queue::Props, false) | (None, Queue::None, _) => usize::MAX,
         }
@@ -156,31 +209,56 @@ impl Slots {
     /// How many requests wait for a place.
     pub(crate) fn queued(&self) -> usize {
         let known = self.known.lock();
-        known.places.values().map(|it| it.limit.queued()).sum()
+        let queued: usize = known.places.values().map(|it| it.limit.queued()).sum();
+        queued + Arc::strong_count(&self.waiting) - 1
     }
 
-    /// How many requests the server gets at once, if there is a limit.
-    pub(crate) fn parallel(&self) -> Option<usize> {
+    /// Counts a request as [queued](Self::queued) that waits for any server of the node, until the result is dropped.
+    pub(crate) fn count_waiting(&self) -> Arc<()> {
+        Arc::clone(&self.waiting)
+    }
+
+    /// How many reservations wait for a place.
+    pub(crate) fn reservations(&self) -> usize {
         let known = self.known.lock();
-        let places = known.places.iter().filter(|(key, _)| !key.is_batch);
-        let used = places.map(|(_, places)| places.limit.max_running()).max();
-        let number = self.parallel.or(known.told).or(used);
-        number.filter(|number| *number < usize::MAX)
+        known
+            .places
+            .values()
+            .map(|it| it.limit.reservations())
+            .sum()
     }
 
-    /// The same for the choice of a server. One that begins all requests becomes slow with many.
-    pub(crate) fn at_once(&self) -> u32 {
-        self.parallel()
-            .map_or(UNKNOWN, |number| number.min(UNKNOWN)) as u32
+    /// Whether this is a place of the server.
+    pub(crate) fn has(&self, permit: &Permit) -> bool {
+        let known = self.known.lock();
+        known.places.values().any(|it| permit.is_of(&it.limit))
     }
 
-    /// The same if nobody has said it, and several clients use the server.
-    pub(crate) fn assumed(&self) -> Option<usize> {
+    /// How many requests the server gets at once, if there is a limit, and whether it really runs so many. Each server runs one.
+    fn count(&self, queue: Queue) -> (Option<usize>, bool) {
+        if self.parallel.is_some() {
+            return (self.parallel, true);
+        }
+        let known = self.known.lock();
+        let is_current =
+            |key: &Key| !key.is_batch && key.model.is_some() == (queue == Queue::ForEachModel);
+        let places = known.places.iter().filter(|(key, _)| is_current(key));
+        let used = places.map(|(_, places)| places.limit.slots()).max();
+        let number = known
+            .told
+            .or(used)
+            .unwrap_or_else(|| self.number(queue, &known));
+        let is_known = known.told.is_some() || queue == Queue::None || number == 1;
+        ((number < usize::MAX).then_some(number), is_known)
+    }
+
+    /// The limit if nobody has said it, and several clients use the server.
+    pub(crate) fn assumed(&self, queue: Queue) -> Option<usize> {
         let is_assumed = {
             let known = self.known.lock();
             known.is_shared && self.parallel.or(known.told).is_none()
         };
-        self.parallel().filter(|_| is_assumed)
+        self.count(queue).0.filter(|_| is_assumed)
     }
 
     /// Whether the caller is to ask the server for its number now.
@@ -224,7 +302,7 @@ impl Known {
         let places = self.places.iter().filter(|(key, _)| !key.is_batch);
         for (_, places) in places {
             *places.search.lock() = search;
-            places.limit.set_max_running(number);
+            places.limit.set_slots(number);
         }
     }
 }
@@ -233,21 +311,31 @@ impl Places {
     fn new(number: usize, search: Option<Search>) -> Self {
         Self {
             // The node has a limit for all requests, and a queue for the others.
-            limit: Arc::new(ConcurrencyLimit::new(number, usize::MAX)),
+            limit: ConcurrencyLimit::new(number, usize::MAX, SystemClock::start()),
             search: Mutex::new(search),
         }
     }
 
-    /// A request has been answered that was one of `running` when it began.
-    pub(crate) fn answered(&self, running: usize, took: Duration, tokens: u64) {
-        let number = self.limit.max_running();
+    /// A request has been answered that was one of `running` when it began. `wants_more` says whether more slots would have been used.
+    pub(crate) fn answered(&self, running: usize, wants_more: bool, took: Duration, tokens: u64) {
+        let number = self.limit.slots();
+        // A second slot is a guess, which only requests that wait can test.
+        if number == 1
+            && !wants_more
+            && self
+                .search
+                .lock()
+                .is_none_or(|search| search.best.is_none())
+        {
+            return;
+        }
         // Only a server with all its requests shows how fast it is with them.
         if running == number
             && let Some(search) = &mut *self.search.lock()
         {
             let pace = took.as_secs_f64() / tokens.max(1) as f64;
             let next = search.answered(number, pace, Instant::now());
-            self.limit.set_max_running(next);
+            self.limit.set_slots(next);
         }
     }
 }
@@ -301,7 +389,7 @@ mod tests {
 
     fn number(slots: &Slots, queue: Queue, client: &str) -> usize {
         let places = slots.places(queue, &client.into(), "m", false);
-        places.limit.max_running()
+        places.limit.slots()
     }
 
     #[test]
@@ -309,7 +397,7 @@ mod tests {
         use Queue::{ForEachModel, None as All, Props, Unknown};
         for (parallel, queue, alone, shared, told) in [
             (Some(2), Props, 2, 2, 2),
-            (None, ForEachModel, OLLAMA, 1, 6),
+            (None, ForEachModel, 1, 1, 6),
             (None, Props, usize::MAX, UNKNOWN, 6),
             (None, Unknown, usize::MAX, UNKNOWN, 6),
             (None, All, usize::MAX, usize::MAX, 6),
@@ -321,6 +409,35 @@ mod tests {
                 slots.store(br#"{"total_slots": 6}"#);
             }
             assert_eq!(number(&slots, queue, "ana"), told);
+        }
+    }
+
+    #[test]
+    fn slots_are_known_from_the_settings_the_server_or_the_product() {
+        use Queue::{ForEachModel, None as All, Props, Unknown};
+        for (parallel, queue, expected) in [
+            (Some(2), Unknown, (Some(2), true)),
+            (None, All, (None, true)),
+            (None, ForEachModel, (Some(1), true)),
+            (None, Props, (None, false)),
+            (None, Unknown, (None, false)),
+        ] {
+            assert_eq!(Slots::new(parallel).count(queue), expected, "{queue:?}");
+        }
+        let slots = Slots::new(None);
+        slots.store(br#"{"total_slots": 6}"#);
+        assert_eq!(slots.count(Props), (Some(6), true));
+    }
+
+    #[test]
+    fn ollama_gets_a_second_request_only_after_some_have_waited() {
+        let slots = Slots::new(None);
+        let places = slots.places(Queue::ForEachModel, &"ana".into(), "m", false);
+        for (has_waited, expected) in [(false, (Some(1), true)), (true, (Some(2), false))] {
+            for _ in 0..MIN_SAMPLES {
+                places.answered(1, has_waited, Duration::from_secs(1), 1);
+            }
+            assert_eq!(slots.count(Queue::ForEachModel), expected);
         }
     }
 
@@ -347,7 +464,7 @@ mod tests {
         for (parallel, expected) in [(None, BATCHES), (Some(1), 1), (Some(8), 8)] {
             let slots = Slots::new(parallel);
             let places = |is_batch| slots.places(Queue::Unknown, &"ana".into(), "m", is_batch);
-            assert_eq!(places(true).limit.max_running(), expected);
+            assert_eq!(places(true).limit.slots(), expected);
             assert!(!Arc::ptr_eq(&places(true), &places(false)));
         }
     }
@@ -360,13 +477,13 @@ mod tests {
                 number(&slots, queue, "ana");
                 let places = slots.places(queue, &"bob".into(), "m", false);
                 for request in 0..20 * MIN_SAMPLES {
-                    let running = places.limit.max_running().min(2 * MANY);
+                    let running = places.limit.slots().min(2 * MANY);
                     // Those that wait in the server take longer, and so do long answers.
                     let (rounds, tokens) = (running.div_ceil(runs), u64::from(1 + request % 3));
                     let took = Duration::from_secs(rounds as u64 * tokens);
-                    places.answered(running, took, tokens);
+                    places.answered(running, true, took, tokens);
                 }
-                assert_eq!(places.limit.max_running(), expected, "{queue:?} {runs}");
+                assert_eq!(places.limit.slots(), expected, "{queue:?} {runs}");
             }
         }
     }

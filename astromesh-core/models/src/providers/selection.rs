@@ -1,25 +1,39 @@
-//! The model servers of this node as candidates for a request. The one with the fewest requests in flight gets it, and a
-//! conversation stays at its server. A server that refuses requests which the others accept is ejected for such requests.
+//! The model servers of this node as candidates for a request. They are chosen by the same rules as nodes.
+//! A server that refuses requests which the others accept is ejected for such requests.
 
 use crate::ModelRequest;
 use astromesh_router::RecentSessions;
 use hyper::StatusCode;
 use maia::selector::{
-    Candidate, Candidates, Conversation, Health, LoadTracker, Outcome, ReplicaRequest, RequestInfo,
-    RoutingTable, Selection,
+    Candidate, Candidates, Health, LoadTracker, Outcome, Permit, ReplicaRequest, RoutingTable,
+    Selection, Selector, WaitingList,
 };
+use maia::tokio::SystemClock;
 use maia::view::{Capability, Member, View};
-use maia::{Host, Identity, Instant, Label, NodeId, Rng, Url};
+use maia::{Host, Identity, Instant, Label, NodeId, Url};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The requests in flight at each server, and where conversations are.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Servers {
     all: Candidates,
     loads: Arc<LoadTracker>,
     pub(crate) conversations: Arc<RecentSessions>,
+    /// The requests that wait for a slot of any of several servers.
+    pub(crate) waiting: WaitingList<Permit>,
+}
+
+impl Default for Servers {
+    fn default() -> Self {
+        Self {
+            all: Candidates::default(),
+            loads: Arc::default(),
+            conversations: Arc::default(),
+            waiting: WaitingList::new(SystemClock::start()),
+        }
+    }
 }
 
 /// Takes the status with which a server answers a request. Only successes and refusals count: the history of the provider deals with
@@ -68,6 +82,7 @@ impl Servers {
             all: table.candidates(Capability::Service(&service)),
             loads: Arc::clone(&self.loads),
             conversations: Arc::clone(&self.conversations),
+            waiting: self.waiting.clone(),
         }
     }
 
@@ -83,21 +98,14 @@ impl Servers {
         self.all.clone().with_replicas(replicas)
     }
 
-    /// Begins the selection of a server for a request.
-    pub(crate) fn select(&self, request: &ModelRequest, rng: Rng) -> Selection<Conversation> {
-        Selection::new(request.conversation.selector(&self.conversations), rng)
-    }
-
     /// Chooses the next server. `suits` is that of [`Selection::next`].
     pub(crate) fn next<'a>(
-        selection: &mut Selection<Conversation>,
+        selection: &mut Selection<impl Selector>,
         candidates: &'a Candidates,
         request: &ModelRequest,
         suits: impl Fn(&mut Candidate<'a>) -> bool,
     ) -> Option<(Candidate<'a>, ServerRequest)> {
-        let request = RequestInfo {
-            affinity_key: request.conversation.affinity_key.as_deref(),
-        };
+        let request = request.info();
         let server = selection.next(candidates, &request, suits)?;
         let sent = selection.begin(candidates, &request, &server);
         Some((server, ServerRequest(sent)))

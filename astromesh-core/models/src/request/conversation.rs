@@ -3,6 +3,8 @@
 //! Clients send the whole conversation each time, and add to it. So a node remembers what users and tools had said when a server answered,
 //! and finds that server by what stands before the last answer. Names that clients give are not enough: a program uses one for
 //! several conversations at once, and many give none.
+//!
+//! This rule needs no messages between nodes. It is for short prompts, and for servers whose slots are only guessed.
 
 use super::messages::{Message, Messages, chain};
 use astromesh_core::model_api::ModelApi;
@@ -48,6 +50,16 @@ pub(crate) struct ConversationKeys {
     said: u64,
     /// The same up to each answer of the model.
     before: Vec<u64>,
+}
+
+/// What a node knows of the turn before a request.
+enum LastTurn {
+    /// There was none, as far as it knows.
+    None,
+    /// This server has answered it.
+    At(NodeId),
+    /// Other gateways have had turns.
+    Shared,
 }
 
 impl ConversationKeys {
@@ -96,6 +108,11 @@ impl ConversationKeys {
         self.has_messages.then_some(self.said)
     }
 
+    /// Whether the messages contain an answer of the model.
+    pub(crate) fn has_answer(&self) -> bool {
+        !self.before.is_empty()
+    }
+
     fn add(&mut self, messages: &[Message]) {
         let mut last = Message::System;
         for &message in messages {
@@ -113,11 +130,24 @@ impl ConversationKeys {
         if let Some(id) = &self.stored {
             return Conversation::resume(last.get(id));
         }
+        match self.last_turn(last) {
+            LastTurn::None => Conversation::begin(),
+            LastTurn::At(server) => Conversation::resume(Some(server)),
+            LastTurn::Shared => Conversation::shared(),
+        }
+    }
+
+    /// Whether other gateways have had turns of the conversation.
+    pub(crate) fn is_shared(&self, last: &RecentSessions) -> bool {
+        matches!(self.last_turn(last), LastTurn::Shared)
+    }
+
+    fn last_turn(&self, last: &RecentSessions) -> LastTurn {
         let turns = self.before.iter().rev().take(1 + MAX_LOOKUPS);
         let mut servers = turns.map(|said| last.get(said));
         let Some(latest) = servers.next() else {
             // Nothing is cached yet.
-            return Conversation::begin();
+            return LastTurn::None;
         };
         let (mut has_gap, mut is_shared) = (latest.is_none(), false);
         for server in servers {
@@ -126,12 +156,12 @@ impl ConversationKeys {
             has_gap |= server.is_none();
         }
         match latest {
-            _ if is_shared => Conversation::shared(),
-            Some(server) => Conversation::resume(Some(server)),
+            _ if is_shared => LastTurn::Shared,
+            Some(server) => LastTurn::At(server),
             // Other gateways had all turns until now.
-            None if self.name.is_some() => Conversation::shared(),
+            None if self.name.is_some() => LastTurn::Shared,
             // What looks like answers may also be examples, with which each conversation of a program begins.
-            None => Conversation::begin(),
+            None => LastTurn::None,
         }
     }
 

@@ -3,11 +3,15 @@
 use super::conversation::{ConversationKeys, makes_text};
 use super::json_reader::{InvalidJson, JsonReader};
 use super::messages::Messages;
+use super::prompt_text::PromptText;
 use astromesh_core::model_api::ModelApi;
+use hyper::body::Bytes;
 use hyper::header::HeaderMap;
 use jiter::Peek;
+use maia::selector::Prompt;
 use memchr::memmem::Finder;
 use serde_json::Value;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 /// Types of tools that change nothing outside of the conversation, or that the client runs, by the beginning of their names. Others run
@@ -60,6 +64,8 @@ pub(super) struct RoutingFields<'a> {
     pub(super) mcp_servers: Value,
     pub(super) is_background: bool,
     pub(super) includes_usage: Option<bool>,
+    /// Where the system prompt is, if it is no message.
+    pub(super) system: Option<Range<usize>>,
     /// Whether one of the tools acts at the provider.
     pub(super) tools: LongField<'a, bool>,
     /// How many prompts there are. In Responses, it is the id of a stored prompt, which names its model.
@@ -145,7 +151,7 @@ impl<'a> RoutingFields<'a> {
         Ok(true)
     }
 
-    /// Reads the value of a field that has no effect on the choice of a server.
+    /// Reads the value of a field that does not decide which servers can run the request.
     fn read_option(&mut self, name: &str, reader: &mut JsonReader<'a>) -> Result<(), InvalidJson> {
         let mut lenient = || {
             let (_, value) = reader.attempt(|reader| value(reader, name))?;
@@ -154,9 +160,33 @@ impl<'a> RoutingFields<'a> {
         match name {
             "background" => self.is_background = lenient()? == true,
             "stream_options" => self.includes_usage = Some(lenient()?["include_usage"] == true),
+            "system" | "instructions" => self.system = Some(reader.place()?),
             _ => reader.skip()?,
         }
         Ok(())
+    }
+
+    /// What the model reads of the `body` with these fields. `None` if that is certain to be short, or leaves nothing in a cache.
+    pub(super) fn prompt_text(
+        &self,
+        api: ModelApi,
+        model: &str,
+        body: &Bytes,
+    ) -> Option<PromptText> {
+        if body.len() < Prompt::MIN_BYTES || !makes_text(api) {
+            return None;
+        }
+        let part = |json: &str| body.slice_ref(json.as_bytes());
+        let system = self.system.clone().map(|place| body.slice(place));
+        let texts = [self.prompt.json, self.messages.json, self.input.json];
+        let parts = system
+            .into_iter()
+            .chain(texts.into_iter().flatten().map(part));
+        Some(PromptText::new(
+            model,
+            self.tools.json.map(part),
+            parts.collect(),
+        ))
     }
 
     fn stored_conversation(&self) -> Option<&str> {

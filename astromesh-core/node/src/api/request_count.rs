@@ -6,6 +6,7 @@ use crate::app::App;
 use astromesh_core::api::ROUTED_TO_HEADER;
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::{Body, BoxError};
+use astromesh_router::is_declined;
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::header::HeaderValue;
@@ -41,6 +42,10 @@ pub(crate) fn counted(
     response: Response,
     latency: Duration,
 ) -> Response {
+    if is_declined(&response) {
+        // The request goes on at its gateway.
+        return response;
+    }
     let count = RequestCount {
         app: Arc::clone(app),
         route,

@@ -2,7 +2,7 @@
 
 use crate::administration::{deletion, key_change, maintenance, remove_machine};
 use crate::api::call::{Call, HandlerResult};
-use crate::api::{agents, batches, gossip, models, openapi};
+use crate::api::{agents, batches, gossip, models, openapi, slots};
 use crate::app::App;
 use crate::joining::{begin_mesh, invitation};
 use crate::power::sleep;
@@ -15,7 +15,9 @@ use astromesh_core::http::response::{Response, common_error, not_found, wrong_me
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::settings::Service;
 use astromesh_models::ApiFormat;
-use astromesh_router::{LISTS_PATH, SERVERS_PATH, WAKE_PATH};
+use astromesh_router::{
+    LISTS_PATH, QUOTE_PATH, RELEASE_PATH, RESERVE_PATH, SERVERS_PATH, WAKE_PATH,
+};
 use astromesh_server::ClientAddr;
 use astromesh_server::access::Access;
 use astromesh_telemetry::metrics::RouteLabel as Label;
@@ -103,7 +105,7 @@ macro_rules! to {
 }
 
 /// The first route that matches counts. Each route needs a description in `tests/reference/operations.rs`.
-static ROUTES: [Route; 72] = {
+static ROUTES: [Route; 75] = {
     const READ: &str = "GET, HEAD";
     const FILES: &str = "GET, HEAD, DELETE, POST";
     const RUN: Access = Access::Client(Scope::Run);
@@ -177,6 +179,9 @@ static ROUTES: [Route; 72] = {
         state("/v1/mesh/history", to!(events::history)),
         state(SERVERS_PATH, to!(servers::list)),
         keyed(LISTS_PATH, to!(servers::pass_on)),
+        keyed(RESERVE_PATH, to!(slots::reserve)),
+        keyed(RELEASE_PATH, to!(slots::release)),
+        keyed(QUOTE_PATH, to!(slots::quote)),
         state("/v1/mesh/usage", to!(usage::report)),
         keyed("/v1/mesh/drain", to!(maintenance::drain)),
         keyed("/v1/mesh/sleep", to!(sleep::set_sleep)),

@@ -120,7 +120,7 @@ fn requests(metrics: &mut Reading<'_>, app: &App) {
         "Requests in the queue of this node",
         "for",
         [
-            ("agents", app.agents.limit.queued() as f64),
+            ("agents", app.agents.queued() as f64),
             ("models", app.models.queued() as f64),
         ],
     );

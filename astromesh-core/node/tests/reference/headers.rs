@@ -105,10 +105,10 @@ pub(super) static HEADERS: &[Header] = &[
     header("X-Astromesh-Inference-Node")
         .response("The name of the node whose provider ran the model, percent-encoded."),
     header("X-Astromesh-Attempts")
-        .response("The number of nodes that were tried.")
+        .response("The number of nodes that were tried, without those that only had no free slot.")
         .of("integer"),
     header("X-Astromesh-Queue-Ms")
-        .response("The time that the request was queued, in milliseconds. Absent if it was not queued.")
+        .response("The time that the request waited for a slot, at its gateway and on its node, in milliseconds. Absent if it was not queued.")
         .of("integer"),
     header("X-Astromesh-Overhead-Ms")
         .response("The time that routing took, in milliseconds, without the wait for the node that ran the request.")
@@ -160,6 +160,9 @@ pub(super) static HEADERS: &[Header] = &[
         .request("How many model servers have closed the connection when they got this request.")
         .response("The same number, after the attempts of the responding node.")
         .of("integer"),
+    internal("X-Astromesh-Slot")
+        .request("`if-free` if the request may not wait for a slot, or the number of the slot that the node has reserved for it.")
+        .response("`declined` in a 429 without a body: no slot was free, and the request waits at its gateway."),
     internal("X-Astromesh-Active")
         .response("How many requests the responding node is running.")
         .of("integer"),

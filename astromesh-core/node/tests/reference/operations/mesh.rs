@@ -8,8 +8,9 @@ use crate::reference::schemas::written;
 use astromesh_core::api::{
     BeginAnswer, BeginRequest, DeletionReceipt, Done, DrainRequest, Drained, ForgetRequest,
     Forgotten, HealthReport, History, JoinAnswer, JoinCode, JoinCodeRequest, JoinRequest,
-    KeyChange, LogLevel, Readiness, Removal, RemovalRequest, ServerList, SleepAnswer, SleepRequest,
-    Spake2Answer, Spake2Request, SystemStatus, UsageList, WakeRequest, WantedLists,
+    KeyChange, LogLevel, PromptQuote, QuoteRequest, Readiness, Removal, RemovalRequest, ServerList,
+    SleepAnswer, SleepRequest, SlotGrant, SlotReservation, Spake2Answer, Spake2Request,
+    SystemStatus, UsageList, WakeRequest, WantedLists,
 };
 use astromesh_telemetry::usage::MAX_DAYS;
 use serde_json::json;
@@ -310,6 +311,33 @@ pub(super) fn internal() -> Group {
         ))
         .takes::<WantedLists>()
         .returns::<ServerList>("The lists that the node has."),
+        of_member(operation(
+            "POST /v1/mesh/reserve",
+            "reserve_slot",
+            "Wait for a slot, in the fair queue of the node",
+        ))
+        .takes::<SlotReservation>()
+        .returns::<SlotGrant>("The node holds this slot for a second.")
+        .error(
+            "409",
+            "The node is draining, its queue is full, or none of its servers is ready.",
+        ),
+        of_member(operation(
+            "POST /v1/mesh/release",
+            "release_slot",
+            "Give back a reserved slot",
+        ))
+        .takes::<SlotGrant>()
+        .returns::<SlotGrant>("The node no longer holds this slot."),
+        of_member(operation(
+            "POST /v1/mesh/quote",
+            "quote_prompt",
+            "Ask how much of a prompt the servers of a node have cached",
+        ))
+        .takes::<QuoteRequest>()
+        .returns::<PromptQuote>(
+            "The longest prefix that a server has got before, and the load of the node.",
+        ),
         opaque(operation(
             "POST /v1/mesh/session",
             "replicate_session",

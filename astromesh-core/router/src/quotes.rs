@@ -1,0 +1,57 @@
+//! Asks nodes how much of a prompt their servers have cached, and how busy they are.
+
+use crate::Router;
+use crate::ask::json_post;
+use astromesh_core::api::{PromptQuote, QuoteRequest};
+use maia::NodeId;
+use maia::selector::{Candidate, Quote};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// Where a gateway asks for a quote.
+pub const QUOTE_PATH: &str = "/v1/mesh/quote";
+
+/// How long a request waits for quotes.
+const WAIT: Duration = Duration::from_millis(100);
+
+/// A late quote is still received, so that the next one finds an open connection.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+const MAX_QUOTE_BYTES: usize = 1_024;
+
+impl Router {
+    /// Asks all other nodes among `nodes` at once, and records their loads. Returns the quotes that arrive within 100 ms.
+    pub async fn quotes(
+        self: &Arc<Self>,
+        nodes: &[Candidate<'_>],
+        request: &QuoteRequest,
+    ) -> Vec<(NodeId, Quote)> {
+        let (request, mut asking) = (json_post(QUOTE_PATH, request), JoinSet::new());
+        for node in nodes.iter().filter(|node| !node.is_local) {
+            let (router, request) = (Arc::clone(self), request.clone());
+            let (member, load) = (node.member.clone(), Arc::clone(node.load));
+            asking.spawn(async move {
+                let answer = router.ask(&member, request, MAX_QUOTE_BYTES, REQUEST_TIMEOUT);
+                let answer: PromptQuote = answer.await?;
+                load.report(answer.load);
+                let quote = Quote {
+                    cached_bytes: answer.cached_bytes,
+                    age_bytes: answer.age_bytes,
+                    recent_bytes: answer.recent_bytes,
+                };
+                Some((member.id().clone(), quote))
+            });
+        }
+        let mut quotes = Vec::with_capacity(nodes.len());
+        let all = async {
+            while let Some(quote) = asking.join_next().await {
+                quotes.extend(quote.ok().flatten());
+            }
+        };
+        drop(timeout(WAIT, all).await);
+        asking.detach_all();
+        quotes
+    }
+}

@@ -1,0 +1,85 @@
+//! What nodes ask each other before they forward a request: a reservation of a slot, and how much of a prompt is cached.
+
+use crate::client_name::ClientName;
+use serde::{Deserialize, Serialize};
+
+/// `POST /v1/mesh/reserve`: a gateway has requests that wait for a slot. The answer is a [`SlotGrant`].
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SlotReservation {
+    /// The client of these requests, for fair queueing.
+    pub client: ClientName,
+    /// How long the oldest of them has waited, in milliseconds.
+    pub age_ms: u64,
+    /// What they are for.
+    pub target: SlotTarget,
+}
+
+/// What a slot is for.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum SlotTarget {
+    /// A run of the agent with this name.
+    Agent(String),
+    /// A request to a model.
+    Model(WantedModel),
+}
+
+/// What decides which model servers of a node can run a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct WantedModel {
+    /// The name of the model in the request.
+    pub name: String,
+    /// The API, as the settings of a provider name it.
+    pub api: String,
+    /// How a server must list the model at least: `listed`, `variant` or `unlisted`.
+    pub worst_match: String,
+    /// The only provider that may be used.
+    pub provider: Option<String>,
+    /// The digest that the model must have.
+    pub digest: Option<String>,
+    /// What the model must be able to do beside text, such as `pictures` or `tools`.
+    pub needs: Vec<String>,
+    /// The context window with which the model must be loaded.
+    pub window: Option<u64>,
+    /// Whether the server must continue an answer that another one has begun.
+    pub continues: bool,
+    /// Whether the request asks for the vectors of many texts, which have slots of their own.
+    pub many_texts: bool,
+}
+
+/// A slot that a node holds for a second. The gateway sends a request with its number in `X-Astromesh-Slot`, or gives it back with
+/// `POST /v1/mesh/release`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SlotGrant {
+    /// The number of the slot on that node.
+    pub slot: u64,
+}
+
+/// `POST /v1/mesh/quote`: a gateway asks how much of a prompt a node has sent to its servers before. The answer is a [`PromptQuote`].
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct QuoteRequest {
+    /// What the request is for.
+    pub model: WantedModel,
+    /// The hashes of the first KiB of the prompt's text, of the first two, and so on.
+    pub prefixes: Vec<u64>,
+}
+
+/// What the best server of a node has probably cached of a prompt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PromptQuote {
+    /// The length of the longest prefix that the server has got before.
+    pub cached_bytes: usize,
+    /// How much new text the server has got for each slot since the last use of that prefix.
+    pub age_bytes: u64,
+    /// The length of the longest prefix whose age is at most 8 KiB.
+    pub recent_bytes: usize,
+    /// The requests in flight on the node, and the reservations that wait for the model.
+    pub load: u32,
+}

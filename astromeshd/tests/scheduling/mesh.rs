@@ -1,0 +1,346 @@
+//! Gateways, nodes and simulated servers on the paused clock of a test. The daemons are the real ones, and talk over sockets.
+
+use crate::support::mock_server::{MockServer, ReceivedRequest, reply_json};
+use crate::support::{folder_with_agent, get, settings_in, wait_for_members};
+use astromesh_core::api::ServerList;
+use astromesh_core::http::{Answer, Body, Client, full};
+use astromeshd::Daemon;
+use futures_util::stream;
+use http_body_util::StreamBody;
+use hyper::body::{Bytes, Frame};
+use hyper::{Method, Request, Response};
+use lab::eventually;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+const TIMING: &str =
+    "gossip_interval: 1, heartbeat_interval: 2, failure_timeout: 8, dead_timeout: 16";
+
+/// What a request is for. Each node has both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Model,
+    Agent,
+}
+
+/// A server behind a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Server {
+    /// Runs so many requests at once, and its settings say so.
+    Slots(usize),
+    /// The same, but the node has to guess.
+    Unknown(usize),
+    /// Runs one request at a time, and has no settings. It may have the model in memory.
+    Ollama { is_loaded: bool },
+}
+
+/// A request that has reached a server.
+#[derive(Clone, Debug)]
+pub(super) struct Arrival {
+    pub(super) request: String,
+    pub(super) server: String,
+    pub(super) at: Instant,
+    /// Whether it had to wait inside the server.
+    pub(super) was_queued: bool,
+}
+
+pub(super) struct Mesh {
+    pub(super) gateways: Vec<Daemon>,
+    pub(super) nodes: Vec<Daemon>,
+    servers: Vec<(String, usize, MockServer)>,
+    arrivals: Arc<Mutex<Vec<Arrival>>>,
+    folders: Vec<TempDir>,
+}
+
+impl Mesh {
+    /// Each node has one server with so many slots. They are called `a`, `b` and so on.
+    pub(super) async fn with_slots(gateways: usize, slots: &[usize]) -> Self {
+        let nodes: Vec<_> = slots.iter().map(|slots| [Server::Slots(*slots)]).collect();
+        let nodes: Vec<_> = nodes.iter().map(|servers| &servers[..]).collect();
+        Self::start(gateways, "", &nodes).await
+    }
+
+    /// `limits` are those of the gateways. The further servers of the node `a` are `a1`, `a2` and so on.
+    pub(super) async fn start(gateways: usize, limits: &str, nodes: &[&[Server]]) -> Self {
+        let mut mesh = Self {
+            gateways: Vec::new(),
+            nodes: Vec::new(),
+            servers: Vec::new(),
+            arrivals: Arc::default(),
+            folders: Vec::new(),
+        };
+        for number in 0..gateways {
+            let spec =
+                format!("limits: {{{limits}}}\nservices: {{agents: false, inference: false}}");
+            let gateway = mesh
+                .daemon(
+                    &format!("gateway-{number}"),
+                    &spec,
+                    "http: {url: 'http://127.0.0.1:1'}",
+                )
+                .await;
+            mesh.gateways.push(gateway);
+        }
+        for servers in nodes {
+            mesh.add_node(servers).await;
+        }
+        mesh.settle().await;
+        mesh
+    }
+
+    pub(super) async fn add_node(&mut self, servers: &[Server]) {
+        let node = char::from(b'a' + self.nodes.len() as u8).to_string();
+        let (mut providers, mut agent) = (Vec::new(), String::new());
+        for (number, server) in servers.iter().enumerate() {
+            let name = if number == 0 {
+                node.clone()
+            } else {
+                format!("{node}{number}")
+            };
+            let mock = server.start(&name, &self.arrivals).await;
+            let url = mock.url("");
+            providers.push(match server {
+                Server::Slots(slots) => {
+                    format!("{{name: {name}, base_url: '{url}/v1', parallel: {slots}}}")
+                }
+                Server::Unknown(_) => format!("{{name: {name}, base_url: '{url}/v1'}}"),
+                Server::Ollama { .. } => {
+                    format!("{{name: {name}, type: ollama, base_url: '{url}'}}")
+                }
+            });
+            if number == 0 {
+                agent = format!("http: {{url: '{url}/run'}}\n  parallel: {}", server.slots());
+            }
+            self.servers.push((name, server.slots(), mock));
+        }
+        let spec = format!("providers: [{}]", providers.join(", "));
+        let daemon = self.daemon(&node, &spec, &agent).await;
+        self.nodes.push(daemon);
+    }
+
+    async fn daemon(&mut self, name: &str, spec: &str, agent: &str) -> Daemon {
+        let seeds = self
+            .daemons()
+            .next()
+            .map(|seed| format!("'{}'", seed.url()));
+        let seeds = seeds.unwrap_or_default();
+        let spec = format!("{spec}\nmesh: {{enabled: true, {TIMING}, seeds: [{seeds}]}}");
+        let folder = folder_with_agent("coder", agent);
+        let mut settings = settings_in(&folder, name, &spec);
+        lab::follow_test_clock(&mut settings);
+        self.folders.push(folder);
+        Daemon::start(settings).await.unwrap()
+    }
+
+    fn daemons(&self) -> impl Iterator<Item = &Daemon> {
+        self.gateways.iter().chain(&self.nodes)
+    }
+
+    async fn settle(&self) {
+        wait_for_members(&self.daemons().collect::<Vec<_>>()).await;
+        // Each node publishes its servers twice in this time, and the others fetch them.
+        sleep(Duration::from_secs(5)).await;
+    }
+
+    /// Sends a request with a unique name, which its server takes so many seconds for.
+    pub(super) fn send(
+        &self,
+        gateway: usize,
+        kind: Kind,
+        name: &str,
+        seconds: f64,
+    ) -> JoinHandle<Answer> {
+        send(&self.gateways[gateway], request(kind, name, seconds))
+    }
+
+    /// Keeps one slot of a server busy for so many seconds. No gateway knows of that.
+    pub(super) async fn occupy(
+        &self,
+        server: &str,
+        kind: Kind,
+        seconds: f64,
+    ) -> JoinHandle<Answer> {
+        let name = format!("occupies {server}, {}", self.arrivals().len());
+        let mut request = request(kind, &name, seconds);
+        let node = self
+            .nodes
+            .iter()
+            .find(|node| server.starts_with(node.name()))
+            .unwrap();
+        // As from a member, so that the node does not forward it.
+        let sender = self
+            .daemons()
+            .find(|other| other.id() != node.id())
+            .unwrap();
+        for (header, value) in [
+            ("x-astromesh-provider", server),
+            ("x-astromesh-hops", "1"),
+            ("x-astromesh-node-id", sender.id().as_str()),
+        ] {
+            request.headers_mut().insert(header, value.parse().unwrap());
+        }
+        let answer = send(node, request);
+        assert_eq!(self.arrival(&name).await.server, server);
+        answer
+    }
+
+    pub(super) fn arrivals(&self) -> Vec<Arrival> {
+        self.arrivals.lock().unwrap().clone()
+    }
+
+    /// Waits until the request has reached a server.
+    pub(super) async fn arrival(&self, request: &str) -> Arrival {
+        let find = async || self.arrivals().into_iter().find(|it| it.request == request);
+        eventually(&format!("{request:?} reaches a server"), find).await
+    }
+
+    /// The server of a request, and how many whole seconds after `start` it got the request.
+    pub(super) async fn began(&self, request: &str, start: Instant) -> String {
+        let Arrival { server, at, .. } = self.arrival(request).await;
+        format!("{server} after {} s", (at - start).as_secs_f64().round())
+    }
+
+    /// Checks that no request ran twice or waited inside a server, and that each slot of the remaining nodes takes a request at once.
+    pub(super) async fn assert_nothing_leaked(&self, kind: Kind) {
+        eventually("all nodes are idle", || {
+            self.daemons().all(|it| it.in_flight() == 0)
+        })
+        .await;
+        sleep(Duration::from_millis(1_100)).await;
+        let start = Instant::now();
+        for (server, slots, _) in &self.servers {
+            let is_there = self
+                .nodes
+                .iter()
+                .any(|node| server.starts_with(node.name()));
+            for _ in (0..*slots).filter(|_| is_there && (kind == Kind::Model || server.len() == 1))
+            {
+                self.occupy(server, kind, 30.0).await;
+            }
+        }
+        assert!(
+            start.elapsed() < Duration::from_secs(1),
+            "a slot is not free"
+        );
+        let (arrivals, mut seen) = (self.arrivals(), BTreeSet::new());
+        for arrival in &arrivals {
+            assert!(
+                seen.insert(&arrival.request) && !arrival.was_queued,
+                "{arrival:?}"
+            );
+        }
+    }
+
+    /// What a gateway shows of the servers.
+    pub(super) async fn servers(&self) -> ServerList {
+        get(&self.gateways[0], "/v1/mesh/servers")
+            .await
+            .json()
+            .unwrap()
+    }
+}
+
+impl Server {
+    fn slots(self) -> usize {
+        match self {
+            Self::Slots(slots) | Self::Unknown(slots) => slots,
+            Self::Ollama { .. } => 1,
+        }
+    }
+
+    async fn start(self, name: &str, arrivals: &Arc<Mutex<Vec<Arrival>>>) -> MockServer {
+        let (name, arrivals) = (name.to_owned(), Arc::clone(arrivals));
+        let slots = Arc::new(Semaphore::new(self.slots()));
+        let is_loaded = AtomicBool::new(self != Self::Ollama { is_loaded: false });
+        MockServer::with_list(move |request, _| {
+            if request.method != Method::POST {
+                return self.list(&request.path, is_loaded.load(Ordering::Relaxed));
+            }
+            is_loaded.store(true, Ordering::Relaxed);
+            let (body, slot) = (request.json(), Arc::clone(&slots).try_acquire_owned().ok());
+            arrivals.lock().unwrap().push(Arrival {
+                request: body["test"]["name"].as_str().unwrap().to_owned(),
+                server: name.clone(),
+                at: Instant::now(),
+                was_queued: slot.is_none(),
+            });
+            let takes = Duration::from_secs_f64(body["test"]["seconds"].as_f64().unwrap());
+            let (slots, answer) = (Arc::clone(&slots), answer(request));
+            let body = stream::once(async move {
+                let _slot = match slot {
+                    Some(slot) => slot,
+                    None => slots.acquire_owned().await.unwrap(),
+                };
+                sleep(takes).await;
+                Ok(Frame::data(answer))
+            });
+            let response = Response::builder().header("content-type", "application/json");
+            Some(response.body(Body::new(StreamBody::new(body))).unwrap())
+        })
+        .await
+    }
+
+    fn list(self, path: &str, is_loaded: bool) -> Option<Response<Body>> {
+        let (is_ollama, model) = (
+            matches!(self, Self::Ollama { .. }),
+            json!({"name": "m", "model": "m"}),
+        );
+        match path {
+            "/v1/models" => reply_json(200, &json!({"data": [{"id": "m", "owned_by": "me"}]})),
+            "/api/ps" if is_ollama && !is_loaded => reply_json(200, &json!({"models": []})),
+            "/api/ps" | "/api/tags" if is_ollama => reply_json(200, &json!({"models": [model]})),
+            _ => reply_json(404, &json!({})),
+        }
+    }
+}
+
+fn answer(request: &ReceivedRequest) -> Bytes {
+    let message = json!({"role": "assistant", "content": "ok"});
+    let answer = match request.path.as_str() {
+        "/run" => json!({"answer": "ok"}),
+        _ => json!({"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]}),
+    };
+    answer.to_string().into()
+}
+
+fn request(kind: Kind, name: &str, seconds: f64) -> Request<Body> {
+    match kind {
+        Kind::Model => chat(name, seconds, &json!([{"role": "user", "content": name}])),
+        Kind::Agent => {
+            let body = json!({"query": name, "test": {"name": name, "seconds": seconds}});
+            post("/v1/agents/coder/run", &body)
+        }
+    }
+}
+
+pub(super) fn chat(name: &str, seconds: f64, messages: &Value) -> Request<Body> {
+    let test = json!({"name": name, "seconds": seconds});
+    post(
+        "/v1/chat/completions",
+        &json!({"model": "m", "messages": messages, "test": test}),
+    )
+}
+
+pub(super) fn post(path: &str, body: &Value) -> Request<Body> {
+    let request = Request::post(path).header("x-astromesh-explain", "1");
+    request.body(full(body.to_string())).unwrap()
+}
+
+pub(super) fn send(to: &Daemon, request: Request<Body>) -> JoinHandle<Answer> {
+    let url = to.url();
+    tokio::spawn(async move {
+        let client = Client::new(Duration::from_secs(600));
+        match client.send_request(&url, request).await {
+            Ok(answer) => answer,
+            // The test has killed the node.
+            Err(_) => std::future::pending().await,
+        }
+    })
+}
