@@ -70,6 +70,7 @@ mod removal;
 mod replica_health;
 mod rolling;
 mod running;
+mod scheduling;
 mod seeds;
 mod seeds_file;
 mod servers;

@@ -133,8 +133,7 @@ impl Mesh {
         let seeds = seeds.unwrap_or_default();
         let spec = format!("{spec}\nmesh: {{enabled: true, {TIMING}, seeds: [{seeds}]}}");
         let folder = folder_with_agent("coder", agent);
-        let mut settings = settings_in(&folder, name, &spec);
-        lab::follow_test_clock(&mut settings);
+        let settings = settings_in(&folder, name, &spec);
         self.folders.push(folder);
         Daemon::start(settings).await.unwrap()
     }

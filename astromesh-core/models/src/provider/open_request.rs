@@ -262,6 +262,7 @@ impl Provider {
                 if self.states.must_load(model) {
                     // While Ollama loads a model, its list does not have it yet, and an idle server is not asked again soon.
                     self.states.begin_loading(model, *window);
+                    self.states.expire();
                     self.update_description();
                 }
                 let mut response = self.success(response);
