@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S python3 -B
 """Compares how Maia, HAProxy and SMG schedule model requests through several gateways, and prints Markdown tables.
 
 It needs Linux with unshare and ip, and Python 3.11. The exit code is 1 if a trial could not run, or if a request through Maia failed or
