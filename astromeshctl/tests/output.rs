@@ -343,6 +343,30 @@ ok  members      2 nodes alive
 }
 
 #[test]
+fn doctor_names_the_servers_whose_slots_are_guessed() {
+    let mut seen = five_nodes();
+    seen.mesh = None;
+    let status = stage::http(200, &stage::json(&seen));
+    let ready = json!({"ready": true, "status": "ready", "conditions": []});
+    let ready = stage::http(200, ready.to_string().as_bytes());
+    let server = |name: &str, is_known: Option<bool>| json!({"name": name, "models": [], "slots_known": is_known});
+    let servers = json!({"nodes": [
+        {"node": "gpu-1", "models": [server("llama", Some(true)), server("studio", Some(false))]},
+        {"node": "older", "models": [server("ollama", None)]},
+    ]});
+    let servers = stage::http(200, servers.to_string().as_bytes());
+    let daemon = FakeDaemon::new(move |call| match call {
+        "GET /readyz" => ready.clone(),
+        "GET /v1/mesh/servers" => servers.clone(),
+        _ => status.clone(),
+    });
+    let output = daemon.run_cli("doctor");
+    let line = "\nok  slots        only guessed for studio on gpu-1, whose models get no cache-aware routing: set `parallel` in spec.providers";
+    assert!(output.stdout.contains(line), "{output:?}");
+    assert_eq!(output.code, 0);
+}
+
+#[test]
 fn agents_list_shows_the_nodes_that_host_each_agent() {
     let host = |name: &str, status: &str| json!({"node_id": name, "name": name, "url": "http://x:1", "status": status});
     let body = json!({"agents": [

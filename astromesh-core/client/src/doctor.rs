@@ -1,6 +1,7 @@
 //! Diagnosis of a node and its mesh: checks for common problems, each with its solution.
 
 mod sleep_trial;
+mod slots;
 
 use crate::client::{DaemonClient, StatusResponse};
 use crate::error::ClientError;
@@ -54,6 +55,7 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
     let servers = daemon.servers_or_empty().await;
     let models = models(&seen, &servers);
     let mut checks = vec![ready, settings(&seen), agents(&seen, &views), models];
+    checks.extend(slots::guessed(&servers));
     checks.extend(certificate(&seen));
     if let Some(mesh) = &seen.status.mesh {
         checks.push(address(&seen, mesh, &views));
