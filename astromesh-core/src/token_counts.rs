@@ -15,6 +15,8 @@ pub struct TokenCounts {
     input: Option<u64>,
     cache_creation: Option<u64>,
     cache_read: Option<u64>,
+    /// The part of the prompt that the server had cached, under all names but Anthropic's.
+    cached: Option<u64>,
     output: Option<u64>,
     /// The only count that rerankers report.
     total: Option<u64>,
@@ -24,11 +26,20 @@ impl TokenCounts {
     /// Reads an object with token counts. Fields that are no counts are ignored, and other JSON has no counts.
     pub fn read(usage: &Value) -> Self {
         let count = |names: &[&str]| names.iter().filter_map(|name| number(&usage[name])).max();
+        let details = ["prompt_tokens_details", "input_tokens_details"];
+        let in_details = details.map(|name| number(&usage[name]["cached_tokens"]));
+        // The names of Ollama, of the `timings` of llama.cpp, and of DeepSeek.
+        let cached = count(&[
+            "prompt_eval_cached_count",
+            "cache_n",
+            "prompt_cache_hit_tokens",
+        ]);
         Self {
             prompt: count(&["prompt_tokens", "prompt_eval_count"]),
             input: count(&["input_tokens"]),
             cache_creation: count(&["cache_creation_input_tokens"]),
             cache_read: count(&["cache_read_input_tokens"]),
+            cached: in_details.into_iter().fold(cached, Ord::max),
             output: count(&["completion_tokens", "output_tokens", "eval_count"]),
             total: count(&["total_tokens"]),
         }
@@ -50,6 +61,7 @@ impl TokenCounts {
             input: latest(self.input, later.input),
             cache_creation: latest(self.cache_creation, later.cache_creation),
             cache_read: latest(self.cache_read, later.cache_read),
+            cached: latest(self.cached, later.cached),
             output: latest(self.output, later.output),
             total: latest(self.total, later.total),
         };
@@ -61,6 +73,11 @@ impl TokenCounts {
         let sum = parts.into_iter().flatten().reduce(u64::saturating_add);
         let rest = || Some(self.total?.saturating_sub(self.output.unwrap_or_default()));
         self.prompt.max(sum).or_else(rest)
+    }
+
+    /// The tokens of the prompt that the server had in its cache. `None` if it does not report them.
+    pub fn cached(&self) -> Option<u64> {
+        Some(self.cached.max(self.cache_read)?.min(self.input()?))
     }
 
     /// All tokens of the answer.

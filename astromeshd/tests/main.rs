@@ -78,6 +78,7 @@ mod sessions;
 mod shared_sessions;
 mod sharing;
 mod sleep;
+mod slot_metrics;
 mod slow_connections;
 mod slow_networks;
 mod smuggling;

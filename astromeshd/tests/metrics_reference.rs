@@ -4,6 +4,7 @@
 
 use crate::mesh_key;
 use crate::support::collector::collector;
+use crate::support::mock_server::reply_json;
 use crate::support::model_servers::ModelServer;
 use crate::support::{eventually, get, post, settings_with, start_node, wait_for_members};
 use astromeshd::Daemon;
@@ -19,7 +20,9 @@ use tokio::io::AsyncWriteExt;
 const PREFIX: &str = "astromesh_";
 
 /// The metrics that may be missing on a node, and when it exports them. `export_all` brings each of these conditions about.
-const CONDITIONS: [(&str, &str); 15] = [
+const CONDITIONS: [(&str, &str); 22] = [
+    ("agent_slots", HAS_AGENTS),
+    ("agent_slots_used", HAS_AGENTS),
     ("asleep", "while another member's machine is asleep"),
     ("certificate_end_seconds", "with `spec.api.tls`"),
     ("client_tokens_total", FIRST_ANSWER),
@@ -29,6 +32,10 @@ const CONDITIONS: [(&str, &str); 15] = [
     ("leader", "while the node sees a leader"),
     ("mesh_events_total", "after the first event"),
     (
+        "model_cached_tokens_total",
+        "after the first answer that reports them",
+    ),
+    (
         "model_copies",
         "if at least two members manage Ollama servers",
     ),
@@ -37,6 +44,13 @@ const CONDITIONS: [(&str, &str); 15] = [
         "after the first streamed answer of one of its models",
     ),
     ("model_tokens_total", FIRST_ANSWER),
+    ("provider_slots", "for each server with a limit"),
+    ("provider_slots_guessed", HAS_MODELS),
+    ("provider_slots_used", HAS_MODELS),
+    (
+        "queue_wait_seconds",
+        "after the first request of a client to an agent or a model",
+    ),
     ("request_duration_seconds", FIRST_RESPONSE),
     ("requests_total", FIRST_RESPONSE),
     ("trace_spans_total", "with [traces](REFERENCE.md#traces)"),
@@ -45,6 +59,8 @@ const CONDITIONS: [(&str, &str); 15] = [
 const FIRST_ANSWER: &str = "after the first answer of one of its models";
 const FIRST_GOSSIP: &str = "after the first gossip request";
 const FIRST_RESPONSE: &str = "after the first response";
+const HAS_AGENTS: &str = "if it hosts agents";
+const HAS_MODELS: &str = "if it serves models";
 
 /// Labels with a fixed set of values, all of which the page lists.
 const ENUMERATED: [&str; 11] = [
@@ -147,10 +163,13 @@ async fn export_all(names: &BTreeSet<&str>) -> (Metrics, Metrics) {
     let private_key = certificate.signing_key.serialize_pem();
     fs::write(folder.path().join("tls.key"), private_key).unwrap();
     fs::write(folder.path().join("tls.crt"), certificate.cert.pem()).unwrap();
-    let (ollama, collector) = (
-        ModelServer::Ollama.start(&["m:8b"]).await,
-        collector().await,
-    );
+    let usage = json!({"prompt_tokens": 9, "prompt_tokens_details": {"cached_tokens": 8}});
+    let choice =
+        json!({"message": {"role": "assistant", "content": "hello"}, "finish_reason": "stop"});
+    let completion = json!({"choices": [choice], "usage": usage});
+    let ollama =
+        ModelServer::Ollama.start_with(&["m:8b"], move |_, _| reply_json(200, &completion));
+    let (ollama, collector) = (ollama.await, collector().await);
     let (key_text, traces) = (key.expose(), collector.url(""));
     let variables = [
         ("ASTROMESH_KEY", &*key_text),
@@ -170,11 +189,14 @@ async fn export_all(names: &BTreeSet<&str>) -> (Metrics, Metrics) {
     let node = start("node", &folder, &tls, "").await;
     let at_start = scrape(&node).await;
 
-    // The node is still alone, so it runs this request itself.
+    // The node is still alone, so it runs these requests itself.
     let chat = json!({
         "model": "echo", "messages": [{"role": "user", "content": "hello"}],
         "stream": true, "stream_options": {"include_usage": true},
     });
+    let answer = post(&node, "/v1/chat/completions", &chat.to_string()).await;
+    assert_eq!(answer.status, 200, "{}", answer.detail());
+    let chat = json!({"model": "m:8b", "messages": [{"role": "user", "content": "hello"}]});
     let answer = post(&node, "/v1/chat/completions", &chat.to_string()).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
     let mut unreadable = lab::connect(node.address()).await;
@@ -326,7 +348,8 @@ async fn the_page_has_all_metrics_and_queries_name_only_those() {
     let mut sources = sources(&repository().join("astromesh-core"));
     sources.extend(self::sources(&repository().join("astromeshd/src")));
     let (of_member, metrics) = export_all(&registered_names(&sources)).await;
-    let of_any_node = scrape(&start_node("alone", "").await).await;
+    let gateway = start_node("alone", "services: {agents: false, inference: false}").await;
+    let of_any_node = scrape(&gateway).await;
     for (name, _) in CONDITIONS {
         let is_conditional = metrics.contains_key(name) && !of_any_node.contains_key(name);
         assert!(is_conditional, "remove {name} from `CONDITIONS`");

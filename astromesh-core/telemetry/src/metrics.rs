@@ -47,6 +47,7 @@ fn histograms<L: Clone + Eq + std::hash::Hash>() -> Histograms<L> {
 pub struct Metrics {
     requests: BoundedFamily<RequestLabels, Counter>,
     durations: BoundedFamily<DurationLabels, Histogram, fn() -> Histogram>,
+    queue_times: Histograms<SingleLabel<&'static str>>,
     /// Attempts at another node after a failed attempt.
     pub retries: Counter,
     /// Nodes that were ejected because they failed or were too slow.
@@ -75,6 +76,7 @@ impl Default for Metrics {
                 histograms(),
                 DurationLabels::other(),
             ),
+            queue_times: histograms(),
             retries: Counter::default(),
             ejections: Counter::default(),
             models: ModelMetrics::default(),
@@ -119,6 +121,12 @@ impl Metrics {
         let seconds = duration.as_secs_f64();
         self.durations
             .update(&labels, is_valid, |durations| durations.observe(seconds));
+    }
+
+    /// Records how long a request of a client has waited for a slot, here and on the node that ran it. `kind` is `agents` or `models`.
+    pub fn observe_queue_time(&self, kind: &'static str, queued: Duration) {
+        let times = self.queue_times.get_or_create(&[("for", kind)]);
+        times.observe(queued.as_secs_f64());
     }
 
     /// Removes the series of nodes that no longer exist.
@@ -175,6 +183,11 @@ impl Metrics {
             "request_duration_seconds",
             "Time until the response started, by route and node that ran the request",
             self.durations.family(),
+        );
+        registry.register(
+            "queue_wait_seconds",
+            "Time that requests of this node's clients waited for a slot, here and on the node that ran them",
+            self.queue_times.clone(),
         );
         registry.register(
             "retries",

@@ -1,5 +1,7 @@
 //! `GET /metrics`: the metrics that are counted during operation, and those that are read when the request arrives.
 
+mod slots;
+
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::status::health::{VERSION, is_ready, outcomes};
@@ -36,6 +38,7 @@ fn read(app: &App) -> Registry {
     let mut metrics = Reading(&mut registry);
     node(&mut metrics, app);
     requests(&mut metrics, app);
+    slots::read(&mut metrics, app);
     if let Some(mesh) = &app.mesh {
         mesh.read_metrics(&mut metrics);
         let nodes = servers::known(app);

@@ -35,6 +35,7 @@ pub struct ModelMetrics(Arc<Families>);
 struct Families {
     tokens: BoundedFamily<TokenLabels, Counter>,
     client_tokens: BoundedFamily<ClientLabels, Counter>,
+    cached_tokens: BoundedFamily<SingleLabel, Counter>,
     first_token: BoundedFamily<SingleLabel, Histogram, fn() -> Histogram>,
 }
 
@@ -54,14 +55,15 @@ impl Default for ModelMetrics {
     fn default() -> Self {
         let model = OTHER.to_owned();
         let kind = OTHER;
-        let first_token = [("model", model.clone())];
+        let other_model = [("model", model.clone())];
         let client = model.clone();
         let tokens = TokenLabels { model, kind };
         let client_tokens = ClientLabels { client, kind };
         Self(Arc::new(Families {
             tokens: BoundedFamily::new(2 * MAX_MODELS, Family::default(), tokens),
             client_tokens: BoundedFamily::new(2 * MAX_CLIENTS, Family::default(), client_tokens),
-            first_token: BoundedFamily::new(MAX_MODELS, histograms(), first_token),
+            cached_tokens: BoundedFamily::new(MAX_MODELS, Family::default(), other_model.clone()),
+            first_token: BoundedFamily::new(MAX_MODELS, histograms(), other_model),
         }))
     }
 }
@@ -110,6 +112,11 @@ impl ModelMetrics {
             "client_tokens",
             "Tokens of requests to models of this node, by client",
             self.0.client_tokens.family(),
+        );
+        registry.register(
+            "model_cached_tokens",
+            "Prompt tokens that the model servers of this node had in their caches, as they report them",
+            self.0.cached_tokens.family(),
         );
         registry.register(
             "model_first_token_seconds",
@@ -206,6 +213,13 @@ impl Drop for ObservedAnswer {
         }
         self.count("prompt", "gen_ai.usage.input_tokens", input);
         self.count("completion", "gen_ai.usage.output_tokens", output);
+        if let Some(tokens) = reported.cached() {
+            let labels = [("model", self.model.clone())];
+            let add = |counter: &Counter| {
+                counter.inc_by(tokens);
+            };
+            self.families.cached_tokens.update(&labels, || true, add);
+        }
         self.model_use
             .answered(input.unwrap_or_default(), output.unwrap_or_default());
     }

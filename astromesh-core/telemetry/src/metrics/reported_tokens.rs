@@ -6,8 +6,18 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-/// The fields with token counts. Ollama has no object around its two.
-const KEYS: [&str; 3] = ["\"usage\"", "\"eval_count\"", "\"prompt_eval_count\""];
+/// The fields with token counts. Ollama has no object around its three, and llama.cpp has `cache_n` among its timings.
+const KEYS: [&str; 5] = [
+    "\"usage\"",
+    "\"cache_n\"",
+    "\"eval_count\"",
+    "\"prompt_eval_count\"",
+    LONGEST_KEY,
+];
+const LONGEST_KEY: &str = "\"prompt_eval_cached_count\"";
+
+/// Each key has one of these parts. A response is searched once for each of them.
+const KEY_PARTS: [&str; 3] = ["\"usage\"", "\"cache_n\"", "eval_c"];
 
 /// A longer value of such a field is not read.
 const MAX_VALUE_BYTES: usize = 4 * 1_024;
@@ -67,11 +77,9 @@ impl ReportedTokens {
 
     /// Records the whole fields in `text`. Returns how many of its bytes are not needed again.
     fn search(&mut self, text: &[u8]) -> usize {
-        static FINDERS: LazyLock<[Finder<'_>; 3]> = LazyLock::new(|| KEYS.map(Finder::new));
-        let mut places = Vec::new();
-        for (key, finder) in KEYS.into_iter().zip(&*FINDERS) {
-            places.extend(finder.find_iter(text).map(|place| (place, key)));
-        }
+        static FINDERS: LazyLock<[Finder<'_>; 3]> = LazyLock::new(|| KEY_PARTS.map(Finder::new));
+        let found = FINDERS.iter().flat_map(|finder| finder.find_iter(text));
+        let mut places: Vec<_> = found.filter_map(|place| key_around(text, place)).collect();
         places.sort_unstable();
         let mut read_bytes = 0;
         for (place, key) in places {
@@ -90,25 +98,33 @@ impl ReportedTokens {
                 Field::Invalid => start,
             };
         }
-        let longest_key = KEYS[2].len();
-        read_bytes.max(text.len().saturating_sub(longest_key))
+        read_bytes.max(text.len().saturating_sub(LONGEST_KEY.len()))
     }
 
     fn record(&mut self, name: &str, value: &Value) {
-        let is_ollama = name != "usage";
-        let counts = match is_ollama {
-            true => TokenCounts::read(&json!({ name: value })),
-            false => TokenCounts::read(value),
+        let counts = match name {
+            "usage" => TokenCounts::read(value),
+            _ => TokenCounts::read(&json!({ name: value })),
         };
-        if counts.is_empty() {
-            return;
+        // The timings of llama.cpp follow its report, and only add to it.
+        if counts.is_empty() || name == "cache_n" {
+            return self.counts.update(counts);
         }
+        let is_ollama = name != "usage";
         // A whole answer has one report, and no answer has both kinds.
         match is_ollama == self.is_ollama && (is_ollama || self.is_stream) {
             true => self.counts.update(counts),
             false => (self.counts, self.is_ollama) = (counts, is_ollama),
         }
     }
+}
+
+/// The key that has the byte at `place`, and where it begins.
+fn key_around(text: &[u8], place: usize) -> Option<(usize, &'static str)> {
+    let earliest = place.saturating_sub(LONGEST_KEY.len());
+    let start = earliest + memchr::memrchr(b'"', &text[earliest..=place])?;
+    let is_there = |key: &&str| text[start..].starts_with(key.as_bytes());
+    Some((start, KEYS.into_iter().find(is_there)?))
 }
 
 /// Reads the colon and the value after a key.
@@ -224,6 +240,75 @@ mod tests {
             for part_bytes in 1..=text.len().max(1) {
                 let found = find(true, text, part_bytes);
                 assert_eq!(found, (input, output), "{part_bytes}: {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn cached_tokens_are_found_in_the_format_of_each_server() {
+        for (text, cached) in [
+            // Chat Completions of OpenAI, vLLM, llama.cpp and Ollama.
+            (
+                r#"{"usage":{"prompt_tokens":90,"prompt_tokens_details":{"cached_tokens":80}}}"#,
+                Some(80),
+            ),
+            (
+                r#"{"usage":{"prompt_tokens":90,"prompt_tokens_details":{"cached_tokens":0}}}"#,
+                Some(0),
+            ),
+            // vLLM without `--enable-prompt-tokens-details`.
+            (
+                r#"{"usage":{"prompt_tokens":90,"prompt_tokens_details":null}}"#,
+                None,
+            ),
+            // Responses.
+            (
+                r#"{"response":{"usage":{"input_tokens":90,"input_tokens_details":{"cached_tokens":80}}}}"#,
+                Some(80),
+            ),
+            // Messages: tokens that are written to the cache were not cached.
+            (
+                r#"{"usage":{"input_tokens":4,"cache_creation_input_tokens":6,"cache_read_input_tokens":80}}"#,
+                Some(80),
+            ),
+            // llama.cpp, without and with the details.
+            (
+                r#"{"usage":{"prompt_tokens":90},"timings":{"cache_n":80,"prompt_n":10}}"#,
+                Some(80),
+            ),
+            (
+                r#"{"usage":{"prompt_tokens":90,"prompt_tokens_details":{"cached_tokens":80}},"timings":{"cache_n":80}}"#,
+                Some(80),
+            ),
+            // The API of Ollama.
+            (
+                r#"{"prompt_eval_count":90,"prompt_eval_cached_count":80,"eval_count":5}"#,
+                Some(80),
+            ),
+            (r#"{"prompt_eval_count":90,"eval_count":5}"#, None),
+            // DeepSeek.
+            (
+                r#"{"usage":{"prompt_tokens":90,"prompt_cache_hit_tokens":80,"prompt_cache_miss_tokens":10}}"#,
+                Some(80),
+            ),
+            // No more is cached than the prompt has, and the model's text does not count.
+            (
+                r#"{"usage":{"prompt_tokens":90,"prompt_tokens_details":{"cached_tokens":999}}}"#,
+                Some(90),
+            ),
+            (
+                r#"{"content":"eval_c \"cache_n\":7 \"prompt_eval_cached_count\":7","usage":{"prompt_tokens":90}}"#,
+                None,
+            ),
+        ] {
+            for (is_stream, part_bytes) in (1..=text.len()).flat_map(|it| [(true, it), (false, it)])
+            {
+                let mut tokens = ReportedTokens::new(is_stream);
+                text.as_bytes()
+                    .chunks(part_bytes)
+                    .for_each(|part| tokens.add(part));
+                let found = (tokens.counts().input(), tokens.counts().cached());
+                assert_eq!(found, (Some(90), cached), "{part_bytes}: {text}");
             }
         }
     }
