@@ -15,8 +15,8 @@ kind: NetworkPolicy
 metadata:
   name: maia
   labels:
+    app.kubernetes.io/instance: maia
     app.kubernetes.io/name: astromesh
-    app.kubernetes.io/instance: "maia"
 spec:
   podSelector:
     matchLabels:
@@ -55,8 +55,8 @@ kind: ConfigMap
 metadata:
   name: maia
   labels:
+    app.kubernetes.io/instance: maia
     app.kubernetes.io/name: astromesh
-    app.kubernetes.io/instance: "maia"
 data:
   runtime.yaml: |
     apiVersion: astromesh/v1
@@ -78,8 +78,8 @@ kind: Service
 metadata:
   name: maia-nodes
   labels:
+    app.kubernetes.io/instance: maia
     app.kubernetes.io/name: astromesh
-    app.kubernetes.io/instance: "maia"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -95,8 +95,8 @@ kind: Service
 metadata:
   name: maia
   labels:
+    app.kubernetes.io/instance: maia
     app.kubernetes.io/name: astromesh
-    app.kubernetes.io/instance: "maia"
 spec:
   type: ClusterIP
   selector:
@@ -140,15 +140,16 @@ spec:
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
               app.kubernetes.io/instance: maia
               app.kubernetes.io/name: astromesh
+          maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: astromesh
           image: astromesh:latest
@@ -197,12 +198,14 @@ spec:
               cpu: 100m
               memory: 64Mi
           securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsGroup: 65532
             runAsNonRoot: true
             runAsUser: 65532
-            runAsGroup: 65532
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: configuration, mountPath: /etc/astromesh, readOnly: true}
             # The home folder of the node, for batches, background requests and sessions.

@@ -59,14 +59,17 @@ def runtime(objects, name):
 
 
 class Chart(unittest.TestCase):
-    def test_the_values_in_the_manual_match_the_schema_of_kubernetes(self):
-        objects = render(KEY, *values_of_manual(), {"roles": {"worker": {"replicas": 1, "storage": {"persistent": False}}}})
-        self.assertLessEqual({"Ingress/maia", "PodMonitor/maia", "StatefulSet/maia-inference", "Deployment/maia-worker"}, set(objects))
-        del objects["PodMonitor/maia"]
+    def assert_valid(self, objects):
         with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
             yaml.safe_dump_all(objects.values(), file)
             file.flush()
             subprocess.run([VALIDATE, "--strict", "--quiet", file.name], check=True)
+
+    def test_the_values_in_the_manual_match_the_schema_of_kubernetes(self):
+        objects = render(KEY, *values_of_manual(), {"roles": {"worker": {"replicas": 1, "storage": {"persistent": False}}}})
+        self.assertLessEqual({"Ingress/maia", "PodMonitor/maia", "StatefulSet/maia-inference", "Deployment/maia-worker"}, set(objects))
+        del objects["PodMonitor/maia"]
+        self.assert_valid(objects)
 
     def test_the_daemon_accepts_the_configuration_of_each_role(self):
         objects = render(KEY, *values_of_manual(), ALL_ROLES, {"config": {"mesh": {"preset": "quick", "seeds": ["10.0.0.1:8000"]}}})
@@ -117,6 +120,97 @@ class Chart(unittest.TestCase):
         before, after = (render(values)["Deployment/maia"]["spec"]["template"] for values in [{}, {"config": {"api": {"threads": 2}}}])
         self.assertNotEqual(before, after)
 
+    def test_a_setting_that_nodes_reload_restarts_no_pod(self):
+        source = (ROOT / "astromesh-core/node/src/administration/reload.rs").read_text()
+        reloaded = re.findall(r'"spec\.([a-z_.]+)"', re.search(r"const APPLIED.*?\n\];", source, re.DOTALL)[0])
+        self.assertIn("api.revoked", reloaded)
+        for key in reloaded:
+            with self.subTest(key):
+                templates = []
+                for value in ["one", "two"]:
+                    for part in reversed(key.split(".")):
+                        value = {part or "any": value}
+                    templates.append(render({"config": value})["Deployment/maia"]["spec"]["template"])
+                self.assertEqual(*templates)
+
+    def test_a_variable_stands_after_those_that_it_refers_to(self):
+        pod_ip = {"valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}
+        env = {"A_URL": "http://$(B_ADDRESS)", "B_ADDRESS": "$(POD_IP):$(PORT)", "POD_IP": pod_ip, "PORT": 8000, "SHARE": 0.1}
+        found = variables(render({"env": {**env, "X": "$(Y)", "Y": "$(X)"}})["Deployment/maia"])
+        self.assertEqual([name for name in found if name in env], ["POD_IP", "PORT", "SHARE", "B_ADDRESS", "A_URL"])
+        self.assertEqual((found["PORT"], found["SHARE"], found["X"], found["Y"]), ("8000", "0.1", "$(Y)", "$(X)"))
+
+    def test_an_autoscaler_owns_the_number_of_pods(self):
+        objects = render({"roles": {"gateway": {"autoscaling": {"enabled": True, "maxReplicas": 4}}}})
+        self.assertNotIn("replicas", objects["Deployment/maia-gateway"]["spec"])
+        self.assertEqual(objects["Deployment/maia"]["spec"]["replicas"], 3)
+        self.assertEqual(objects["Service/maia"]["spec"]["selector"]["app.kubernetes.io/component"], "gateway")
+        scaler = objects["HorizontalPodAutoscaler/maia-gateway"]["spec"]
+        self.assertEqual((scaler["scaleTargetRef"]["name"], scaler["minReplicas"], scaler["maxReplicas"]), ("maia-gateway", 1, 4))
+        objects = render({"autoscaling": {"enabled": True, "external": True}})
+        self.assertNotIn("replicas", objects["Deployment/maia"]["spec"])
+        self.assertEqual([name for name in objects if name.startswith(("Horizontal", "Deployment"))], ["Deployment/maia"])
+
+    def test_the_cluster_can_assign_the_user(self):
+        assigned = {"podSecurityContext": {"fsGroup": None}, "securityContext": {"runAsUser": None, "runAsGroup": None}}
+        for values in [assigned, {"roles": {"full": assigned}}]:
+            with self.subTest(values):
+                spec = pod(render(values)["Deployment/maia"])
+                self.assertNotRegex(json.dumps(spec), '"(fsGroup|runAsUser|runAsGroup)"')
+                self.assertTrue(spec["containers"][0]["securityContext"]["runAsNonRoot"])
+
+    def test_another_name_replaces_that_of_the_release_everywhere(self):
+        for values, name in [({"fullnameOverride": "mesh"}, "mesh"), ({"nameOverride": "mesh"}, "shop-mesh")]:
+            with self.subTest(name):
+                common = [KEY, *values_of_manual(), ALL_ROLES]
+                self.assertEqual(render(*common, values, release="shop"), render(*common, release=name))
+
+    def test_common_labels_change_no_selector(self):
+        common = [KEY, *values_of_manual()]
+        before, after = render(*common), render(*common, {"commonLabels": {"team": "ml", "app.kubernetes.io/name": "other"}})
+        for name, each in after.items():
+            self.assertEqual(each["metadata"]["labels"], {**before[name]["metadata"]["labels"], "team": "ml"}, name)
+            for key in ["selector", "podSelector", "ingress"]:
+                self.assertEqual(each.get("spec", {}).get(key), before[name].get("spec", {}).get(key), name)
+        expected = {"app.kubernetes.io/name": "astromesh", "app.kubernetes.io/instance": "maia", "app.kubernetes.io/component": "full"}
+        workload = render({"commonLabels": {"team": "ml"}})["Deployment/maia"]["spec"]
+        self.assertEqual(workload["selector"]["matchLabels"], expected)
+        self.assertEqual(workload["template"]["metadata"]["labels"], {**expected, "team": "ml"})
+
+    def test_the_image_can_have_a_digest_and_a_common_registry(self):
+        digest, common = "sha256:" + "a" * 64, {"global": {"imageRegistry": "mirror.example"}}
+        for values, image in [
+            ({"image": {"digest": digest}}, f"astromesh@{digest}"),
+            (common, "mirror.example/astromesh:latest"),
+            ({**common, "image": {"repository": "own.example/astromesh"}}, "own.example/astromesh:latest"),
+        ]:
+            self.assertEqual(pod(render(values)["Deployment/maia"])["containers"][0]["image"], image)
+
+    def test_the_usual_values_of_charts_reach_the_objects(self):
+        zones = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "DoNotSchedule"}
+        objects = render(KEY, {
+            "serviceAccount": {"create": True, "annotations": {"role": "reader"}},
+            "service": {"type": "LoadBalancer", "nodePort": 30800, "loadBalancerSourceRanges": ["10.0.0.0/8"]},
+            "initContainers": [{"name": "download", "image": "a"}],
+            "extraContainers": [{"name": "agent", "image": "b"}],
+            "modelServer": {"image": "c"},
+            "networkPolicy": {"modelServerNamespaces": ["monitoring"]},
+            "topologySpreadConstraints": [zones],
+            "resources": {"requests": {"memory": "1Gi"}},
+            "autoscaling": {"enabled": True},
+        })
+        self.assert_valid(objects)
+        workload, service = objects["Deployment/maia"], objects["Service/maia"]["spec"]
+        spec = pod(workload)
+        self.assertEqual(spec["serviceAccountName"], "maia")
+        self.assertEqual(objects["ServiceAccount/maia"]["metadata"]["annotations"], {"role": "reader"})
+        self.assertEqual((service["ports"][0]["nodePort"], service["loadBalancerSourceRanges"]), (30800, ["10.0.0.0/8"]))
+        self.assertEqual([each["name"] for each in spec["initContainers"] + spec["containers"]], ["download", "model-server", "astromesh", "agent"])
+        self.assertEqual(spec["initContainers"][1]["livenessProbe"]["failureThreshold"], 12)
+        self.assertEqual(objects["NetworkPolicy/maia"]["spec"]["ingress"][1]["ports"], [{"protocol": "TCP", "port": 9000}])
+        self.assertEqual(spec["topologySpreadConstraints"], [{**zones, "labelSelector": workload["spec"]["selector"]}])
+        self.assertEqual(spec["containers"][0]["resources"]["limits"], {"memory": "1Gi"})
+
     def test_the_pod_monitor_has_the_token(self):
         monitor = render(KEY, {"podMonitor": {"enabled": True, "tokenSecretName": "token"}})["PodMonitor/maia"]
         endpoint = monitor["spec"]["podMetricsEndpoints"][0]
@@ -147,6 +241,10 @@ class Chart(unittest.TestCase):
             ({"podMonitor": {"enabled": True}, **KEY}, "set podMonitor.tokenSecretName"),
             ({"modelServer": {"image": "vllm", "port": 8000}}, "set modelServer.port"),
             ({"config": {"mesh": {"name": "mine"}}}, "use the value meshName"),
+            ({"fullnameOverride": "Two Words"}, "fullnameOverride"),
+            ({"service": {"nodePort": 30800}}, "set service.type"),
+            ({"autoscaling": {"enabled": True, "maxReplicas": 2}}, "raise autoscaling.maxReplicas"),
+            ({"resources": {"requests": {"memory": "1.5Gi"}, "limits": {"memory": "1G"}}}, "raise resources.limits.memory"),
         ]:
             with self.subTest(reason):
                 result = helm(values)

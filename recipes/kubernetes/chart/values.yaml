@@ -1,12 +1,22 @@
 # The values of the chart, with their defaults. docs/KUBERNETES.md has examples, and values.schema.json rejects unknown keys.
 
+# The objects are named after the release. If another chart of the release uses that name too, set one of these at the installation:
+# nameOverride is appended to the name of the release, and fullnameOverride replaces it.
+nameOverride: ""
+fullnameOverride: ""
+
+# Further labels of all objects and pods.
+commonLabels: {}
+
 image:
-  # Build the image, and push it to a registry that the cluster can pull from.
+  # Build the image, and push it to a registry that the cluster can pull from. If this names no registry, global.imageRegistry applies.
   repository: astromesh
   # Use a new tag for each build. Machines do not pull a tag again that they already have.
   tag: latest
+  # Such as sha256:… It replaces the tag.
+  digest: ""
   pullPolicy: IfNotPresent
-  # The names of Secrets for the registry.
+  # The names of Secrets for the registry. Those of global.imagePullSecrets are added.
   pullSecrets: []
 
 # Each role with replicas gets its own workload. A role may repeat the keys below "Each node": maps are merged, and lists are replaced.
@@ -47,7 +57,19 @@ service:
   # A mesh without a key may only have ClusterIP.
   type: ClusterIP
   port: 8000
+  # For the types NodePort and LoadBalancer. With 0, Kubernetes chooses the port.
+  nodePort: 0
+  loadBalancerSourceRanges: []
   annotations: {}
+
+# The nodes do not call Kubernetes. They need an account of their own only for the identity of a cloud.
+serviceAccount:
+  create: false
+  # By default, the name of the Service if the chart creates the account, and else the default account of the namespace.
+  name: ""
+  annotations: {}
+  # Whether the pods get the token of the account.
+  automount: false
 
 # Needs a key. Add the namespace of the controller to networkPolicy.namespaces.
 ingress:
@@ -93,6 +115,8 @@ networkPolicy:
   enabled: true
   # Namespaces whose pods are admitted without the label.
   namespaces: []
+  # Namespaces whose pods may call the model servers directly, for example to read their metrics. They need no token for that.
+  modelServerNamespaces: []
 
 # Lets Kubernetes evict one pod of each role at a time.
 podDisruptionBudget:
@@ -104,11 +128,11 @@ plainManifest: false
 
 # Each node
 
-# The `spec` of runtime.yaml, such as providers and limits. A change restarts the pods, one at a time. The chart sets the services of the
-# role, and adds its own seeds.
+# The `spec` of runtime.yaml, such as providers and limits. A change restarts the pods, one at a time, unless the nodes reload that
+# setting. The chart sets the services of the role, and adds its own seeds.
 config: {}
 
-# Variables by their names. A value is a text, or a map with `valueFrom`.
+# Variables by their names. A value is a text, a number, or a map with `valueFrom`. A text may refer to another variable: $(POD_IP).
 env: {}
 # The names of Secrets whose entries become variables, such as OPENAI_API_KEY.
 secrets: []
@@ -131,6 +155,21 @@ rollingUpdate:
   maxSurge: 1
   maxUnavailable: 0
 
+# Leaves the number of pods to an autoscaler. At the top level, it applies to each role that has replicas.
+autoscaling:
+  enabled: false
+  # With true, the chart makes no HorizontalPodAutoscaler, because you have your own or KEDA's.
+  external: false
+  # With 0, the replicas of the role.
+  minReplicas: 0
+  maxReplicas: 10
+  # Of the processor time that the node requests. With 0, only `metrics` apply.
+  targetCPUUtilizationPercentage: 80
+  # As in a HorizontalPodAutoscaler.
+  metrics: []
+  behavior: {}
+
+# A request for more than 512Mi of memory raises this limit too.
 resources:
   requests: {cpu: 100m, memory: 64Mi}
   limits: {memory: 512Mi}
@@ -150,6 +189,8 @@ modelServer:
   healthPath: /health
   # How long the server may take to load its model.
   startupSeconds: 1800
+  # Kubernetes restarts a server whose healthPath fails for this long. With 0, it never does.
+  livenessSeconds: 120
   resources: {}
   securityContext: {}
   volumeMounts: []
@@ -157,6 +198,27 @@ modelServer:
 # Further volumes of the pod, and where the node mounts them.
 volumes: []
 volumeMounts: []
+
+# Further containers of the pod. The init containers run before the model server starts.
+initContainers: []
+extraContainers: []
+
+# The image runs as any user. Where the cluster assigns the ids, as OpenShift does, set fsGroup, runAsUser and runAsGroup to null.
+podSecurityContext:
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# A constraint without a labelSelector selects the pods of its role.
+topologySpreadConstraints:
+  - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway}
 
 podLabels: {}
 podAnnotations: {}

@@ -4,48 +4,53 @@
 {{- $root := .root }}
 {{- $agents := "" }}
 {{- if has $node.role (list "full" "worker") }}
-{{- $agents = $node.agentsConfigMap | default (empty $node.agents | ternary "" (printf "%s-agents" $root.Release.Name)) }}
+{{- $agents = $node.agentsConfigMap | default (empty $node.agents | ternary "" (printf "%s-agents" (include "astromesh.name" $root))) }}
 {{- end -}}
 metadata:
   labels:
-    {{- merge (dict "app.kubernetes.io/component" $node.role) $node.selector $node.podLabels | toYaml | nindent 4 }}
+    {{- merge (dict "app.kubernetes.io/component" $node.role) $node.selector $node.podLabels $node.labels | toYaml | nindent 4 }}
   annotations:
     {{- include "astromesh.podAnnotations" . | nindent 4 }}
 spec:
-  automountServiceAccountToken: false
+  {{- with include "astromesh.serviceAccount" $root }}
+  serviceAccountName: {{ quote . }}
+  {{- end }}
+  automountServiceAccountToken: {{ $node.serviceAccount.automount }}
   enableServiceLinks: false
   # More than ASTROMESH_STOP_TIMEOUT, in which the requests in flight finish. A pod without any stops after 5 s (stop_delay): until
   # then it accepts new ones, because the service for clients learns only then that it stops.
   terminationGracePeriodSeconds: {{ add $node.stopTimeoutSeconds 10 }}
   securityContext:
-    fsGroup: 65532
-    fsGroupChangePolicy: OnRootMismatch
-    seccompProfile: {type: RuntimeDefault}
+    {{- include "astromesh.withoutNulls" $node.podSecurityContext | nindent 4 }}
+  {{- with $node.topologySpreadConstraints }}
   topologySpreadConstraints:
-    - maxSkew: 1
-      topologyKey: kubernetes.io/hostname
-      whenUnsatisfiable: ScheduleAnyway
-      labelSelector:
-        matchLabels:
-          {{- toYaml $node.selector | nindent 10 }}
+    {{- range . }}
+    - {{ merge (deepCopy .) (hasKey . "labelSelector" | ternary dict (dict "labelSelector" (dict "matchLabels" $node.selector))) | toYaml | indent 6 | trim }}
+    {{- end }}
+  {{- end }}
   {{- range $key := list "nodeSelector" "tolerations" "affinity" "priorityClassName" "runtimeClassName" }}
   {{- with get $node $key }}
   {{- dict $key . | toYaml | nindent 2 }}
   {{- end }}
   {{- end }}
-  {{- with $node.image.pullSecrets }}
+  {{- with concat $node.image.pullSecrets (($node.global | default dict).imagePullSecrets | default list) }}
   imagePullSecrets:
     {{- range . }}
-    - name: {{ quote . }}
+    - name: {{ if kindIs "map" . }}{{ quote .name }}{{ else }}{{ quote . }}{{ end }}
     {{- end }}
   {{- end }}
-  {{- if $node.modelServer.image }}
+  {{- if or $node.initContainers $node.modelServer.image }}
   initContainers:
+    {{- with $node.initContainers }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- if $node.modelServer.image }}
     {{- include "astromesh.modelServer" $node.modelServer | nindent 4 }}
+    {{- end }}
   {{- end }}
   containers:
     - name: astromesh
-      image: {{ printf "%s:%s" $node.image.repository $node.image.tag }}
+      image: {{ include "astromesh.image" $root }}
       imagePullPolicy: {{ $node.image.pullPolicy }}
       # Without the entrypoint of the image, which would select a profile.
       command: ["astromeshd", "--config", "/etc/astromesh/runtime.yaml"]
@@ -78,14 +83,9 @@ spec:
         timeoutSeconds: 2
         failureThreshold: 2
       resources:
-        {{- toYaml $node.resources | nindent 8 }}
+        {{- include "astromesh.resources" $node | nindent 8 }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities: {drop: [ALL]}
+        {{- include "astromesh.withoutNulls" $node.securityContext | nindent 8 }}
       volumeMounts:
         - {name: configuration, mountPath: /etc/astromesh, readOnly: true}
         # The home folder of the node, for batches, background requests and sessions.
@@ -99,6 +99,9 @@ spec:
         {{- with $node.volumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+    {{- with $node.extraContainers }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   volumes:
     - name: configuration
       configMap: {name: {{ $node.name }}}
@@ -119,7 +122,21 @@ spec:
     {{- end }}
 {{- end }}
 
-{{/* The annotations of a pod. Takes the same map. */}}
+{{/* The resources of the node of a role. Kubernetes rejects a request above the limit, so a larger request raises the default limit. */}}
+{{- define "astromesh.resources" -}}
+{{- $resources := deepCopy .resources }}
+{{- $request := dig "requests" "memory" 0 $resources }}
+{{- $limit := dig "limits" "memory" "" $resources }}
+{{- if and $limit (gt (include "astromesh.bytes" $request | int64) (include "astromesh.bytes" $limit | int64)) }}
+{{- if ne (toString $limit) "512Mi" }}
+{{- fail (printf "the role %s requests %v of memory, and its limit is %v: raise resources.limits.memory" .role $request $limit) }}
+{{- end }}
+{{- $_ := set $resources.limits "memory" $request }}
+{{- end }}
+{{- toYaml $resources }}
+{{- end }}
+
+{{/* The annotations of a pod. Takes the same map as astromesh.pod. */}}
 {{- define "astromesh.podAnnotations" -}}
 {{- $node := .node }}
 {{- $all := dict }}
@@ -131,7 +148,7 @@ spec:
 {{- $_ := set $all "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "data" }}
 {{- end }}
 {{- if not $node.plainManifest }}
-{{- $_ := set $all "checksum/config" (include "astromesh.runtime" (dict "node" $node "release" .root.Release.Name) | sha256sum) }}
+{{- $_ := set $all "checksum/config" (include "astromesh.checksum" .) }}
 {{- end }}
 {{- mergeOverwrite $all $node.podAnnotations | toYaml }}
 {{- end }}
@@ -139,7 +156,7 @@ spec:
 {{/* The variables of the node: those of the chart, and over them those of the values. Takes the same map. */}}
 {{- define "astromesh.variables" -}}
 {{- $node := .node }}
-{{- $hosts := prepend $node.hosts (printf "%s.$(NAMESPACE)" .root.Release.Name) }}
+{{- $hosts := prepend $node.hosts (printf "%s.$(NAMESPACE)" (include "astromesh.name" .root)) }}
 {{- if $node.ingress.enabled }}
 {{- $hosts = append $hosts $node.ingress.host }}
 {{- end }}
@@ -184,4 +201,11 @@ spec:
     periodSeconds: 5
     timeoutSeconds: 5
     failureThreshold: {{ div .startupSeconds 5 }}
+  {{- if .livenessSeconds }}
+  livenessProbe:
+    httpGet: {path: {{ quote .healthPath }}, port: {{ int .port }}}
+    periodSeconds: 10
+    timeoutSeconds: 10
+    failureThreshold: {{ div (add .livenessSeconds 9) 10 }}
+  {{- end }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{/* The runtime.yaml of a role. Takes a map with the `node`, an item of astromesh.roles, and the `release`. */}}
+{{/* The runtime.yaml of a role. Takes a map with the `node`, an item of astromesh.roles, and the `root` of the chart. */}}
 {{- define "astromesh.runtime" -}}
 {{- $node := .node }}
 {{- $spec := dict "limits" (dict "batch_disk_bytes" (include "astromesh.batchBytes" $node.storage.size | int64)) }}
@@ -22,7 +22,8 @@
 {{- end }}
 
 {{- $mesh := $spec.mesh | default dict }}
-{{- $seeds := list (printf "srv://_maia._tcp.%s-nodes" .release) (printf "http://%s:%d" .release (int $node.service.port)) -}}
+{{- $service := include "astromesh.name" .root }}
+{{- $seeds := list (printf "srv://_maia._tcp.%s-nodes" $service) (printf "http://%s:%d" $service (int $node.service.port)) -}}
 apiVersion: astromesh/v1
 kind: RuntimeConfig
 metadata:
@@ -38,6 +39,18 @@ spec:
 
 {{/* Three quarters of a size such as 10Gi, in bytes. Kubernetes evicts a pod whose emptyDir exceeds its size, so the node must stop before. */}}
 {{- define "astromesh.batchBytes" -}}
-{{- $unit := get (dict "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776) (regexFind "[MGT]i" .) }}
-{{- div (mul (regexFind "[0-9]+" . | int64) $unit 3) 4 }}
+{{- div (mul (include "astromesh.bytes" . | int64) 3) 4 }}
+{{- end }}
+
+{{/*
+A checksum of the settings whose change needs a restart. Takes the same map as astromesh.runtime. The keys that are left out are those
+that a node reloads: APPLIED in astromesh-core/node/src/administration/reload.rs.
+*/}}
+{{- define "astromesh.checksum" -}}
+{{- $spec := omit (include "astromesh.runtime" . | fromYaml).spec "providers" "models" "channels" }}
+{{- $_ := set $spec "log" (omit ($spec.log | default dict) "level") }}
+{{- $api := omit ($spec.api | default dict) "revoked" }}
+{{- /* A node reloads its certificate, but needs a restart to begin or end serving HTTPS. */}}
+{{- $_ = set $spec "api" (set $api "tls" (not (empty $api.tls))) }}
+{{- toJson $spec | sha256sum }}
 {{- end }}

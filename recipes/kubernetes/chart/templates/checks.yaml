@@ -7,8 +7,8 @@
 {{- if and .Values.plainManifest (without (keys $roles) "full") }}
 {{- fail "plainManifest has only the role full: set the replicas of the other roles to 0" }}
 {{- end }}
-{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$" .Release.Name) }}
-{{- fail "the name of the release is that of its Service: use up to 40 characters of a-z, 0-9 and -, with a letter first" }}
+{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$" (include "astromesh.name" .)) }}
+{{- fail "the name of the release, or fullnameOverride, is that of the Service: use up to 40 characters of a-z, 0-9 and -, with a letter first" }}
 {{- end }}
 {{- if gt (include "astromesh.meshName" . | replace "$(NAMESPACE)" .Release.Namespace | splitList "," | last | len) 64 }}
 {{- fail "the names of the namespace and the release are too long for the name of a mesh: set meshName" }}
@@ -18,6 +18,12 @@
 {{- end }}
 {{- if and (or .Values.ingress.enabled (ne .Values.service.type "ClusterIP")) (not $hasKey) }}
 {{- fail "clients outside the cluster would need no token: set key.secretName, without key.acceptPlain" }}
+{{- end }}
+{{- if and .Values.service.nodePort (eq .Values.service.type "ClusterIP") }}
+{{- fail "a Service of the type ClusterIP has no nodePort: set service.type to NodePort or LoadBalancer" }}
+{{- end }}
+{{- if and .Values.service.loadBalancerSourceRanges (ne .Values.service.type "LoadBalancer") }}
+{{- fail "only a load balancer has loadBalancerSourceRanges: set service.type to LoadBalancer" }}
 {{- end }}
 {{- if and .Values.ingress.enabled (not .Values.ingress.host) }}
 {{- fail "the Ingress has no host: set ingress.host" }}

@@ -8,14 +8,14 @@ metadata:
     {{- include "astromesh.labels" $ | nindent 4 }}
 data:
   runtime.yaml: |
-    {{- include "astromesh.runtime" (dict "node" $node "release" $.Release.Name) | nindent 4 }}
+    {{- include "astromesh.runtime" (dict "node" $node "root" $) | nindent 4 }}
 {{- end }}
 {{- with .Values.agents }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $.Release.Name }}-agents
+  name: {{ include "astromesh.name" $ }}-agents
   labels:
     {{- include "astromesh.labels" $ | nindent 4 }}
 data:

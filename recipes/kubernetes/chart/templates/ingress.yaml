@@ -3,7 +3,7 @@
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  name: {{ $.Release.Name }}
+  name: {{ include "astromesh.name" $ }}
   labels:
     {{- include "astromesh.labels" $ | nindent 4 }}
   {{- with .annotations }}
@@ -27,7 +27,7 @@ spec:
           - path: {{ quote . }}
             pathType: Prefix
             backend:
-              service: {name: {{ $.Release.Name }}, port: {name: http}}
+              service: {name: {{ include "astromesh.name" $ }}, port: {name: http}}
           {{- end }}
 {{- end }}
 {{- end }}

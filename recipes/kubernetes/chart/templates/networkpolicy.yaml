@@ -4,13 +4,13 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "astromesh.name" . }}
   labels:
     {{- include "astromesh.labels" . | nindent 4 }}
 spec:
   podSelector:
     matchLabels:
-      {{- include "astromesh.labels" . | nindent 6 }}
+      {{- include "astromesh.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports:
@@ -20,7 +20,7 @@ spec:
       from:
         - podSelector:
             matchLabels:
-              {{- include "astromesh.labels" . | nindent 14 }}
+              {{- include "astromesh.selector" . | nindent 14 }}
         - namespaceSelector: {}
           podSelector:
             matchLabels: {astromesh.io/client: "true"}
@@ -29,4 +29,18 @@ spec:
             matchLabels: {kubernetes.io/metadata.name: {{ quote . }}}
         {{- end }}
       {{- end }}
+    {{- $ports := list }}
+    {{- range include "astromesh.roles" . | fromYaml }}
+    {{- if .modelServer.image }}
+    {{- $ports = append $ports (dict "protocol" "TCP" "port" (int .modelServer.port)) }}
+    {{- end }}
+    {{- end }}
+    {{- if and $ports .Values.networkPolicy.modelServerNamespaces }}
+    - ports: {{ uniq $ports | toJson }}
+      from:
+        {{- range .Values.networkPolicy.modelServerNamespaces }}
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ quote . }}}
+        {{- end }}
+    {{- end }}
 {{- end }}

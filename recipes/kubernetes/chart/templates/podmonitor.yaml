@@ -3,15 +3,15 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ $.Release.Name }}
+  name: {{ include "astromesh.name" $ }}
   labels:
-    {{- merge (include "astromesh.labels" $ | fromYaml) .labels | toYaml | nindent 4 }}
+    {{- merge (include "astromesh.selector" $ | fromYaml) .labels $.Values.commonLabels | toYaml | nindent 4 }}
 spec:
   # The job is then astromesh, as the alerts and the dashboard in recipes/monitoring expect.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:
-      {{- include "astromesh.labels" $ | nindent 6 }}
+      {{- include "astromesh.selector" $ | nindent 6 }}
   podMetricsEndpoints:
     - port: maia
       path: /metrics

@@ -2,14 +2,14 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-nodes
+  name: {{ include "astromesh.name" . }}-nodes
   labels:
     {{- include "astromesh.labels" . | nindent 4 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    {{- include "astromesh.labels" . | nindent 4 }}
+    {{- include "astromesh.selector" . | nindent 4 }}
   ports:
     - {name: maia, port: 8000, targetPort: maia}
 ---
@@ -17,7 +17,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "astromesh.name" . }}
   labels:
     {{- include "astromesh.labels" . | nindent 4 }}
   {{- with .Values.service.annotations }}
@@ -26,10 +26,13 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
+  {{- with .Values.service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   selector:
-    {{- include "astromesh.labels" . | nindent 4 }}
-    {{- if dig "gateway" "replicas" 0 .Values.roles }}
+    {{- include "astromesh.selector" . | nindent 4 }}
+    {{- if hasKey (include "astromesh.roles" . | fromYaml) "gateway" }}
     app.kubernetes.io/component: gateway
     {{- end }}
   ports:
-    - {name: http, port: {{ .Values.service.port }}, targetPort: maia}
+    - {name: http, port: {{ .Values.service.port }}, targetPort: maia{{ with .Values.service.nodePort }}, nodePort: {{ . }}{{ end }}}

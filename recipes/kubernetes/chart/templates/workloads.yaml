@@ -1,17 +1,19 @@
 {{- range $node := include "astromesh.roles" . | fromYaml }}
-{{- /* Kubernetes does not replace the pod of a StatefulSet whose machine has failed, so only volumes justify one. */}}
-{{- $isStateful := or $node.storage.persistent $node.plainManifest }}
+{{- $kind := include "astromesh.kind" $node }}
 ---
 apiVersion: apps/v1
-kind: {{ $isStateful | ternary "StatefulSet" "Deployment" }}
+kind: {{ $kind }}
 metadata:
   name: {{ $node.name }}
   labels:
-    {{- toYaml $node.selector | nindent 4 }}
+    {{- toYaml $node.labels | nindent 4 }}
 spec:
+  {{- /* With this field, each upgrade would undo what the autoscaler has done. */}}
+  {{- if not $node.autoscaling.enabled }}
   replicas: {{ $node.replicas }}
-  {{- if $isStateful }}
-  serviceName: {{ $.Release.Name }}-nodes
+  {{- end }}
+  {{- if eq $kind "StatefulSet" }}
+  serviceName: {{ include "astromesh.name" $ }}-nodes
   # The nodes can start in any order.
   podManagementPolicy: Parallel
   {{- else }}
@@ -48,7 +50,7 @@ kind: PodDisruptionBudget
 metadata:
   name: {{ $node.name }}
   labels:
-    {{- toYaml $node.selector | nindent 4 }}
+    {{- toYaml $node.labels | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
