@@ -1,9 +1,14 @@
 //! The server of an agent: its address, its health check, and what checks and runs have found out about it.
 
+use crate::server_replicas::{self, Replicas};
 use astromesh_core::agent::HealthCheck;
-use astromesh_core::http::{HttpError, Pool, PoolSettings, Reach, chain, empty, read_bounded};
+use astromesh_core::http::{
+    Body, HttpError, Pool, PoolSettings, Reach, chain, empty, read_bounded,
+};
+use futures_util::future::join_all;
+use hyper::header::{HOST, HeaderValue};
 use hyper::http::uri::{PathAndQuery, Scheme};
-use hyper::{Request, StatusCode, Uri};
+use hyper::{Request, Response, StatusCode, Uri};
 use maia::{Label, Url};
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -22,9 +27,12 @@ const MAX_PROBE_BYTES: usize = 64 * 1_024;
 /// The server of one agent.
 #[derive(Debug)]
 pub(crate) struct Server {
-    pub(crate) client: Pool,
+    client: Pool,
     /// Host and port.
     pub(crate) address: Url,
+    /// The header `Host`, for requests to the address of a replica.
+    host: HeaderValue,
+    pub(crate) replicas: Replicas,
     /// The URI of the requests for runs: a path, or the whole URL if its scheme is `https`.
     pub(crate) path: Uri,
     /// The same for health checks.
@@ -80,6 +88,11 @@ impl Server {
                 false => client,
             },
             address: address.map_err(|error| format!("{uri}: {error}"))?,
+            host: authority
+                .as_str()
+                .parse()
+                .map_err(|error| format!("{uri}: {error}"))?,
+            replicas: Replicas::default(),
             path: target(&path).map_err(|error| format!("{uri}: {error}"))?,
             checked_path: target(checked_path).map_err(|error| format!("{uri}: {error}"))?,
             health,
@@ -123,7 +136,8 @@ impl Server {
             Some(failed @ Unhealthy::CheckFailed(_)) => Err(failed),
             Some(last) => {
                 // Few runs need it, and it needs much room.
-                let checked = Box::pin(timeout(CHECK_WAIT, self.check_once(false))).await;
+                let checked =
+                    Box::pin(timeout(CHECK_WAIT, self.check_once(&self.address, false))).await;
                 checked.map_or(Err(last), |result| result.unwrap_or(Ok(())))
             }
         }
@@ -132,8 +146,65 @@ impl Server {
     /// Checks the server, which `is_busy` if it is running agents. A failed check is repeated once. Returns `None` if the check says
     /// nothing.
     pub(crate) async fn check(&self, is_busy: impl Fn() -> bool) -> Option<Result<(), Unhealthy>> {
-        match self.check_once(is_busy()).await {
-            Some(Err(_)) => self.check_once(is_busy()).await,
+        // A certificate is for the name, so a server with HTTPS is only called by it.
+        if self.path.scheme().is_none() {
+            let found = timeout(self.health.timeout, server_replicas::resolve(&self.address)).await;
+            // The replicas outlast a failure of the name server.
+            let found = found.ok().and_then(Result::ok);
+            let replicas = found.unwrap_or_else(|| self.replicas.addresses());
+            if self.check_replicas(replicas, &is_busy).await {
+                return Some(Ok(()));
+            }
+        }
+        self.check_at(&self.address, &is_busy).await
+    }
+
+    /// Sends a run of this session to its replica, and to the next one if it cannot connect. `request` makes the request for each attempt.
+    pub(crate) async fn send(
+        &self,
+        session: &str,
+        request: impl Fn() -> Request<Body>,
+    ) -> Result<Response<Body>, HttpError> {
+        while let Some(replica) = self.replicas.choose(session) {
+            match self.send_to(&replica, request()).await {
+                Err(HttpError::NotSent(cause)) if !cause.is_shortage() => {
+                    self.replicas.remove(&replica);
+                }
+                result => return result,
+            }
+        }
+        self.send_to(&self.address, request()).await
+    }
+
+    async fn send_to(
+        &self,
+        address: &Url,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, HttpError> {
+        if *address != self.address {
+            request.headers_mut().insert(HOST, self.host.clone());
+        }
+        self.client.send(address, request).await
+    }
+
+    /// Keeps the healthy ones of these replicas. Returns whether one has passed its check now.
+    async fn check_replicas(&self, replicas: Vec<Url>, is_busy: &impl Fn() -> bool) -> bool {
+        let results = join_all(replicas.iter().map(|at| self.check_at(at, is_busy))).await;
+        let passed = results
+            .iter()
+            .map(|result| result.as_ref().map(Result::is_ok));
+        self.replicas
+            .update(replicas.into_iter().zip(passed), MAX_BUSY_TIME);
+        results.iter().flatten().any(Result::is_ok)
+    }
+
+    async fn check_at(
+        &self,
+        address: &Url,
+        is_busy: &impl Fn() -> bool,
+    ) -> Option<Result<(), Unhealthy>> {
+        match self.check_once(address, is_busy()).await {
+            Some(Err(_)) => self.check_once(address, is_busy()).await,
             result => result,
         }
     }
@@ -164,10 +235,10 @@ impl Server {
         self.state.lock().result.clone()?.err()
     }
 
-    async fn check_once(&self, is_busy: bool) -> Option<Result<(), Unhealthy>> {
+    async fn check_once(&self, address: &Url, is_busy: bool) -> Option<Result<(), Unhealthy>> {
         let is_hung = || self.state.lock().responded_at.elapsed() >= MAX_BUSY_TIME;
         let limit = self.health.timeout;
-        let reason = match timeout(limit, self.request_health()).await {
+        let reason = match timeout(limit, self.request_health(address)).await {
             Ok(Ok(status)) if self.is_healthy(status) => return Some(Ok(())),
             Ok(Ok(status)) => format!("status {}", status.as_u16()),
             Ok(Err(HttpError::NotSent(cause))) if cause.is_shortage() => return None,
@@ -181,10 +252,10 @@ impl Server {
         Some(Err(Unhealthy::CheckFailed(reason)))
     }
 
-    async fn request_health(&self) -> Result<StatusCode, HttpError> {
+    async fn request_health(&self, address: &Url) -> Result<StatusCode, HttpError> {
         let mut request = Request::new(empty());
         *request.uri_mut() = self.checked_path.clone();
-        let response = self.client.send(&self.address, request).await?;
+        let response = self.send_to(address, request).await?;
         let status = response.status();
         drop(read_bounded(response.into_body(), MAX_PROBE_BYTES).await);
         Ok(status)
@@ -202,10 +273,69 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+    use tokio::task::JoinHandle;
+
+    /// Starts a replica that responds to requests for the host `coder:9000` with this status and its own URL.
+    async fn replica(status: u16) -> (Url, JoinHandle<()>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("it listens"));
+        let response = format!(
+            "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{url}",
+            url.len()
+        );
+        let serve = async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    request.push(stream.read_u8().await.expect("a request"));
+                }
+                assert!(String::from_utf8_lossy(&request).contains("host: coder:9000\r\n"));
+                stream
+                    .write_all(response.as_bytes())
+                    .await
+                    .expect("the client waits");
+            }
+        };
+        (Url::new(&url).expect("a URL"), tokio::spawn(serve))
+    }
+
+    #[tokio::test]
+    async fn runs_are_spread_over_the_replicas_that_are_healthy_and_accept_connections() {
+        let (first, second, failing) = (replica(200).await, replica(200).await, replica(503).await);
+        let health = HealthCheck {
+            timeout: Duration::from_secs(600),
+            ..HealthCheck::default()
+        };
+        let client = Pool::new(PoolSettings::new(Reach::Anywhere));
+        let server =
+            Server::new(&Uri::from_static("http://coder:9000/run"), health, client).expect("valid");
+        let replicas = vec![first.0.clone(), second.0.clone(), failing.0];
+        assert!(server.check_replicas(replicas, &|| false).await);
+        let answering = async || {
+            let mut urls = BTreeSet::new();
+            for session in 0..40 {
+                let response = server
+                    .send(&session.to_string(), || Request::new(empty()))
+                    .await;
+                let body = read_bounded(response.expect("a response").into_body(), 100).await;
+                urls.insert(body.expect("a short body"));
+            }
+            Vec::from_iter(urls)
+        };
+        let mut healthy = [first.0.as_str(), second.0.as_str()];
+        healthy.sort_unstable();
+        assert_eq!(answering().await, healthy);
+        first.1.abort();
+        first.1.await.expect_err("it was cancelled");
+        assert_eq!(answering().await, [second.0.as_str()]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_server_that_never_answers_is_unavailable_even_during_runs() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+        let listener = TcpListener::bind("127.0.0.1:0").await;
         let address = listener.as_ref().expect("a free port").local_addr();
         let uri = format!("http://{}/run", address.expect("it listens"));
         let client = Pool::new(PoolSettings::new(Reach::Anywhere));

@@ -78,7 +78,11 @@ impl SharedCheck<'_> {
     /// Returns whether an agent has become available or unavailable.
     async fn run(&self) -> bool {
         let is_busy = || self.registry.has_runs_at(&self.server.address);
-        let Some(result) = self.server.check(is_busy).await else {
+        let result = self.server.check(is_busy).await;
+        for (_, server) in &self.agents {
+            server.replicas.copy_from(&self.server.replicas);
+        }
+        let Some(result) = result else {
             return false;
         };
         let mut has_changed = false;
