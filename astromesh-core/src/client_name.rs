@@ -3,8 +3,10 @@
 //! The node that the client calls finds it out, and writes it into a header for the nodes that work for the request. It proves nothing,
 //! and permits nothing.
 
+mod docker_host;
 mod machines;
 
+pub use docker_host::DockerHost;
 pub use machines::{MachineClient, MachineClients, MachineTag, NameClaim};
 
 use crate::http::response::header_text;
@@ -19,6 +21,9 @@ use std::sync::Arc;
 
 /// Begins the name of a machine. Names of tokens have no colon.
 const MACHINE: &str = "machine:";
+
+/// The name of the programs on a Docker host. Names of tokens have no brackets.
+const DOCKER_HOST: &str = "(host)";
 
 /// Ends the name under which the batches of a client run.
 const BATCH: &str = "/batch";
@@ -57,6 +62,12 @@ impl ClientName {
         Self(address.to_string().into())
     }
 
+    /// The programs without a token on the machine that runs the container of a node. Gateways that share clients must agree on the name,
+    /// so it is the same on each node.
+    pub fn of_docker_host() -> Self {
+        Self(DOCKER_HOST.into())
+    }
+
     /// The programs on the machine of the node `name`. If another machine had this name first, `tag` tells them apart.
     pub fn of_machine(name: &Name, tag: Option<&MachineTag>) -> Self {
         let plain = Self(format!("{MACHINE}{name}").into());
@@ -71,6 +82,11 @@ impl ClientName {
     /// Whether this is the name of a machine, or of its batches.
     pub fn is_machine(&self) -> bool {
         self.0.starts_with(MACHINE)
+    }
+
+    /// Whether this is the name of a client that is known only by its address.
+    pub fn is_address(&self) -> bool {
+        self.0.parse::<IpAddr>().is_ok()
     }
 
     /// A program that has the key of the mesh, on a machine without a node.
@@ -117,7 +133,7 @@ impl ClientName {
         match self.0.split_once('/') {
             _ if self.is_machine() => "(no token)",
             Some((token, _)) => token,
-            None if self.0.parse::<IpAddr>().is_ok() => "(no token)",
+            None if self.is_address() || &*self.0 == DOCKER_HOST => "(no token)",
             None => &self.0,
         }
     }

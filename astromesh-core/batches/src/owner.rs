@@ -8,8 +8,7 @@ impl Batches {
     /// The machines in the mesh, as clients.
     pub(crate) fn machine_clients(&self) -> MachineClients {
         let view = self.nodes.router.mesh.as_ref().map(|mesh| mesh.view());
-        view.map(|view| MachineClients::of(&view))
-            .unwrap_or_default()
+        self.nodes.router.node.machine_clients(view.as_deref())
     }
 
     /// The tag of this machine, if `client` is the name that machines with its host name have at first.
@@ -20,7 +19,7 @@ impl Batches {
 
     /// The present name of the client that has made a batch.
     pub(crate) fn owner(&self, head: &Head) -> ClientName {
-        if head.owner.is_machine() {
+        if head.owner.is_machine() || head.owner.is_address() {
             head.owner_among(&self.machine_clients())
         } else {
             head.owner.clone()
@@ -37,8 +36,10 @@ impl Head {
         machines.present_name(&self.owner, self.machine.as_ref())
     }
 
-    /// Whether the name of `client` has the tag of the machine that has made the batch. Gossip may not have brought that name yet.
+    /// Whether the name of `client` has the tag of the machine that has made the batch. Gossip may not have brought that name yet. A
+    /// gateway of an earlier release names a Docker host by the address that the batch has.
     pub(crate) fn is_of_machine(&self, client: &ClientName) -> bool {
         (self.machine.iter()).any(|tag| self.owner.with_tag(tag) == *client)
+            || (self.owner == *client && client.is_address())
     }
 }

@@ -4,13 +4,14 @@
 //! machine, with a tag from its own key. So a machine that joins changes nothing for those that are there, and a container that replaces
 //! another one under the same name finds what that one has stored.
 
-use super::ClientName;
+use super::{ClientName, DockerHost};
 use maia::Name;
 use maia::key::MachineId;
 use maia::view::{Member, View};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 
 /// How many characters of a machine's id its tag has: 40 bits.
 const TAG_CHARS: usize = 8;
@@ -47,7 +48,7 @@ pub struct MachineClient {
 #[derive(Debug, Default)]
 pub struct MachineClients {
     by_tag: BTreeMap<MachineTag, ClientName>,
-    /// By the names with an address, which earlier releases gave to machines with the same host name.
+    /// By the names with an address, which earlier releases gave to Docker hosts and to machines with the same host name.
     by_address: BTreeMap<ClientName, ClientName>,
 }
 
@@ -131,8 +132,19 @@ impl MachineClients {
                 .insert(with_address.of_batches(), name.of_batches());
             clients.by_address.insert(with_address, name.clone());
             clients.by_tag.insert(machine.tag, name);
+            clients.add_docker_host(DockerHost::addresses_of(member));
         }
         clients
+    }
+
+    /// Adds addresses under which data of a Docker host may be stored.
+    pub fn add_docker_host(&mut self, addresses: impl Iterator<Item = IpAddr>) {
+        for earlier in addresses.map(ClientName::of_address) {
+            let host = ClientName::of_docker_host();
+            self.by_address
+                .insert(earlier.of_batches(), host.of_batches());
+            self.by_address.insert(earlier, host);
+        }
     }
 
     /// The present name of the client for which something was stored under the name `stored`, on the machine `tag` if that is known.
@@ -189,7 +201,10 @@ mod tests {
         for (id, host, machine) in [("one", "10.0.0.1", &first), ("two", "10.0.0.2", &second)] {
             let url = format!("http://{host}:8000").parse().expect("a URL");
             let (id, name) = (id.parse().expect("an id"), "pi".parse().expect("a name"));
-            let metadata = Metadata::new([(MachineClient::METADATA, &*machine.to_string())]);
+            let metadata = Metadata::new([
+                (MachineClient::METADATA, &*machine.to_string()),
+                (DockerHost::METADATA, "172.19.0.1,172.18.0.1"),
+            ]);
             view.members.push(Member::new(Identity {
                 metadata: metadata.expect("it is short"),
                 ..Identity::new(id, name, url)
@@ -208,6 +223,9 @@ mod tests {
                 "machine:pi@bbbbbbbb/batch",
             ),
             ("machine:pi@10.0.0.3", None, "machine:pi@10.0.0.3"),
+            ("172.18.0.1", None, "(host)"),
+            ("172.19.0.1/batch", None, "(host)/batch"),
+            ("172.18.0.2", None, "172.18.0.2"),
         ] {
             let found = clients.present_name(&stored.into(), machine.map(|it| &it.tag));
             assert_eq!(found.as_str(), present, "{stored}");

@@ -10,7 +10,7 @@ use astromesh_agents::agent_name;
 use astromesh_core::api::{
     DataToDelete, DeletionReceipt, DeletionRequest, HOPS_HEADER, NodeDeletion,
 };
-use astromesh_core::client_name::{ClientName, MachineClients};
+use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{error_response, json};
 use astromesh_core::mesh_summary::{by_number, count};
 use astromesh_core::session_owner::SessionOwner;
@@ -144,9 +144,10 @@ async fn delete_after(app: &App, data: &DataToDelete, mut tombstones: Tombstones
     let mut last = app.agents.tombstones().last();
     last.merge(tombstones.clone());
     tombstones.merge(last.next(data.id()));
-    if let (DataToDelete::Client(client), Some(view)) = (data, app.view()) {
+    if let DataToDelete::Client(client) = data {
+        let machines = app.router.node.machine_clients(app.view().as_deref());
         // The usage shows what was stored under these names as this client's.
-        for name in MachineClients::of(&view).earlier_names(client) {
+        for name in machines.earlier_names(client) {
             tombstones.merge(last.next(DataId::of_client(name)));
         }
     }

@@ -1,11 +1,11 @@
 //! The client name of the programs on this machine. It is stored beside the machine's key, and follows the rules in
 //! [`astromesh_core::client_name`].
 
-use astromesh_core::client_name::{ClientName, MachineClient, MachineTag, NameClaim};
+use astromesh_core::client_name::{ClientName, DockerHost, MachineClient, MachineTag, NameClaim};
 use astromesh_core::clock;
-use astromesh_core::settings::{Settings, node_folder};
+use astromesh_core::settings::node_folder;
 use astromesh_core::text_file;
-use astromesh_mesh::{Membership, OwnFolder};
+use astromesh_mesh::{LocalNode, Membership, OwnFolder};
 use maia::key::MachineId;
 use maia::{Command, Metadata, Name};
 use parking_lot::Mutex;
@@ -29,12 +29,18 @@ pub(crate) struct OwnClient {
 }
 
 impl OwnClient {
-    /// Reads the claim of this machine, and publishes it. Call this before the batches are opened.
+    /// Reads the claim of this machine, and publishes it and the addresses of a Docker host. Call this before the batches are opened.
     pub(crate) fn open(
-        settings: &Settings,
+        node: &LocalNode,
         machine: MachineId,
         mesh: Option<Arc<Membership>>,
     ) -> Self {
+        let (settings, host) = (&node.settings, node.docker_host.metadata());
+        if let Some(mesh) = mesh.as_ref().filter(|_| !host.is_empty())
+            && let Ok(metadata) = Metadata::new([(DockerHost::METADATA, &*host)])
+        {
+            mesh.node.tell(Command::UpdateMetadata(metadata));
+        }
         let folder = OwnFolder::of(&settings.environment);
         let folder = folder.and_then(|it| node_folder(it.path(), &settings.node_name).ok());
         let claim = folder.as_deref().and_then(stored_claim);

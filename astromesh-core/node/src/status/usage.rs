@@ -3,7 +3,6 @@
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::{HOPS_HEADER, NodeUsage, UsageList};
-use astromesh_core::client_name::MachineClients;
 use astromesh_core::http::response::{error_response, json};
 use astromesh_core::mesh_summary::by_number;
 use astromesh_core::settings::Service;
@@ -65,8 +64,7 @@ pub(crate) async fn all(app: &App, days: u32, limit: Duration) -> UsageList {
     });
     let own = app.has(Service::Inference).then(|| own(app, days));
     let mut nodes: Vec<_> = others.chain(own).collect();
-    let machines = app.view().map(|view| MachineClients::of(&view));
-    let machines = machines.unwrap_or_default();
+    let machines = app.router.node.machine_clients(app.view().as_deref());
     for row in nodes.iter_mut().flat_map(|node| &mut node.rows) {
         row.client = machines
             .present_name(&row.client.as_str().into(), None)
