@@ -1,10 +1,12 @@
 //! What each command gets beside its own options: the global options, and the environment with the URL and the key of the daemon.
 
+mod daemon_flags;
+
 use crate::output::CommandError;
 use astromesh_client::client::{Credentials, DaemonClient};
 use astromesh_core::error::ConfigError;
 use astromesh_core::http::chain;
-use astromesh_core::settings::{Flags, MeshKey, Settings};
+use astromesh_core::settings::{MeshKey, Settings};
 use astromesh_core::text::one_line;
 use http::HeaderValue;
 use maia::key::Keys;
@@ -81,7 +83,7 @@ impl Context {
 pub(crate) struct Environment {
     /// `ASTROMESH_URL`
     pub(crate) url: Option<String>,
-    /// `ASTROMESH_PORT`: the port of the daemon on this machine. Not used if `ASTROMESH_AUTO_CONFIG` is `false`.
+    /// `ASTROMESH_PORT`: the port of the daemon on this machine. Not used if `ASTROMESH_AUTO_CONFIG` is `false`, or the daemon has `--port`.
     pub(crate) port: Option<String>,
     /// The key of the mesh, from the same variable or file as for the daemon.
     pub(crate) key: Result<Option<MeshKey>, ConfigError>,
@@ -97,12 +99,13 @@ impl Environment {
         let daemons = astromesh_core::settings::Environment::of_process("localhost");
         let read = |name| daemons.get(name).map(str::to_owned);
         let is_automatic = daemons.is_automatic().unwrap_or(true);
+        let flags = daemon_flags::of_container();
         Self {
             url: read("ASTROMESH_URL"),
-            port: read("ASTROMESH_PORT").filter(|_| is_automatic),
-            key: MeshKey::load(&Flags::default(), &daemons),
+            port: read("ASTROMESH_PORT").filter(|_| is_automatic && flags.port.is_none()),
+            key: MeshKey::load(&flags, &daemons),
             token: read("ASTROMESH_TOKEN"),
-            local: Settings::load(&Flags::default(), &daemons).ok(),
+            local: Settings::load(&flags, &daemons).ok(),
         }
     }
 
