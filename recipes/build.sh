@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Compiles astromeshd and astromeshctl for distribution, into target/dist.
 #
-#   recipes/build.sh [--static]
+#   recipes/build.sh [--static] [--quick]
 #
 #   --static   for the container image: one file for both programs, which runs on any Linux
+#   --quick    compiles once, as `cargo build --release` does: without a profile, and without link-time optimization
 #
 # The compiler uses a profile of running nodes: the programs are compiled twice, and in between a small mesh answers requests for
 # some seconds. This takes twice the time. A gateway then needs less processor time for each request: see
@@ -12,15 +13,18 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-case ${1:-} in
-    '') flags='' packages=(-p astromeshd -p astromeshctl) ;;
-    # The second flag packs the addresses that are adjusted at the start: half a megabyte less.
-    --static) flags='-C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs' packages=(-p astromeshd --features ctl) ;;
-    *) echo 'usage: recipes/build.sh [--static]' >&2; exit 2 ;;
-esac
+flags='' packages=(-p astromeshd -p astromeshctl) profile=dist
+for option; do
+    case $option in
+        # The second flag packs the addresses that are adjusted at the start: half a megabyte less.
+        --static) flags='-C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs' packages=(-p astromeshd --features ctl) ;;
+        --quick) profile=release ;;
+        *) echo 'usage: recipes/build.sh [--static] [--quick]' >&2; exit 2 ;;
+    esac
+done
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 host=$(rustc -vV | sed -n 's/^host: //p')
-programs=$target/$host/dist
+programs=$target/$host/$profile
 scratch=$(mktemp -d)
 nodes=()
 stop_nodes() {
@@ -38,7 +42,7 @@ fi
 
 # The target is named because the flags would otherwise also apply to build scripts and macros.
 compile() {
-    RUSTFLAGS="$flags $1" cargo build --locked --profile dist --target "$host" "${packages[@]}"
+    RUSTFLAGS="$flags $1" cargo build --locked --profile "$profile" --target "$host" "${packages[@]}"
     # It acts as the program by whose name it is started.
     [[ ${packages[*]} != *'--features ctl' ]] || ln -sf astromeshd "$programs/astromeshctl"
 }
@@ -106,7 +110,9 @@ run_mesh() {
     stop_nodes
 }
 
-if profdata=$(find_profdata); then
+if [[ $profile == release ]]; then
+    compile '-C strip=symbols'
+elif profdata=$(find_profdata); then
     compile '-C profile-generate'
     run_mesh
     "$profdata" merge -o "$target/dist.profdata" "$scratch"/*.profraw

@@ -90,6 +90,38 @@ a_generated_file_is_replaced_at_each_start() {
     expect_line '    port: 9001'
 }
 
+a_generated_file_does_not_count_as_mounted() {
+    enter
+    enter_again ASTROMESH_AUTO_CONFIG=false
+    expect_exit "$misconfigured"
+    expect_output 'No config at'
+}
+
+a_copy_of_the_generated_file_is_used_and_kept() {
+    enter ASTROMESH_PORT=9100
+    local copy=$generated
+    rm "$scratch/etc/runtime.yaml"
+    printf '%s\n' "$copy" >"$scratch/etc/runtime.yaml"
+    enter_again
+    expect_exit 0
+    expect_output 'on 0.0.0.0:9100'
+    [[ $generated == "$copy" ]] || fail "the file was changed: $generated"
+}
+
+# A limit of 0 for the size of files stands in for the full disk.
+a_start_on_a_full_disk_does_not_block_the_next_one() {
+    enter
+    (
+        trap '' XFSZ
+        ulimit -f 0
+        enter_again ASTROMESH_ROLE=worker
+        [[ $code == 0 && $output == *'uses its built-in profile'*'role worker'* ]]
+    ) || fail 'the node did not start with its built-in profile'
+    enter_again ASTROMESH_ROLE=gateway
+    expect_exit 0
+    expect_line '  name: gateway'
+}
+
 a_folder_instead_of_the_file_is_reported() {
     local switch
     for switch in true false; do
@@ -111,7 +143,7 @@ a_location_that_is_not_writable_is_only_needed_for_a_custom_profile() {
     enter_again ASTROMESH_ROLE=worker
     expect_exit "$misconfigured"
     expect_output "[entrypoint] ERROR: Cannot write $scratch/etc/runtime.yaml"
-    expect_output 'mount a volume or a tmpfs at /run/astromesh'
+    expect_output "mount a tmpfs at $scratch/nowhere"
 }
 
 a_custom_profile_can_be_selected() {
@@ -151,6 +183,9 @@ for each in "${entry_tests[@]}" \
     without_auto_config_the_variables_are_ignored \
     a_mounted_file_is_not_overwritten \
     a_generated_file_is_replaced_at_each_start \
+    a_generated_file_does_not_count_as_mounted \
+    a_copy_of_the_generated_file_is_used_and_kept \
+    a_start_on_a_full_disk_does_not_block_the_next_one \
     a_folder_instead_of_the_file_is_reported \
     a_location_that_is_not_writable_is_only_needed_for_a_custom_profile \
     a_custom_profile_can_be_selected \

@@ -2,18 +2,30 @@
 #
 #   docker build -f recipes/container/Dockerfile -t astromesh:latest .
 #
-# builds it from the root of the project, in some ten minutes on 2 cores. For an image that you distribute, add --build-arg
-# PROFILED=yes: the programs then need less processor time, and are compiled twice (recipes/build.sh). It needs two images from a registry: RUST compiles the programs, and RUNTIME is the
-# base. Without access to a registry, use recipes/container/offline.sh, which makes a RUNTIME and adds binaries that were built on
-# the host (stage `prebuilt`). Builders without BuildKit build all stages before the selected one, so `build` comes last.
+# builds it from the root of the project. For an image that you distribute, add --build-arg PROFILED=yes: the programs then need
+# less processor time, and the build takes several times as long (recipes/build.sh).
+#
+# It needs two images from a registry: RUST compiles the programs, and RUNTIME is the base. Without access to a registry, use
+# recipes/container/offline.sh, which makes a RUNTIME and adds binaries that were built on the host (stage `prebuilt`). Builders
+# without BuildKit build all stages before the selected one, so the stages that compile come last.
 
 # A registry can replace the image behind a tag. To build on exactly the same images each time, name their digests:
 #
-#   --build-arg RUNTIME=debian:12.12-slim@sha256:… --build-arg RUST=rust:1.95.0-bookworm@sha256:…
+#   --build-arg RUNTIME=debian:12-slim@sha256:… --build-arg RUST=rust:1.95.0-bookworm@sha256:…
 #
-# docker buildx imagetools inspect debian:12.12-slim prints the digest.
-ARG RUNTIME=debian:12.12-slim
+# docker buildx imagetools inspect debian:12-slim prints the digest.
+ARG RUNTIME=debian:12-slim
 ARG RUST=rust:1.95.0-bookworm
+
+# The configuration is a link into /dev/shm, so the entrypoint can write it as any user, with a read-only root file system, and on a
+# full disk. A file can be mounted over the link.
+#
+# `COPY` and `docker cp` follow links, and a running container hides what they write to /dev/shm. The second link, which it hides
+# too, leads them on to a place where the entrypoint finds the file. `RUN` cannot make that link in place.
+FROM ${RUNTIME} AS links
+RUN mkdir -p /links/etc/astromesh/agents /links/dev/shm \
+    && ln -s /dev/shm/astromesh.yaml /links/etc/astromesh/runtime.yaml \
+    && ln -s /run/astromesh/runtime.yaml /links/dev/shm/astromesh.yaml
 
 # Everything but the binaries. The only program that the base must have is a shell, for the entrypoint.
 FROM ${RUNTIME} AS base
@@ -24,15 +36,14 @@ LABEL org.opencontainers.image.title="Astromesh Maia" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
-# The configuration is a link into the only writable folder, so the root file system can be read-only. A file can be mounted over
-# the link. The container may run as any user.
-RUN mkdir -p /etc/astromesh/agents /run && mkdir -m 1777 /run/astromesh \
-    && ln -s /run/astromesh/runtime.yaml /etc/astromesh/runtime.yaml \
-    && chown 65532:65532 /run/astromesh \
-    && echo 'astromesh:x:65532:65532:Astromesh:/run/astromesh:/bin/false' >> /etc/passwd \
-    && echo 'astromesh:x:65532:' >> /etc/group
+COPY --from=links /links/ /
 COPY profiles/ /etc/astromesh/profiles/
 COPY LICENSE recipes/container/entrypoint.sh /opt/astromesh/
+# The container may run as any user. Copied files have the modes of the clone, which depend on its umask and its file system.
+RUN chmod -R u=rwX,go=rX /etc/astromesh /opt/astromesh && chmod 755 /opt/astromesh/entrypoint.sh \
+    && mkdir -p /run && mkdir -m 1777 /run/astromesh && chown 65532:65532 /run/astromesh \
+    && echo 'astromesh:x:65532:65532:Astromesh:/run/astromesh:/bin/false' >> /etc/passwd \
+    && echo 'astromesh:x:65532:' >> /etc/group
 ENV PATH=/opt/astromesh:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 USER 65532:65532
 WORKDIR /run/astromesh
@@ -46,13 +57,21 @@ ENTRYPOINT ["entrypoint.sh"]
 FROM base AS prebuilt
 COPY LICENSE prebuilt* /opt/astromesh/
 
+# Docker repeats a step of the next stage only if the files that it copies from this one have changed.
+FROM ${RUST} AS inputs
+COPY . /clone
+RUN bash /clone/recipes/container/build-inputs.sh /manifests /sources
+
+# Static binaries run on any base.
 FROM ${RUST} AS build
 ARG PROFILED=no
 WORKDIR /src
-COPY . .
-# Static binaries run on any base.
-RUN if [ "$PROFILED" = yes ]; then rustup component add llvm-tools; fi \
-    && recipes/build.sh --static \
+COPY --from=inputs /manifests/ ./
+RUN if [ "$PROFILED" = yes ]; then rustup component add llvm-tools; else bash recipes/build.sh --static --quick; fi
+COPY --from=inputs /sources/ ./
+# Cargo compares times, and the sources may be older than the empty programs that it has just compiled.
+RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
+    && if [ "$PROFILED" = yes ]; then bash recipes/build.sh --static; else bash recipes/build.sh --static --quick; fi \
     && mkdir /built && cp --no-dereference target/dist/astromeshd target/dist/astromeshctl /built/
 
 FROM base AS runtime

@@ -4,11 +4,13 @@
 #   recipes/container/offline.sh [--base busybox|debian] [--binaries FOLDER] [--tag NAME]
 #
 #   --base busybox     the base is Debian's busybox-static, 2 MB, as astromesh-base:busybox (the default)
-#   --base debian      the base is debian:12.12-slim; if this image does not exist, mmdebstrap makes it
+#   --base debian      the base is debian:12-slim; if this image does not exist, mmdebstrap makes it
 #   --binaries FOLDER  the folder with astromeshd and astromeshctl; by default they are compiled. If they are not static, the base
 #                      busybox gets their shared libraries
 #   --tag NAME         the name of the image (astromesh:latest)
 set -euo pipefail
+# The files of the image are for any user.
+umask 022
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 base=busybox binaries='' tag=astromesh:latest
 scratch=$(mktemp -d)
@@ -63,7 +65,7 @@ make_busybox() {
 }
 
 make_debian() {
-    runtime=debian:12.12-slim
+    runtime=debian:12-slim
     if docker image inspect "$runtime" >/dev/null 2>&1; then
         echo "offline.sh: using the existing $runtime"
         return
@@ -87,6 +89,7 @@ mkdir -p "$scratch"/context/{recipes/container,prebuilt}
 cp -r "$root/profiles" "$root/LICENSE" "$scratch/context/"
 cp "$root/recipes/container/entrypoint.sh" "$scratch/context/recipes/container/"
 cp --no-dereference "$binaries/astromeshd" "$binaries/astromeshctl" "$scratch/context/prebuilt/"
+chmod -R a+rX "$scratch/context"
 docker build --quiet --target prebuilt --tag "$tag" --file "$root/recipes/container/Dockerfile" \
     --build-arg "RUNTIME=$runtime" --build-arg "VERSION=$version" --build-arg "REVISION=$revision" "$scratch/context"
 docker image inspect --format "$tag on $runtime: {{.Size}} bytes" "$tag"
