@@ -10,7 +10,7 @@
 #
 # Traces are sent to the collector below. Set OTEL_EXPORTER_OTLP_ENDPOINT for another collector, or to an empty value for none.
 #
-# If the mesh has a key (key.yml), set PROMETHEUS_TOKEN_FILE to a file with a token (astromeshctl key client prometheus --can read).
+# If the mesh has a key, set PROMETHEUS_TOKEN_FILE to a file with a token (astromeshctl key client prometheus --can read).
 #
 # The tests run a real Prometheus with every query of the dashboard, and send traces to a stand-in for the collector.
 # NOT TESTED: Grafana, Jaeger and the real collector.
@@ -19,7 +19,6 @@
 
 x-node: &node
   image: ${ASTROMESH_IMAGE:-astromesh:latest}
-  build: {context: .., dockerfile: recipes/container/Dockerfile}
   restart: unless-stopped
   # A node takes up to ASTROMESH_STOP_TIMEOUT (60 s) to finish its requests and stop. The default of Docker is 10 s.
   stop_grace_period: 70s
@@ -29,14 +28,20 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # The name of this machine, for model servers and agents that run on it. Docker Engine on Linux does not define it by itself.
+  extra_hosts: ["host.docker.internal:host-gateway"]
+
+x-mesh: &mesh
+  ASTROMESH_MESH_ENABLED: "true"
+  ASTROMESH_KEY: ${MESH_KEY:-}
 
 x-worker: &worker
   <<: *node
   environment: &worker-environment
+    <<: *mesh
     ASTROMESH_ROLE: worker
     ASTROMESH_LOG: info,astromeshd::mesh=debug
     ASTROMESH_LOG_FORMAT: json
-    ASTROMESH_MESH_ENABLED: "true"
     ASTROMESH_SEEDS: http://gateway:8000
     OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT-http://otel-collector:4318}
     # Without ASTROMESH_NODE_NAME, each worker is named after the host name of its container.
@@ -44,13 +49,15 @@ x-worker: &worker
 services:
   gateway:
     <<: *node
+    # One service builds the image for all. Parallel builds of one tag can fail.
+    build: {context: .., dockerfile: recipes/container/Dockerfile}
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-gateway
     volumes: ["gateway:/run/astromesh"]
     environment:
+      <<: *mesh
       ASTROMESH_ROLE: gateway
       ASTROMESH_LOG: info,astromeshd::mesh=debug
       ASTROMESH_LOG_FORMAT: json
-      ASTROMESH_MESH_ENABLED: "true"
       ASTROMESH_NODE_NAME: gateway
       OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT-http://otel-collector:4318}
     # For this machine only. ASTROMESH_PUBLISH=0.0.0.0:8000 opens the port to every host that can reach this machine: each of
@@ -80,15 +87,19 @@ services:
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-inference
     volumes: ["inference:/run/astromesh"]
     environment:
+      <<: *mesh
       ASTROMESH_ROLE: inference
       ASTROMESH_LOG: info,astromeshd::mesh=debug
       ASTROMESH_LOG_FORMAT: json
-      ASTROMESH_MESH_ENABLED: "true"
       ASTROMESH_NODE_NAME: inference
       OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT-http://otel-collector:4318}
       ASTROMESH_SEEDS: http://gateway:8000
+      # A key goes to the service of its URL, so the two are passed together.
       OPENAI_API_KEY: ${OPENAI_API_KEY:-}
+      OPENAI_BASE_URL: ${OPENAI_BASE_URL:-}
       ANTHROPIC_API_KEY: ${ANTHROPIC_API_KEY:-}
+      ANTHROPIC_BASE_URL: ${ANTHROPIC_BASE_URL:-}
+      OLLAMA_HOST: ${OLLAMA_URL:-}
 
   prometheus:
     image: ${PROMETHEUS_IMAGE:-prom/prometheus:v2.53.4}

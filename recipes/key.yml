@@ -1,13 +1,13 @@
-# A key for the mesh of mesh-3node.yml, mesh-gpu.yml or dev-full.yml, as a secret of Compose:
+# A key for the mesh of mesh-3node.yml, mesh-gpu.yml or dev-full.yml in a file, instead of in the variable MESH_KEY:
 #
 #   docker run --rm astromesh:latest astromeshctl key new | sudo install -m 400 -o 65532 /dev/stdin recipes/mesh.key
 #   docker compose -f recipes/mesh-3node.yml -f recipes/key.yml up -d
-#   docker exec astromesh-gateway astromeshctl key client my-app --can run,models
 #
-# 65532 is the user of the containers. The last command prints a token for a client. Clients send it as their API key.
+# 65532 is the user of the containers. Name this file in every later `up`, or Compose creates the containers again without the key.
 
 x-node: &node
   environment:
+    ASTROMESH_KEY: ""
     ASTROMESH_KEY_FILE: /run/secrets/mesh.key
   secrets: [mesh.key]
 
@@ -16,6 +16,11 @@ services:
   worker-main: *node
   worker: *node
   inference: *node
+  # Only mesh-3node.yml has this node. With an image, this file is valid for the other recipes too.
+  inference-ollama:
+    <<: *node
+    image: ${ASTROMESH_IMAGE:-astromesh:latest}
+    profiles: [ollama]
 
 secrets:
   mesh.key:

@@ -5,6 +5,7 @@
 #   curl http://localhost:8000/v1/agents/echo/run -d '{"query":"hello, mesh"}'
 #   docker exec astromesh-gateway astromeshctl mesh status
 #   docker compose -f recipes/mesh-3node.yml up -d --scale worker=3     sets the number of additional workers to three
+#   docker compose -f recipes/mesh-3node.yml --profile ollama up -d     adds Ollama, with an inference node of its own
 #   docker compose -f recipes/mesh-3node.yml down
 #
 # The first worker is the service worker-main, because Compose does not allow a container name (astromesh-worker) for a service
@@ -15,19 +16,21 @@
 # them, and down --volumes deletes them.
 #
 # Compose builds the image astromesh:latest if it does not exist. Without access to a registry, build it first with
-# recipes/container/offline.sh. You can set these variables in the shell or in a file .env:
+# recipes/container/offline.sh. You can set these variables in the shell or in the file recipes/.env:
 #
 #   ASTROMESH_IMAGE      another image
 #   ASTROMESH_PUBLISH    address:port of this machine instead of 127.0.0.1:8000; see "ports" below. A port without an
 #                        address is open to other machines
 #   ASTROMESH_CONTAINER  prefix of the container names instead of astromesh
+#   MESH_KEY             a key from `astromeshctl key new`. Clients then need a token
+#   OPENAI_API_KEY, OPENAI_BASE_URL, ANTHROPIC_API_KEY, ANTHROPIC_BASE_URL, OLLAMA_URL
+#                        the model servers, such as OLLAMA_URL=http://host.docker.internal:11434 on this machine
 #
-# To add agents, mount a folder with files NAME.agent.yaml at /etc/astromesh/agents of the workers; see "volumes" below. Compose
-# treats all recipes as one project, because they are in one folder: stop one before you start another, or name each with -p.
+# own-agent.yml adds an agent of your own. Compose treats all recipes as one project, because they are in one folder: stop one
+# before you start another, or name each with -p.
 
 x-node: &node
   image: ${ASTROMESH_IMAGE:-astromesh:latest}
-  build: {context: .., dockerfile: recipes/container/Dockerfile}
   restart: unless-stopped
   # A node takes up to ASTROMESH_STOP_TIMEOUT (60 s) to finish its requests and stop. The default of Docker is 10 s.
   stop_grace_period: 70s
@@ -37,23 +40,31 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # The name of this machine, for model servers and agents that run on it. Docker Engine on Linux does not define it by itself.
+  extra_hosts: ["host.docker.internal:host-gateway"]
+
+x-mesh: &mesh
+  ASTROMESH_MESH_ENABLED: "true"
+  ASTROMESH_KEY: ${MESH_KEY:-}
 
 x-worker: &worker
   <<: *node
   environment: &worker-environment
+    <<: *mesh
     ASTROMESH_ROLE: worker
-    ASTROMESH_MESH_ENABLED: "true"
     ASTROMESH_SEEDS: http://gateway:8000
     # Without ASTROMESH_NODE_NAME, each worker is named after the host name of its container.
 
 services:
   gateway:
     <<: *node
+    # One service builds the image for all. Parallel builds of one tag can fail.
+    build: {context: .., dockerfile: recipes/container/Dockerfile}
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-gateway
     volumes: ["gateway:/run/astromesh"]
     environment:
+      <<: *mesh
       ASTROMESH_ROLE: gateway
-      ASTROMESH_MESH_ENABLED: "true"
       ASTROMESH_NODE_NAME: gateway
     # For this machine only. ASTROMESH_PUBLISH=0.0.0.0:8000 opens the port to every host that can reach this machine: each of
     # them can then read prompts, answer as a model, and call the tools of your agents. A firewall such as ufw does not stop
@@ -82,15 +93,46 @@ services:
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-inference
     volumes: ["inference:/run/astromesh"]
     environment:
+      <<: *mesh
       ASTROMESH_ROLE: inference
-      ASTROMESH_MESH_ENABLED: "true"
       ASTROMESH_NODE_NAME: inference
       ASTROMESH_SEEDS: http://gateway:8000
+      # A key goes to the service of its URL, so the two are passed together.
       OPENAI_API_KEY: ${OPENAI_API_KEY:-}
+      OPENAI_BASE_URL: ${OPENAI_BASE_URL:-}
       ANTHROPIC_API_KEY: ${ANTHROPIC_API_KEY:-}
+      ANTHROPIC_BASE_URL: ${ANTHROPIC_BASE_URL:-}
+      OLLAMA_HOST: ${OLLAMA_URL:-}
+
+  inference-ollama:
+    <<: *node
+    profiles: [ollama]
+    container_name: ${ASTROMESH_CONTAINER:-astromesh}-inference-ollama
+    # Compose then stops Ollama only when this node has finished its answers.
+    depends_on: [ollama]
+    volumes: ["inference-ollama:/run/astromesh"]
+    environment:
+      <<: *mesh
+      ASTROMESH_ROLE: inference
+      ASTROMESH_NODE_NAME: inference-ollama
+      ASTROMESH_SEEDS: http://gateway:8000
+      OLLAMA_HOST: http://ollama:11434
+
+  # On the processor. mesh-gpu.yml has Ollama on a GPU, with the same volume.
+  ollama:
+    image: ${OLLAMA_IMAGE:-ollama/ollama:0.40.6}
+    profiles: [ollama]
+    container_name: ${ASTROMESH_CONTAINER:-astromesh}-ollama
+    restart: unless-stopped
+    environment:
+      OLLAMA_MODELS: /models
+    volumes: ["models:/models"]
 
 volumes:
   # The batches and sessions of each node.
   gateway:
   worker:
   inference:
+  inference-ollama:
+  # The models of Ollama.
+  models:

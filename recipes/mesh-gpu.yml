@@ -6,7 +6,7 @@
 #   docker compose -f recipes/mesh-gpu.yml down
 #
 # It needs an NVIDIA driver and the NVIDIA Container Toolkit on this machine. Without them Docker does not start ollama ("could
-# not select device driver"). The nodes run without it: docker compose ... up -d gateway worker-main inference.
+# not select device driver"). The nodes run without it: docker compose ... up -d --no-deps gateway worker-main inference.
 #
 # NOT TESTED: Ollama and the GPU. The tests only start the three nodes, and check that the recipe requests all NVIDIA GPUs.
 #
@@ -15,7 +15,6 @@
 
 x-node: &node
   image: ${ASTROMESH_IMAGE:-astromesh:latest}
-  build: {context: .., dockerfile: recipes/container/Dockerfile}
   restart: unless-stopped
   # A node takes up to ASTROMESH_STOP_TIMEOUT (60 s) to finish its requests and stop. The default of Docker is 10 s.
   stop_grace_period: 70s
@@ -25,23 +24,31 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # The name of this machine, for model servers and agents that run on it. Docker Engine on Linux does not define it by itself.
+  extra_hosts: ["host.docker.internal:host-gateway"]
+
+x-mesh: &mesh
+  ASTROMESH_MESH_ENABLED: "true"
+  ASTROMESH_KEY: ${MESH_KEY:-}
 
 x-worker: &worker
   <<: *node
   environment: &worker-environment
+    <<: *mesh
     ASTROMESH_ROLE: worker
-    ASTROMESH_MESH_ENABLED: "true"
     ASTROMESH_SEEDS: http://gateway:8000
     # Without ASTROMESH_NODE_NAME, each worker is named after the host name of its container.
 
 services:
   gateway:
     <<: *node
+    # One service builds the image for all. Parallel builds of one tag can fail.
+    build: {context: .., dockerfile: recipes/container/Dockerfile}
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-gateway
     volumes: ["gateway:/run/astromesh"]
     environment:
+      <<: *mesh
       ASTROMESH_ROLE: gateway
-      ASTROMESH_MESH_ENABLED: "true"
       ASTROMESH_NODE_NAME: gateway
     # For this machine only. ASTROMESH_PUBLISH=0.0.0.0:8000 opens the port to every host that can reach this machine: each of
     # them can then read prompts, answer as a model, and call the tools of your agents. A firewall such as ufw does not stop
@@ -68,10 +75,12 @@ services:
   inference:
     <<: *node
     container_name: ${ASTROMESH_CONTAINER:-astromesh}-inference
+    # Compose then stops Ollama only when this node has finished its answers.
+    depends_on: [ollama]
     volumes: ["inference:/run/astromesh"]
     environment:
+      <<: *mesh
       ASTROMESH_ROLE: inference
-      ASTROMESH_MESH_ENABLED: "true"
       ASTROMESH_NODE_NAME: inference
       ASTROMESH_SEEDS: http://gateway:8000
       OLLAMA_HOST: http://ollama:11434

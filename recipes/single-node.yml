@@ -6,14 +6,17 @@
 #   docker compose -f recipes/single-node.yml down
 #
 # Compose builds the image astromesh:latest if it does not exist. Without access to a registry, build it first with
-# recipes/container/offline.sh. You can set these variables in the shell or in a file .env:
+# recipes/container/offline.sh. You can set these variables in the shell or in the file recipes/.env:
 #
 #   ASTROMESH_IMAGE      another image
 #   ASTROMESH_PUBLISH    address:port of this machine instead of 127.0.0.1:8000; see "ports" below. A port without an
 #                        address is open to other machines
 #   ASTROMESH_CONTAINER  name of the container instead of astromesh
+#   MESH_KEY             a key from `astromeshctl key new`. Clients then need a token
+#   OPENAI_API_KEY, OPENAI_BASE_URL, ANTHROPIC_API_KEY, ANTHROPIC_BASE_URL, OLLAMA_URL
+#                        the model servers, such as OLLAMA_URL=http://host.docker.internal:11434 on this machine
 #
-# To add agents, mount a folder with files NAME.agent.yaml at /etc/astromesh/agents; see "volumes" below. Compose treats all
+# To add agents, put files NAME.agent.yaml into a folder recipes/agents, and mount it; see "volumes" below. Compose treats all
 # recipes as one project, because they are in one folder: stop one before you start another, or name each with -p.
 
 services:
@@ -24,8 +27,13 @@ services:
     environment:
       ASTROMESH_ROLE: full
       ASTROMESH_NODE_NAME: astromesh
+      # A key goes to the service of its URL, so the two are passed together.
       OPENAI_API_KEY: ${OPENAI_API_KEY:-}
+      OPENAI_BASE_URL: ${OPENAI_BASE_URL:-}
       ANTHROPIC_API_KEY: ${ANTHROPIC_API_KEY:-}
+      ANTHROPIC_BASE_URL: ${ANTHROPIC_BASE_URL:-}
+      OLLAMA_HOST: ${OLLAMA_URL:-}
+      ASTROMESH_KEY: ${MESH_KEY:-}
     # For this machine only. ASTROMESH_PUBLISH=0.0.0.0:8000 opens the port to every host that can reach this machine: each of
     # them can then read prompts, answer as a model, and call the tools of your agents. A firewall such as ufw does not stop
     # them, because Docker adds its own rules.
@@ -42,6 +50,8 @@ services:
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
+    # The name of this machine, for model servers and agents that run on it. Docker Engine on Linux does not define it by itself.
+    extra_hosts: ["host.docker.internal:host-gateway"]
 
 volumes:
   # The batches and sessions of the node: down keeps them, and down --volumes deletes them.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests of the image and the recipes with Docker.
 #
-#   recipes/container/test.sh [image|entrypoint|compose|single-node|mesh-3node|mesh-gpu|dev-full|trouble|page]...
+#   recipes/container/test.sh [clone|image|entrypoint|configuration|compose|single-node|mesh-3node|mesh-gpu|dev-full|trouble|page]...
 #
 # runs the named parts, or all, and exits with 1 if a test failed. It builds an image with offline.sh, unless ASTROMESH_IMAGE
 # names an existing one. All projects, containers and images have unique names and free ports, and are removed at the end.
@@ -12,6 +12,8 @@ source "$here/suite/runner.sh"
 source "$here/suite/docker.sh"
 source "$here/suite/entry.sh"
 source "$here/suite/image.sh"
+source "$here/suite/clone.sh"
+source "$here/suite/configuration.sh"
 source "$here/suite/compose.sh"
 source "$here/suite/single-node.sh"
 source "$here/suite/mesh-3node.sh"
@@ -21,9 +23,10 @@ source "$here/suite/dev-full.sh"
 source "$here/suite/trouble.sh"
 source "$here/suite/blocks.sh"
 source "$here/suite/page.sh"
+source "$here/suite/own-agent.sh"
 
 parts=("$@")
-((${#parts[@]} > 0)) || parts=(image entrypoint compose single-node mesh-3node mesh-gpu dev-full trouble page)
+((${#parts[@]} > 0)) || parts=(clone image entrypoint configuration compose single-node mesh-3node mesh-gpu dev-full trouble page)
 
 for part in "${parts[@]}"; do
     declare -F "${part//-/_}_part" >/dev/null || {

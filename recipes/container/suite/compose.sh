@@ -4,7 +4,7 @@ compose_part() {
     local each
     configs=$(mktemp -d)
     for each in compose_accepts_every_recipe a_mesh_can_have_a_key names_and_ports_match_the_guide every_node_has_a_grace_period \
-        every_node_has_a_volume_or_a_size; do
+        every_node_has_a_volume_or_a_size an_api_key_is_passed_with_its_url model_servers_stop_after_their_nodes; do
         run_test "compose $each" "$each"
     done
     rm -r "$configs"
@@ -39,6 +39,21 @@ a_mesh_can_have_a_key() {
     for each in mesh-3node mesh-gpu dev-full; do
         equal "$("${compose_program[@]}" -f "$recipes/$each.yml" -f "$recipes/key.yml" config | services | grep -c 'ASTROMESH_KEY_FILE:')" 4 \
             "$each.yml with key.yml: number of nodes with a key"
+    done
+}
+
+an_api_key_is_passed_with_its_url() {
+    local each
+    for each in single-node mesh-3node dev-full; do
+        expect "$(OPENAI_BASE_URL=http://one/v1 ANTHROPIC_BASE_URL=http://two "${compose_program[@]}" -f "$recipes/$each.yml" config | services)" \
+            'OPENAI_BASE_URL: http://one/v1' 'ANTHROPIC_BASE_URL: http://two'
+    done
+}
+
+model_servers_stop_after_their_nodes() {
+    local each
+    for each in mesh-3node mesh-gpu; do
+        expect "$("${compose_program[@]}" -f "$recipes/$each.yml" --profile ollama config | services)" $'depends_on:\n      ollama:'
     done
 }
 

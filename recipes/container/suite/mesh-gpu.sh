@@ -11,7 +11,7 @@ mesh_gpu_part() {
 }
 
 the_mesh_gpu_nodes_form_a_mesh() {
-    compose up -d gateway worker-main inference
+    compose up -d --no-deps gateway worker-main inference
     within 15 state_lists 3
 }
 

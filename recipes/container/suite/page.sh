@@ -14,13 +14,14 @@ page_part() {
     used_blocks=$page_folder/used
     touch "$used_blocks"
     cp -r "$recipes" "$page_folder/recipes"
+    rm -f "$page_folder/recipes/.env"
     published=127.0.0.1:$(free_port)
     page_network=$mark-page
     docker network create --label "test=$mark" "$page_network" >/dev/null
     local each
     for each in the_quick_start_works the_generated_file_is_shown the_commands_work an_update_fails_no_request \
         scaling_gives_four_workers added_workers_are_replaced_one_at_a_time down_removes_the_mesh \
-        an_update_of_the_gateways_fails_no_request \
+        an_own_agent_is_scaled_and_stops_last the_profile_ollama_adds_models an_update_of_the_gateways_fails_no_request \
         a_client_needs_a_token_with_a_key prometheus_gets_a_token a_custom_configuration_starts_a_full_node \
         nodes_join_through_published_ports static_peers_share_requests a_lonely_node_shows_the_listed_symptoms \
         every_command_block_is_tested; do
@@ -38,7 +39,7 @@ expect_of_block() {
     commands=$(block sh "$1" | sed -E "${replacements:-}
         s#docker compose#${compose_program[*]} -p $project#
         s#docker run#& --label test=$mark --network $page_network#
-        s#astromesh-(gateway|worker)#$project-\\1#
+        s#astromesh-(gateway|worker|ollama)#$project-\\1#
         s#(--name|exec) my-#\\1 $mark-my-#
         s#astromesh:latest#$image#
         s#(localhost|127\\.0\\.0\\.1):8000#$published#
@@ -144,6 +145,8 @@ an_update_of_the_gateways_fails_no_request() {
 
 a_client_needs_a_token_with_a_key() {
     expect_of_block 'key new' '3 nodes: 3 alive' '"answer":"hello, key"'
+    # A pasted command keeps the key, and gives it to the new workers.
+    expect_of_block 'up -d --scale worker=3' '6 nodes: 6 alive'
     equal "$(curl -s -o /dev/null -w '%{http_code}' "http://$published/v1/agents/echo/run" -d '{"query":"hello"}')" 401 \
         'status without a token'
     expect_of_block 'yml down'
@@ -155,7 +158,7 @@ prometheus_gets_a_token() {
         not_run 'Prometheus with a token, because it is not installed (apt-get install --no-install-recommends prometheus)'
         return
     fi
-    local files=(-p "$project" -f "$page_folder/recipes/dev-full.yml" -f "$page_folder/recipes/key.yml")
+    local files=(-p "$project" -f "$page_folder/recipes/dev-full.yml")
     export PROMETHEUS_IMAGE=$mark-prometheus PROMETHEUS_PUBLISH=127.0.0.1: OTEL_EXPORTER_OTLP_ENDPOINT=''
     # shellcheck disable=SC2064 # `files` is gone when the test ends
     trap "${compose_program[*]} ${files[*]} down --volumes; docker rmi $PROMETHEUS_IMAGE" EXIT

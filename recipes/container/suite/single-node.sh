@@ -3,7 +3,7 @@
 single_node_part() {
     open single-node
     local each
-    for each in one_command_starts_a_working_node the_node_has_every_service down_removes_the_container; do
+    for each in one_command_starts_a_working_node the_node_has_every_service the_host_has_a_name down_removes_the_container; do
         run_test "single-node $each" "$each"
     done
 }
@@ -22,6 +22,10 @@ the_node_has_every_service() {
     local code=0
     ctl "$project" mesh status || code=$?
     equal "$code" 5 'exit code without a mesh'
+}
+
+the_host_has_a_name() {
+    docker exec "$project" grep -w host.docker.internal /etc/hosts
 }
 
 down_removes_the_container() {
