@@ -2,7 +2,8 @@
 
 use crate::error::ConfigError;
 use hyper::body::Bytes;
-use std::fs::{self, File};
+use maia::store::{Disk, StagedFile};
+use std::fs;
 use std::io::{self, BufWriter, IntoInnerError, Write};
 use std::path::Path;
 
@@ -14,7 +15,7 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     text(path, fs::read(path))
 }
 
-/// Replaces a text file, or creates it. Nobody reads half of it, and only this user reads it at all.
+/// Replaces a text file, or creates it. Nobody reads half of it, only this user reads it at all, and it survives a power failure.
 ///
 /// # Errors
 /// If the system does not permit that.
@@ -28,22 +29,13 @@ pub fn replace(path: &Path, text: &str) -> io::Result<()> {
 /// If the system does not permit that, or `write` fails.
 pub fn replace_with(
     path: &Path,
-    write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
+    write: impl FnOnce(&mut BufWriter<StagedFile>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let next = path.with_extension("next");
-    // An earlier one may be readable by others.
-    drop(fs::remove_file(&next));
-    let mut options = File::options();
-    options.write(true).create_new(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = BufWriter::new(options.open(&next)?);
+    let file = Disk::default().stage_private(path.with_extension("next"))?;
+    let mut file = BufWriter::new(file);
     write(&mut file)?;
     let file = file.into_inner().map_err(IntoInnerError::into_error)?;
-    file.sync_all()?;
-    // Windows does not rename open files.
-    drop(file);
-    fs::rename(next, path)
+    file.commit(path)
 }
 
 /// The text in a file whose bytes were read.

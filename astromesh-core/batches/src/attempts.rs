@@ -1,14 +1,14 @@
-//! Sends one request of a batch until it has a result, and decides what each response means.
+//! Sends one request to a model until it has a result, and decides what each response means.
 
 use crate::RunRequest;
 use crate::event_log::EventLog;
-use crate::json_text::{on_one_line, raw};
-use crate::throttle::{Throttle, Turn};
+use crate::json_text::raw;
+use crate::throttle::Throttle;
 use crate::whole_answer::{StreamError, assemble, streamed_request};
 use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::batch_file::BodyFields;
 use astromesh_core::http::response::{Response, is_event_stream};
-use astromesh_core::http::{chain, full, read_bounded};
+use astromesh_core::http::{Body, chain, full, read_bounded};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::text::excerpt;
 use astromesh_core::text_file::plain_json;
@@ -40,13 +40,43 @@ pub(crate) type Outcome = Result<(u16, Box<RawValue>), String>;
 /// A request, and what is needed to send it.
 pub(crate) struct Attempts<'a> {
     pub(crate) request: Request<Bytes>,
-    /// The throttle of its model. `None` for a run of an agent.
-    pub(crate) throttle: Option<&'a Throttle>,
+    /// The throttle of its model.
+    pub(crate) throttle: &'a Throttle,
     /// Gets the events if the client wants a stream.
     pub(crate) log: Option<&'a EventLog>,
     /// After such a silence, a node gives up a stream.
     pub(crate) idle_timeout: Duration,
     pub(crate) run: &'a RunRequest,
+}
+
+/// The pauses between the attempts at one request.
+#[derive(Debug)]
+pub(crate) struct Backoff {
+    start: Instant,
+    next: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self {
+            start: Instant::now(),
+            next: FIRST_PAUSE,
+        }
+    }
+}
+
+impl Backoff {
+    /// Whether the request has waited long enough.
+    pub(crate) fn is_over(&self) -> bool {
+        self.start.elapsed() > RETRY_TIMEOUT
+    }
+
+    /// The pause after a response with these headers.
+    pub(crate) fn pause(&mut self, headers: &HeaderMap) -> Duration {
+        let pause = retry_after(headers).unwrap_or(self.next);
+        self.next = (self.next * 2).min(LONGEST_PAUSE);
+        pause.min(LONGEST_PAUSE)
+    }
 }
 
 /// What a response means for its request.
@@ -76,33 +106,22 @@ impl Verdict {
             _ => Self::Final,
         }
     }
-
-    fn of_agent(status: u16) -> Self {
-        match status {
-            404 | 429 | 503 => Self::Delayed,
-            // An agent may have acted. Where it may run twice, it has done so.
-            _ => Self::Final,
-        }
-    }
 }
 
 impl Attempts<'_> {
     /// Sends the request until it has a result.
     pub(crate) async fn run(&self) -> Outcome {
-        let (begin, mut pause) = (Instant::now(), FIRST_PAUSE);
+        let mut backoff = Backoff::default();
         let (mut failures, mut timeouts, mut is_suspect) = (0, 0, false);
         let body = self.request.body();
         let may_run_twice = !BodyFields::of(body).has_acting_tools();
         let api = self.api().filter(|_| self.log.is_none());
         let mut streamed = api.and_then(|api| streamed_request(api, body));
         loop {
-            let turn = match self.throttle {
-                Some(throttle) => Some(throttle.turn(is_suspect).await),
-                None => None,
-            };
+            let turn = self.throttle.turn(is_suspect).await;
             let sent = streamed.as_ref().unwrap_or(body).clone();
             let response = (self.run)(self.request.clone().map(|_| full(sent))).await;
-            let wanted = retry_after(response.headers());
+            let pause = backoff.pause(response.headers());
             let (verdict, outcome) = self.read(response).await;
             let needs_whole = verdict == Verdict::NoStream || refuses_stream(&outcome);
             if needs_whole && (may_run_twice || outcome.is_ok()) && streamed.take().is_some() {
@@ -110,35 +129,36 @@ impl Attempts<'_> {
             }
             let is_final = match verdict {
                 Verdict::Final => {
-                    turn.as_ref().inspect(|turn| turn.answered());
+                    turn.answered();
                     true
                 }
                 Verdict::Failed | Verdict::NoStream => {
                     failures += 1;
                     let is_final = failures >= MAX_FAILURES || !may_run_twice;
-                    turn.iter().filter(|_| is_final).for_each(Turn::failed);
+                    if is_final {
+                        turn.failed();
+                    }
                     is_final
                 }
                 Verdict::TimedOut => {
-                    timeouts += usize::from(turn.as_ref().is_none_or(Turn::is_alone));
+                    timeouts += usize::from(turn.is_alone());
                     // A request that timed out alone says nothing about the queue.
-                    let first = turn.iter().filter(|_| !is_suspect);
-                    first.for_each(Turn::timed_out);
+                    if !is_suspect {
+                        turn.timed_out();
+                    }
                     timeouts >= MAX_TIMEOUTS || !may_run_twice
                 }
                 Verdict::Delayed => false,
             };
-            if is_final || begin.elapsed() > RETRY_TIMEOUT {
-                return outcome.map(|(status, body)| (status, on_one_line(body)));
+            if is_final || backoff.is_over() {
+                return outcome;
             }
             drop(turn);
             is_suspect |= verdict != Verdict::Delayed;
-            sleep(wanted.unwrap_or(pause).min(LONGEST_PAUSE)).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            sleep(pause).await;
         }
     }
 
-    /// `None` for a run of an agent.
     fn api(&self) -> Option<ModelApi> {
         ModelApi::at(self.request.uri().path())
     }
@@ -146,10 +166,7 @@ impl Attempts<'_> {
     async fn read(&self, response: Response) -> (Verdict, Outcome) {
         let (head, body) = response.into_parts();
         let (status, start) = (head.status.as_u16(), Instant::now());
-        let judge = |status| match self.api() {
-            Some(_) => Verdict::of_model(status, &head.headers),
-            None => Verdict::of_agent(status),
-        };
+        let judge = |status| Verdict::of_model(status, &head.headers);
         let is_stream = head.status.is_success() && is_event_stream(&head.headers);
         let body = match (self.api().filter(|_| is_stream), self.log) {
             (Some(_), Some(log)) => {
@@ -169,10 +186,7 @@ impl Attempts<'_> {
                 }
                 Err(StreamError::Silent(reason) | StreamError::Broken(reason)) => Err(reason),
             },
-            (None, _) => {
-                let body = read_bounded(body, MAX_ANSWER_BYTES).await;
-                body.map_err(|error| chain(&error)).and_then(parse)
-            }
+            (None, _) => read_json(body).await,
         };
         match (judge(status), body) {
             (Verdict::Final, Err(reason)) if head.status.is_success() => {
@@ -183,8 +197,10 @@ impl Attempts<'_> {
     }
 }
 
-fn parse(body: Bytes) -> Result<Box<RawValue>, String> {
-    let body = plain_json(body);
+/// Reads the body of a response that is no stream.
+pub(crate) async fn read_json(body: Body) -> Result<Box<RawValue>, String> {
+    let body = read_bounded(body, MAX_ANSWER_BYTES).await;
+    let body = plain_json(body.map_err(|error| chain(&error))?);
     // A limit on tokens can end an answer within a character.
     let text = String::from_utf8_lossy(&body);
     serde_json::from_str(&text).map_err(|_| format!("the answer is not JSON: {}", excerpt(&text)))

@@ -2,28 +2,60 @@
 //! with one line.
 
 use crate::Batches;
+use crate::admission::append;
 use crate::event_log::{StreamQuery, error_message};
 use crate::head::{Head, Kind, PublicId};
 use crate::json_text::{RawObject, on_one_line, raw};
-use crate::rejection::{Rejection, of_disk, reject};
-use crate::store::read_result;
-use astromesh_core::api::RunState;
+use crate::rejection::{Rejection, missing, of_disk, of_read, reject};
+use crate::result_log::read_result;
+use astromesh_core::api::{DEPTH_HEADER, IDEMPOTENCY_KEY, REQUEST_ID_HEADER, RunState};
 use astromesh_core::batch_file::BodyFields;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::session_owner::SessionOwner;
 use astromesh_models::ApiFormat;
-use hyper::{HeaderMap, StatusCode};
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::{HeaderMap, Request, StatusCode};
 use maia::Label;
 use maia::jobs::{End, ListId};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use uuid::Uuid;
 
 const PATH: &str = "/v1/responses";
+
+/// The headers that affect a run, beside those that name its client. No credential is among them.
+const RUN_HEADERS: [HeaderName; 6] = [
+    IDEMPOTENCY_KEY,
+    REQUEST_ID_HEADER,
+    DEPTH_HEADER,
+    HeaderName::from_static("x-astromesh-session"),
+    HeaderName::from_static("traceparent"),
+    HeaderName::from_static("tracestate"),
+];
+
+fn read_run_headers(headers: &HeaderMap) -> BTreeMap<String, String> {
+    let found = RUN_HEADERS.into_iter().filter_map(|name| {
+        let value = String::from_utf8_lossy(headers.get(&name)?.as_bytes());
+        Some((name.to_string(), value.into_owned()))
+    });
+    found.collect()
+}
+
+/// Gives a request the stored headers of its run.
+pub(crate) fn write_run_headers(stored: &BTreeMap<String, String>, headers: &mut HeaderMap) {
+    for name in RUN_HEADERS {
+        let value = stored.get(name.as_str());
+        if let Some(Ok(value)) = value.map(|it| HeaderValue::from_bytes(it.as_bytes())) {
+            headers.insert(name, value);
+        }
+    }
+}
 
 /// The only line of a background request's file.
 #[derive(Serialize)]
@@ -58,10 +90,20 @@ impl Batches {
     ) -> Response {
         let fields = BodyFields::of(body);
         let model = fields.model();
-        let begun = self.begin_one(owner, is_local, PATH, Kind::Response { model }, body);
+        let begun = self.begin_one(
+            owner.clone(),
+            is_local,
+            PATH,
+            Kind::Response { model },
+            body,
+        );
         let answer = match begun.await {
             Ok((id, _)) if fields.is_stream() => {
-                self.stream_response(id, StreamQuery::default(), None).await
+                // Another node runs it if this one is drained.
+                let request = Request::get(format!("{PATH}/{id}?stream=true")).body(());
+                let (mut head, ()) = request.expect("an id is valid in a path").into_parts();
+                owner.write(&mut head.headers);
+                (self.stream_response(id, StreamQuery::default(), &head)).await
             }
             begun => begun.map(|(_, response)| response),
         };
@@ -80,6 +122,7 @@ impl Batches {
         let kind = Kind::Run {
             agent: agent.to_string(),
             session_owner: SessionOwner::of_run(headers).text().map(str::to_owned),
+            headers: read_run_headers(headers),
         };
         let path = format!("/v1/agents/{agent}/run");
         let begun = self.begin_one(ClientName::of_request(headers), false, &path, kind, body);
@@ -95,8 +138,8 @@ impl Batches {
         path: &str,
         kind: Kind,
         body: &[u8],
-    ) -> Result<(ListId, Response), Rejection> {
-        let _reservation = self.reserve(body.len() as u64)?;
+    ) -> Result<(PublicId, Response), Rejection> {
+        let admitted = self.admit(body.len() as u64)?;
         let mut body = RawObject::read(body)
             .map_err(|error| reject(StatusCode::BAD_REQUEST, error.to_string()))?;
         body.remove("background");
@@ -106,38 +149,36 @@ impl Batches {
             url: path,
             body,
         }));
-        let id = ListId(Uuid::new_v4().as_u128());
-        let path = self.store.unfinished(id);
-        let written = tokio::fs::write(&path, format!("{line}\n")).await;
-        written.map_err(of_disk)?;
+        let file = self.stage().await.map_err(of_disk)?;
+        let file = append(file, format!("{line}\n")).await.map_err(of_disk)?;
         let head = Head {
             is_local,
             machine: self.machine_of(&owner),
             ..Head::new(owner, 1, self.choose_keepers(&[]), None, kind)
         };
-        let public_id = PublicId::parse(&head.public_id(id));
-        self.new_lines.lock().insert(id);
-        self.add_list(id, head, Some(path)).await.map_err(of_disk)?;
-        let public_id = public_id.expect("it is written as it is read");
-        Ok((id, self.answer_when_safe(public_id).await?))
+        let id = head.public_id(ListId(Uuid::new_v4().as_u128()));
+        Ok((id, self.submit(&admitted, id, head, file).await?))
     }
 
     /// What a list with one line has for its client, and whether that is a failure.
-    pub(crate) fn output_of(&self, id: ListId) -> Option<(bool, Box<RawValue>)> {
-        let place = self.lists.lock().get(&id)?.index.places([0].into_iter());
-        let result = read_result(&mut self.store.open_results(id).ok()?, *place.first()?).ok()?;
-        Some((result.id.is_failure, result.output))
+    pub(crate) fn output_of(&self, id: ListId) -> io::Result<(bool, Box<RawValue>)> {
+        let place = (self.catalog.lock().get(id)).and_then(|it| it.index.places(0..1).pop());
+        let place = place.ok_or(io::ErrorKind::NotFound)?;
+        let result = read_result(&mut self.folder.open_results(id)?, place)?;
+        Ok((result.id.is_failure, result.output))
     }
 
-    /// The response or the run as far as it is known. `None` if it is deleted.
-    pub(crate) fn background_object(&self, id: ListId) -> Option<Box<RawValue>> {
-        let head = self.head(id)?;
+    /// The response or the run as far as it is known.
+    pub(crate) fn background_object(&self, name: PublicId) -> Result<Box<RawValue>, Rejection> {
+        let id = name.list();
+        let head = self.head(id).filter(|head| head.public_id(id) == name);
+        let head = head.ok_or_else(|| missing(name))?;
         let (end, is_done) = {
-            let jobs = self.jobs.lock();
-            let is_done = jobs.open_lines(id) == 0 && jobs.is_copied(id);
-            (jobs.get(id)?.end, is_done)
+            let jobs = self.store.jobs();
+            let state = jobs.get(id).ok_or_else(|| missing(name))?;
+            (state.end, jobs.is_complete(id))
         };
-        let public_id = head.public_id(id);
+        let public_id = name.to_string();
         let object = |status: &str, error: Option<&str>| match &head.kind {
             Kind::Response { model } => json!({
                 "id": public_id,
@@ -161,19 +202,20 @@ impl Batches {
         };
         let object = |status: &str, error: Option<&str>| raw(&object(status, error));
         match end {
-            Some(End::Deleted) => return None,
-            Some(End::Cancelled) if !is_done => return Some(object("cancelled", None)),
-            _ if !is_done => return Some(object("in_progress", None)),
+            Some(End::Deleted) => return Err(missing(name)),
+            Some(End::Cancelled) if !is_done => return Ok(object("cancelled", None)),
+            _ if !is_done => return Ok(object("in_progress", None)),
             _ => {}
         }
-        let (is_failure, output) = self.output_of(id)?;
+        let (is_failure, output) = self.output_of(id).map_err(|it| of_read(name, &it))?;
         if is_failure {
             let output = serde_json::from_str(output.get()).unwrap_or_default();
-            return Some(object("failed", Some(error_message(&output))));
+            return Ok(object("failed", Some(&error_message(&output))));
         }
-        let output: OutputLine<'_> = serde_json::from_str(output.get()).ok()?;
+        let output = serde_json::from_str::<OutputLine<'_>>(output.get());
+        let output = output.map_err(|error| of_read(name, &error.into()))?;
         let Ok(mut body) = RawObject::read(output.response.body.get().as_bytes()) else {
-            return Some(object("failed", Some("the answer is no JSON object")));
+            return Ok(object("failed", Some("the answer is no JSON object")));
         };
         // The client knows it by this id.
         body.set("id", &public_id);
@@ -181,6 +223,6 @@ impl Batches {
             Kind::Response { .. } => body.set("background", &true),
             _ => body.set("status", &"completed"),
         }
-        Some(raw(&body))
+        Ok(raw(&body))
     }
 }

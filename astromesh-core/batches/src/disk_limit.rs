@@ -1,14 +1,11 @@
 //! The limit on the disk space of batches, their files and background requests: `spec.limits.batch_disk_bytes`, or the size of
 //! the volume.
 
-use crate::head::{Kind, PublicId};
+use crate::Batches;
+use crate::catalog::FOLDER_BYTES;
 use crate::rejection::{Rejection, reject};
-use crate::{Batches, List};
 use hyper::StatusCode;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// What the folder and the small files of a batch take.
-const FOLDER_BYTES: u64 = 16 * 1_024;
 
 /// What new files leave free on the volume, for results, sessions and the node's other files.
 const SPARE_BYTES: u64 = 16 * 1_024 * 1_024;
@@ -20,9 +17,17 @@ pub(crate) struct Reservation<'a> {
     bytes: u64,
 }
 
+impl Reservation<'_> {
+    /// Releases the space now.
+    pub(crate) fn release(&mut self) {
+        let bytes = std::mem::take(&mut self.bytes);
+        self.all.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.release();
     }
 }
 
@@ -69,24 +74,11 @@ impl Batches {
         is_over
     }
 
-    fn disk_limit(&self) -> u64 {
+    pub(crate) fn disk_limit(&self) -> u64 {
         self.nodes.router.settings.limits.batch_disk_bytes
     }
 
-    fn used_bytes(&self) -> u64 {
-        let lists = self.lists.lock();
-        // A batch shares its requests with its input file, as long as that exists.
-        let is_shared = |list: &List| {
-            let Kind::Batch { input_file, .. } = &list.head.kind else {
-                return false;
-            };
-            let file = PublicId::parse(input_file).and_then(|file| lists.get(&file.list()));
-            file.is_some_and(|file| file.input_bytes > 0)
-        };
-        let bytes = |list: &List| {
-            let input = if is_shared(list) { 0 } else { list.input_bytes };
-            FOLDER_BYTES + input + list.index.length
-        };
-        lists.values().map(bytes).sum()
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.catalog.lock().used_bytes()
     }
 }

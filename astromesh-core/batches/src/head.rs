@@ -7,6 +7,8 @@ use maia::UnixTime;
 use maia::jobs::{KeeperId, ListId, Terms};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 /// How long a list is kept.
@@ -23,6 +25,9 @@ pub(crate) struct Head {
     pub(crate) machine: Option<MachineTag>,
     /// In unix seconds.
     pub(crate) created: u64,
+    /// The number of the last tombstone that its first node knew then. Only later ones delete it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_tombstone: Option<u64>,
     pub(crate) kind: Kind,
     /// Whether its client is a program on this machine, which may use all model servers here. A replica never has this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -58,6 +63,9 @@ pub(crate) enum Kind {
         agent: String,
         /// The text of the [`SessionOwner`](astromesh_core::session_owner::SessionOwner).
         session_owner: Option<String>,
+        /// The headers of the client's request that affect a run.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        headers: BTreeMap<String, String>,
     },
 }
 
@@ -82,7 +90,8 @@ impl Head {
         kind: Kind,
     ) -> Self {
         let kept_for = kept_for.map_or(KEPT_FOR, |time| time.min(KEPT_FOR));
-        let millis = wall().unix_millis() + kept_for.as_millis() as u64;
+        let created_millis = wall().unix_millis();
+        let millis = created_millis + kept_for.as_secs() * 1_000;
         Self {
             terms: Terms {
                 lines,
@@ -91,7 +100,8 @@ impl Head {
             },
             owner,
             machine: None,
-            created: now(),
+            created: created_millis / 1_000,
+            last_tombstone: None,
             kind,
             is_local: false,
         }
@@ -104,6 +114,7 @@ impl Head {
             owner: ClientName::default(),
             machine: None,
             created: 0,
+            last_tombstone: None,
             is_local: false,
             kind: Kind::File {
                 name: String::new(),
@@ -118,13 +129,28 @@ impl Head {
         self.terms.ends.unix_millis() / 1_000
     }
 
+    /// When it was made, in unix milliseconds. It is kept for whole seconds, so its end has the same fraction of a second.
+    pub(crate) fn created_millis(&self) -> u64 {
+        let fraction = self.terms.ends.unix_millis() % 1_000;
+        self.created.saturating_mul(1_000).saturating_add(fraction)
+    }
+
+    pub(crate) fn is_run(&self) -> bool {
+        matches!(self.kind, Kind::Run { .. })
+    }
+
+    /// Whether its file can have this length.
+    pub(crate) fn fits_length(&self, length: u64) -> bool {
+        !matches!(self.kind, Kind::File { bytes, .. } if bytes != length)
+    }
+
     /// The id of the list, as clients know it.
-    pub(crate) fn public_id(&self, id: ListId) -> String {
+    pub(crate) fn public_id(&self, id: ListId) -> PublicId {
         match self.kind {
-            Kind::File { .. } => format!("file-{:032x}", id.0),
-            Kind::Batch { .. } => format!("batch_{:032x}", id.0),
-            Kind::Response { .. } => format!("resp_{:032x}", id.0),
-            Kind::Run { .. } => format!("run_{:032x}", id.0),
+            Kind::File { .. } => PublicId::File(id),
+            Kind::Batch { .. } => PublicId::Batch(id),
+            Kind::Response { .. } => PublicId::Response(id),
+            Kind::Run { .. } => PublicId::Run(id),
         }
     }
 }
@@ -193,5 +219,21 @@ impl PublicId {
             Self::Response(_) => "responses",
             Self::Run(_) => "runs",
         }
+    }
+}
+
+impl fmt::Display for PublicId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let prefix = match *self {
+            Self::File(_) => "file-",
+            Self::Batch(_) => "batch_",
+            Self::Response(_) => "resp_",
+            Self::Run(_) => "run_",
+            Self::Results {
+                batch,
+                are_failures,
+            } => return f.write_str(&Self::of_results(batch, are_failures)),
+        };
+        write!(f, "{prefix}{:032x}", self.list().0)
     }
 }

@@ -3,46 +3,82 @@
 use crate::Batches;
 use crate::head::{Head, Kind, PublicId};
 use crate::nodes::{ListSummary, NodeCall};
+use crate::rejection::{Rejection, missing};
 use crate::result_files::ResultFile;
 use astromesh_core::api::{BatchReplicas, BatchStatus};
 use astromesh_core::batch_file::LineError;
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{Response, json};
 use hyper::StatusCode;
-use maia::jobs::{End, ListId};
+use maia::jobs::ListId;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
+/// The figures of a node's batches, files and background requests.
+#[derive(Debug, Default)]
+pub struct BatchMetrics {
+    /// How many it stores, with those that are deleted.
+    pub stored: usize,
+    /// How many have requests without a result.
+    pub unfinished: usize,
+    /// How many requests it runs.
+    pub running: usize,
+    /// Those that lack a replica or another machine.
+    pub replicas: BatchReplicas,
+    /// Their disk space.
+    pub disk_bytes: u64,
+    /// How many new ones it has refused.
+    pub refusals: u64,
+    /// How many operations of the disk have failed for which no client waited.
+    pub disk_errors: u64,
+}
+
 impl Batches {
-    /// Describes a list or the results of a batch. `None` if it is deleted.
-    pub(crate) fn object(&self, id: PublicId) -> Option<Response> {
+    /// Describes a list or the results of a batch.
+    pub(crate) fn object(&self, id: PublicId) -> Result<Response, Rejection> {
         let object = match id {
             PublicId::Results {
                 batch,
                 are_failures,
-            } => self.results_object(batch, are_failures)?,
-            PublicId::Response(list) | PublicId::Run(list) => {
-                return Some(json(StatusCode::OK, &self.background_object(list)?));
+            } => self.results_object(batch, are_failures),
+            PublicId::Response(_) | PublicId::Run(_) => {
+                return Ok(json(StatusCode::OK, &self.background_object(id)?));
             }
-            PublicId::File(list) | PublicId::Batch(list) => self.summary(list)?.object,
+            PublicId::File(list) | PublicId::Batch(list) => self.summary(list).map(|it| it.object),
         };
-        Some(json(StatusCode::OK, &object))
+        Ok(json(StatusCode::OK, &object.ok_or_else(|| missing(id))?))
     }
 
-    /// The lists of a client on this machine. Deleted lists are left out.
+    /// The files and batches of a client on this machine. Deleted ones are left out.
     pub(crate) fn summaries(&self, owner: &ClientName) -> Vec<ListSummary> {
         let machines = self.machine_clients();
         let ids: Vec<ListId> = {
-            let lists = self.lists.lock();
-            let own = lists.iter().filter(|(_, list)| {
+            let catalog = self.catalog.lock();
+            let own = catalog.listed().filter(|(_, list)| {
                 list.head.is_of_machine(owner) || list.head.owner_among(&machines) == *owner
             });
-            own.map(|(id, _)| *id).collect()
+            own.map(|(id, _)| id).collect()
         };
         ids.into_iter().filter_map(|id| self.summary(id)).collect()
+    }
+
+    /// The figures of this node.
+    pub fn metrics(&self) -> BatchMetrics {
+        let (replicas, disk_bytes) = (self.replicas(), self.used_bytes());
+        let jobs = self.store.jobs();
+        BatchMetrics {
+            stored: jobs.count_lists(),
+            unfinished: jobs.open_lists().len(),
+            running: jobs.count_claims(),
+            replicas,
+            disk_bytes,
+            refusals: self.refusals.load(Ordering::Relaxed),
+            disk_errors: self.disk_errors.load(Ordering::Relaxed),
+        }
     }
 
     /// The batches that are not finished, on all nodes. Waits for other nodes, but at most for `limit`.
@@ -57,48 +93,46 @@ impl Batches {
 
     /// Says which batches of this node lack a replica or another machine.
     pub fn replicas(&self) -> BatchReplicas {
-        let jobs = self.jobs.lock();
+        let jobs = self.store.jobs();
         BatchReplicas {
-            only_here: jobs.unreplicated().count() as u64,
+            only_here: jobs.unreplicated().len() as u64,
             copying: jobs.incoming() as u64,
             held_requests: jobs.held_requests() as u64,
         }
     }
 
     pub(crate) fn running_here(&self) -> Vec<(ListId, BatchStatus)> {
-        let lists = self.lists.lock();
-        let jobs = self.jobs.lock();
-        let running = lists.iter().filter_map(|(id, list)| {
-            let (state, Kind::Batch { .. }) = (jobs.get(*id)?, &list.head.kind) else {
-                return None;
-            };
-            let (completed, failed) = state.results.count(state.terms.lines);
-            let is_running = state.end.is_none() && jobs.open_lines(*id) > 0;
+        let open: Vec<_> = self.store.jobs().open_lists().collect();
+        let running = open.into_iter().filter_map(|id| {
+            let head = self.head(id);
+            let head = head.filter(|head| matches!(head.kind, Kind::Batch { .. }))?;
+            let total = head.terms.lines;
+            let (completed, failed) = self.store.jobs().get(id)?.results.count(total);
             let status = BatchStatus {
-                client: self.owner(&list.head).to_string(),
-                total: state.terms.lines,
+                client: self.owner(&head).to_string(),
+                total,
                 completed,
                 failed,
             };
-            is_running.then_some((*id, status))
+            Some((id, status))
         });
         running.collect()
     }
 
     /// `None` if the list is deleted or unknown.
     fn summary(&self, id: ListId) -> Option<ListSummary> {
-        let (end, (good, failed), is_copied) = {
-            let jobs = self.jobs.lock();
+        let (end, (good, failed), is_complete) = {
+            let jobs = self.store.jobs();
             let state = jobs.get(id)?;
             let counts = state.results.count(state.terms.lines);
-            (state.end, counts, jobs.is_copied(id))
+            (state.end, counts, jobs.is_complete(id))
         };
-        if end == Some(End::Deleted) {
+        if self.is_deleted(id) {
             return None;
         }
         let (head, last_at) = {
-            let lists = self.lists.lock();
-            let list = lists.get(&id)?;
+            let catalog = self.catalog.lock();
+            let list = catalog.get(id)?;
             (Arc::clone(&list.head), list.ended_at())
         };
         let object = match &head.kind {
@@ -106,13 +140,19 @@ impl Batches {
                 name,
                 purpose,
                 bytes,
-            } => file_object(&head, &head.public_id(id), name, purpose, *bytes),
+            } => file_object(
+                &head,
+                &head.public_id(id).to_string(),
+                name,
+                purpose,
+                *bytes,
+            ),
             Kind::Batch { errors, .. } => {
                 let status = match () {
                     () if !errors.is_empty() => "failed",
                     () if good + failed < head.terms.lines && end.is_some() => "cancelled",
                     () if good + failed < head.terms.lines => "in_progress",
-                    () if is_copied => "completed",
+                    () if is_complete => "completed",
                     // The client may read the results at another node.
                     () => "finalizing",
                 };
@@ -138,9 +178,9 @@ impl Batches {
         let head = self.head(batch)?;
         let id = PublicId::of_results(batch, are_failures);
         let bytes = self
-            .lists
+            .catalog
             .lock()
-            .get(&batch)?
+            .get(batch)?
             .index
             .output_bytes(are_failures);
         let name = format!("{id}.jsonl");
@@ -190,7 +230,7 @@ fn batch_object(
     };
     let errors: Vec<&LineError> = errors.iter().collect();
     json!({
-        "id": head.public_id(id),
+        "id": head.public_id(id).to_string(),
         "object": "batch",
         "endpoint": endpoint,
         "errors": (!errors.is_empty()).then(|| json!({ "object": "list", "data": errors })),

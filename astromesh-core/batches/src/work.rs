@@ -1,17 +1,18 @@
-//! The event loop around [`maia::jobs`]: it describes this node to the state machine, and carries out its outputs.
+//! What the [store](maia::store) needs of this node: its conditions, its files and its calls. Also the handover of a node that leaves.
 
 use crate::head::wall;
 use crate::nodes::NodeCall;
+use crate::result_log::StoredResult;
 use crate::{Batches, RunRequest};
 use astromesh_core::settings::Service;
 use astromesh_models::ECHO;
 use astromesh_router::Phase;
-use maia::jobs::{Input, ListId, Output, Storage};
+use maia::UnixTime;
+use maia::jobs::{Attempts, End, KeeperId, ListId, Message, ResultId, Terms};
+use maia::store::{Backend, Conditions};
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 /// How many lines a server gets at once if nobody knows how many it can run.
@@ -29,45 +30,36 @@ const LAST_RESULTS: Duration = Duration::from_secs(5);
 /// How often it checks whether it may go on.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The lists of a node, and the way to run their requests.
+struct Worker {
+    batches: Arc<Batches>,
+    run: RunRequest,
+}
+
 impl Batches {
     /// Keeps and runs lists, until it is dropped. `run` answers one line.
     pub async fn work(self: Arc<Self>, run: RunRequest) {
-        let Some((mut inputs, results)) = self.receivers.lock().take() else {
+        let Some(outputs) = self.outputs.lock().take() else {
             return;
         };
-        let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(&self).write_results(results));
-        tasks.spawn(Arc::clone(&self).erase_regularly());
-        loop {
-            let deadline = self.jobs.lock().deadline();
-            let input = tokio::select! {
-                Some(input) = inputs.recv() => input,
-                () = sleep(deadline.since(self.now())) => Input::Tick { wall: wall() },
-            };
-            if matches!(input, Input::Tick { .. } | Input::List(..)) {
-                for input in [
-                    Input::Members(self.nodes.replica_ids()),
-                    Input::Storage(self.storage()),
-                    Input::Places(self.places()),
-                ] {
-                    self.process(input, &run, &mut tasks).await;
-                }
-            }
-            self.process(input, &run, &mut tasks).await;
-            while tasks.try_join_next().is_some() {}
-        }
+        self.open_when_possible().await;
+        let batches = Arc::clone(&self);
+        let outputs = outputs.process(Arc::clone(&self.store), Arc::new(Worker { batches, run }));
+        tokio::join!(outputs, self.erase_regularly());
     }
 
     /// Finishes the requests in flight of a node that is draining, and waits until two other machines have all its batches and results, or as
     /// many as there are. Takes at most `limit`. The node accepts replicas again when it is running again.
     pub async fn hand_over(&self, limit: Duration) {
         let start = Instant::now();
-        self.is_leaving.store(true, Ordering::Relaxed);
         // The other machines copy while the last requests run.
-        self.tell(Input::Tick { wall: wall() });
+        self.store.begin_leaving(&self.conditions());
+        if self.check_open().is_err() {
+            return;
+        }
         let finish_requests = async {
             let mut busy_at = start;
-            while !self.jobs.lock().is_idle() && busy_at.elapsed() < QUIET {
+            while !self.store.jobs().is_idle() && busy_at.elapsed() < QUIET {
                 sleep(POLL_INTERVAL).await;
                 if self.nodes.router.loads.total() > 0 {
                     busy_at = Instant::now();
@@ -75,19 +67,13 @@ impl Batches {
             }
         };
         drop(timeout(limit - LAST_RESULTS.min(limit / 5), finish_requests).await);
-        self.tell(Input::Abandon);
-        let handed_over = async {
-            while !self.jobs.lock().is_handed_over() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
         let left = limit.saturating_sub(start.elapsed());
-        if timeout(left, handed_over).await.is_err() {
+        if !self.store.hand_over(left).await {
             log::warn!(
                 "the other machines could not copy all batches in time: raise spec.limits.stop_timeout, or see their logs"
             );
         }
-        let unreplicated = self.jobs.lock().unreplicated().count();
+        let unreplicated = self.store.jobs().unreplicated().len();
         if unreplicated > 0 && self.nodes.router.mesh.is_some() {
             log::info!(
                 "batches and files that no other machine has: {unreplicated}; they are lost if the folder of this node is"
@@ -95,68 +81,25 @@ impl Batches {
         }
     }
 
-    async fn process(self: &Arc<Self>, input: Input, run: &RunRequest, tasks: &mut JoinSet<()>) {
-        let outputs = self.jobs.lock().handle(self.now(), input);
-        self.changed.notify_waiters();
-        for output in outputs {
-            let own = Arc::clone(self);
-            match output {
-                Output::Attempts(list, attempts) => {
-                    // With a full disk, the requests run all the same, and only other machines count their crash.
-                    drop(spawn_blocking(move || own.store.write_attempts(list, &attempts)).await);
-                }
-                Output::Run(list, line) => {
-                    if let Some(stopped) = self.stopped(list) {
-                        tasks.spawn(own.run_line(list, line, Arc::clone(run), stopped));
-                    }
-                }
-                Output::Fail(list, line, crashes) => {
-                    tasks.spawn(own.fail_poison_request(list, line, crashes));
-                }
-                Output::Stop(list) => self.stop(list),
-                Output::CopyList(list, terms, from) => {
-                    tasks.spawn(own.copy_list(list, terms, from));
-                }
-                Output::CopyResults(list, lines, from) => {
-                    tasks.spawn(own.copy_results(list, lines, from));
-                }
-                Output::End(list, terms, end) => {
-                    tasks.spawn(async move {
-                        own.end(list, Some(terms), end).await;
-                        let has_gained = false;
-                        own.tell(Input::Copied { list, has_gained });
-                    });
-                }
-                // The batch may be copied again, so its files must be gone first.
-                Output::Remove(list) => drop(spawn_blocking(move || own.remove(list)).await),
-                Output::Send(to, message) => {
-                    let from = self.me();
-                    tasks.spawn(async move {
-                        own.nodes.call(to, &NodeCall::Tell { from, message }).await;
-                    });
-                }
-            }
-        }
+    /// Refuses new lists and deletions, and waits at most for `limit` until those that have begun have their replicas. Call this after
+    /// [`hand_over`](Self::hand_over), just before the node leaves: the other nodes then no longer answer it.
+    pub async fn close(&self, limit: Duration) {
+        self.store.close(limit).await;
     }
 
-    fn storage(&self) -> Storage {
-        if self.nodes.router.lifecycle.phase() == Phase::Running {
-            self.is_leaving.store(false, Ordering::Relaxed);
+    /// How this node and its mesh are now.
+    pub(crate) fn conditions(&self) -> Conditions {
+        let phase = self.nodes.router.lifecycle.phase();
+        if phase == Phase::Running {
+            self.store.reopen();
         }
-        if self.is_leaving.load(Ordering::Relaxed) {
-            Storage::Leaving
-        } else if self.has_disk_fault()
-            || self.now() < *self.full_until.lock()
-            || self.reserve(0).is_err()
-        {
-            Storage::Full
-        } else {
-            Storage::Available
+        let mesh = self.nodes.conditions(self.me());
+        Conditions {
+            has_left: mesh.has_left || phase == Phase::Left,
+            is_full: self.reserve(0).is_err(),
+            places: self.places(),
+            ..mesh
         }
-    }
-
-    fn has_disk_fault(&self) -> bool {
-        self.is_full.load(Ordering::Relaxed) || self.is_broken.load(Ordering::Relaxed)
     }
 
     /// How many lines this node may run at once. Some of them wait on the node, so that servers never do. Requests of people do not wait for
@@ -164,7 +107,7 @@ impl Batches {
     fn places(&self) -> usize {
         let is_running = self.nodes.router.lifecycle.phase() == Phase::Running;
         let has_clients = self.nodes.router.settings.services.contains(&Service::Api);
-        if !is_running || !has_clients || self.has_disk_fault() || self.is_over_disk_limit() {
+        if !is_running || !has_clients || self.is_over_disk_limit() {
             return 0;
         }
         let (own, others) = (
@@ -180,22 +123,96 @@ impl Batches {
         let places = places.fold(0, usize::saturating_add);
         places.saturating_add(places / 2).clamp(1, MAX_PLACES)
     }
+}
 
-    /// Becomes true when a request of this batch that starts now must stop.
-    fn stopped(&self, id: ListId) -> Option<watch::Receiver<bool>> {
-        Some(self.lists.lock().get(&id)?.stopped.subscribe())
+impl Backend for Worker {
+    type Result = StoredResult;
+
+    fn conditions(&self) -> Conditions {
+        self.batches.conditions()
     }
 
-    fn stop(&self, id: ListId) {
-        if let Some(list) = self.lists.lock().get_mut(&id) {
-            std::mem::take(&mut list.stopped).send_replace(true);
-        }
+    fn wall(&self) -> UnixTime {
+        wall()
     }
 
-    fn remove(&self, id: ListId) {
-        let _writing = self.writing.lock();
-        self.lists.lock().remove(&id);
-        // What stays is removed after the next start.
-        drop(self.store.remove(id));
+    fn report(&self, what: &str, error: &io::Error) {
+        self.batches.report(what, error);
+    }
+
+    async fn run(self: Arc<Self>, id: ListId, line: u32) -> io::Result<StoredResult> {
+        self.batches.run_line(id, line, &self.run).await
+    }
+
+    async fn fail(
+        self: Arc<Self>,
+        id: ListId,
+        line: u32,
+        crashes: usize,
+    ) -> io::Result<StoredResult> {
+        self.batches.fail_poison_request(id, line, crashes).await
+    }
+
+    async fn copy_list(
+        self: Arc<Self>,
+        id: ListId,
+        terms: Terms,
+        from: KeeperId,
+    ) -> io::Result<()> {
+        self.batches.copy_list(id, &terms, from).await
+    }
+
+    async fn fetch_results(
+        self: Arc<Self>,
+        id: ListId,
+        lines: Vec<u32>,
+        from: KeeperId,
+    ) -> Vec<StoredResult> {
+        self.batches.fetch_results(id, lines, from).await
+    }
+
+    async fn send(self: Arc<Self>, to: KeeperId, message: Message) {
+        let from = self.batches.me();
+        let call = NodeCall::Tell { from, message };
+        self.batches.nodes.call(to, &call).await;
+    }
+
+    fn write_results(
+        &self,
+        id: ListId,
+        results: &[StoredResult],
+    ) -> io::Result<Vec<(u32, ResultId)>> {
+        let Batches {
+            catalog, folder, ..
+        } = &*self.batches;
+        let length = (catalog.lock().get(id))
+            .and_then(|list| (!list.is_deleted).then_some(list.index.length));
+        let Some(length) = length else {
+            return Ok(Vec::new());
+        };
+        let lengths = folder.add_results(id, length, results)?;
+        catalog.lock().update(id, |list| {
+            for (result, length) in results.iter().zip(lengths) {
+                list.index.add(result, length);
+            }
+            if list.index.is_complete(list.head.terms.lines) {
+                list.starts = Vec::new();
+            }
+        });
+        self.batches.watch_for_erasure(id);
+        Ok(results.iter().map(|it| (it.line, it.id)).collect())
+    }
+
+    fn write_attempts(&self, id: ListId, attempts: &Attempts) -> io::Result<()> {
+        self.batches.folder.write_attempts(id, attempts)
+    }
+
+    fn end(&self, id: ListId, terms: &Terms, end: End) -> io::Result<()> {
+        self.batches.end_list(id, terms, end)
+    }
+
+    fn remove(&self, id: ListId) -> io::Result<()> {
+        self.batches.catalog.lock().remove(id);
+        self.batches.folder.remove(id)
     }
 }

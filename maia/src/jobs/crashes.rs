@@ -130,7 +130,8 @@ impl Jobs {
             let verdicts = suspects.map(|it| self.verdict(*id, list, list.suspicion(it, self.me)));
             verdicts.filter(|it| *it == Verdict::Hold).count()
         };
-        self.lists.iter().map(held).sum()
+        let lists = (self.active.iter()).filter_map(|id| self.lists.get_key_value(id));
+        lists.map(held).sum()
     }
 
     pub(super) fn store_attempts(&mut self) -> Vec<Output> {
@@ -185,16 +186,10 @@ impl Jobs {
         }
     }
 
-    pub(super) fn merge_all_crashes(&mut self) {
-        let open = self.lists.iter().filter(|(_, list)| list.is_open());
-        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.merge_crashes(id);
-        }
-    }
-
     /// Adds the crashes that other machines have counted, and takes back those of processes that answer.
     pub(super) fn merge_crashes(&mut self, id: ListId) {
-        let Some(list) = self.lists.get(&id) else {
+        self.merge_interruptions(id);
+        let Some(list) = self.lists.get(&id).filter(|list| list.is_open()) else {
             return;
         };
         let theirs = self.remotes_of(id).flat_map(|(_, remote)| &remote.crashes);
@@ -232,6 +227,7 @@ impl Jobs {
         if let Some(list) = self.lists.get_mut(&id) {
             list.forget_changes(self.sequence);
         }
+        self.active.insert(id);
         self.unstored.insert(id);
         self.mark_changed(id);
     }

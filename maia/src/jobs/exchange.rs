@@ -7,7 +7,7 @@ use super::io::Output;
 use super::list::List;
 use super::message::{Message, Replica, Sync, Update};
 use super::peer::{PeerStatus, Remote, SILENCE};
-use super::placement::ABSENCE_TIMEOUT;
+use super::placement::{ABSENCE_TIMEOUT, REPLICAS};
 use super::state::{KeeperId, ListId, ListState, Storage};
 use super::{Jobs, MAX_LISTS};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// How many updates a message has. The next heartbeat has further ones.
 const MAX_UPDATES: usize = 2_000;
+
+/// How many updates of finished batches a heartbeat has while the last message is not answered.
+const MAX_REPEATED: usize = 20;
 
 /// How many keepers a list may have.
 const MAX_KEEPERS: usize = 8;
@@ -50,29 +53,43 @@ impl Jobs {
         }
     }
 
-    /// Sends each machine what it has not acknowledged, or an empty message if this machine must know whether it is alive.
-    pub(super) fn send_heartbeats(&mut self) {
+    /// Sends each machine what it has not acknowledged of these batches, or an empty message if this machine must know whether it is alive.
+    pub(super) fn send_heartbeats(&mut self, ids: &BTreeSet<ListId>) {
         self.unsent.clear();
         let mut due = BTreeMap::<KeeperId, Vec<ListId>>::new();
-        for (id, list) in &self.lists {
-            for machine in self.recipients(*id, list) {
-                if self.needs_update(machine, *id, list) {
-                    due.entry(machine).or_default().push(*id);
-                } else if self.needs_heartbeat(machine, *id, list) {
+        for (id, list) in ids.iter().filter_map(|id| Some((*id, self.lists.get(id)?))) {
+            for machine in self.recipients(id, list) {
+                if self.needs_update(machine, id, list) {
+                    due.entry(machine).or_default().push(id);
+                } else if self.needs_heartbeat(machine, id, list) {
                     due.entry(machine).or_default();
                 }
             }
         }
-        // Machines that could not store a replica may be able to do so again.
-        for (machine, peer) in self.peers.0.iter().filter(|_| !self.lists.is_empty()) {
+        let needs_clocks = (self.by_end.first()).is_some_and(|(ends, _)| *ends <= self.wall);
+        let needs_all = needs_clocks || self.storage == Storage::Leaving;
+        for (machine, peer) in &self.peers.0 {
             let is_forgotten = |status: PeerStatus| self.now.since(status.heard) > REMINDER;
+            // Machines that could not store a replica may be able to do so again.
             let is_due = !self.machines.is_present(*machine)
-                || self.peers.is_first_release(*machine) && peer.status.is_some_and(is_forgotten);
+                || !self.lists.is_empty() && (needs_all || peer.status.is_none_or(is_forgotten));
             if is_due && self.machines.members.contains(machine) {
                 due.entry(*machine).or_default();
             }
         }
-        for (machine, ids) in due {
+        for machine in self.possible_borrowers() {
+            due.entry(machine).or_default();
+        }
+        for (machine, mut ids) in due {
+            if (self.peers.0.get(&machine)).is_some_and(|it| it.unanswered_since.is_some()) {
+                // A machine that is slow must not get the same long message each second.
+                let mut closed = 0;
+                ids.retain(|id| {
+                    let is_open = self.lists.get(id).is_some_and(List::is_open);
+                    closed += usize::from(!is_open);
+                    is_open || closed <= MAX_REPEATED
+                });
+            }
             self.send(machine, &ids, true);
         }
     }
@@ -86,26 +103,40 @@ impl Jobs {
             .collect()
     }
 
-    fn needs_update(&self, machine: KeeperId, id: ListId, list: &List) -> bool {
+    pub(super) fn needs_update(&self, machine: KeeperId, id: ListId, list: &List) -> bool {
         self.remote(id, machine).is_none_or(|remote| {
             if self.peers.is_first_release(machine) {
                 return remote.state.as_ref() != Some(&list.state);
             }
-            remote.acknowledged < list.changed
+            !self.has_acknowledged(machine, list, remote)
                 || !remote.is_known()
                 || self.now.since(remote.updated) > REFRESH_INTERVAL
         })
     }
 
-    fn needs_heartbeat(&self, machine: KeeperId, id: ListId, list: &List) -> bool {
+    /// Whether a machine knows this one's replica as it is now, and knows it if this one leaves.
+    ///
+    /// All replicas may leave at the same time. So a machine counts only if it has confirmed a batch while it knew that this one leaves: it
+    /// does not count on this one in turn. A machine that was chosen at first never removes its replica, so one answer confirms all of them.
+    pub(super) fn has_acknowledged(&self, machine: KeeperId, list: &List, remote: &Remote) -> bool {
+        let mut chosen = list.state.terms.keepers.iter().take(REPLICAS);
+        let peer = self.peers.0.get(&machine);
+        let any_batch = peer.filter(|_| chosen.any(|it| *it == machine));
+        let last = any_batch.map_or(remote.acknowledged, |peer| peer.acknowledged);
+        remote.acknowledged >= list.changed && last >= self.left_at
+    }
+
+    /// Whether one of the two machines waits for the other because of a batch.
+    pub(super) fn needs_heartbeat(&self, machine: KeeperId, id: ListId, list: &List) -> bool {
         let theirs = self.remote(id, machine).and_then(|it| it.state.as_ref());
-        let heard = self.peers.status(machine).map(|status| status.heard);
+        let is_wanted = list.replicas.contains(&machine) && self.machines.is_present(machine);
+        let is_ahead = |theirs: &ListState| {
+            theirs.end > list.state.end
+                || self.storage != Storage::Leaving && !list.state.includes(theirs)
+        };
         list.is_open()
-            || list.state.terms.ends <= self.wall
-            || self.storage == Storage::Leaving
             || self.is_spare(list)
-            || list.replicas.contains(&machine) && theirs != Some(&list.state)
-            || heard.is_none_or(|heard| self.now.since(heard) > REMINDER)
+            || theirs != Some(&list.state) && (is_wanted || theirs.is_some_and(is_ahead))
     }
 
     pub(super) fn send(&mut self, to: KeeperId, ids: &[ListId], wants_answer: bool) {
@@ -127,6 +158,8 @@ impl Jobs {
             storage: self.own_storage(),
             claims: self.count_claims(),
             isolated: self.isolated,
+            limit: self.has_limit.then_some(self.places),
+            tells_interruptions: true,
             updates,
         };
         let message = Message {
@@ -187,12 +220,15 @@ impl Jobs {
                     update.ack = 0;
                 }
                 ids.push(update.batch);
+                let peer = self.peers.0.entry(from).or_default();
+                peer.acknowledged = peer.acknowledged.max(update.ack);
                 self.apply_update(from, update, sync.sequence);
             }
         }
         for id in &ids {
             self.merge_crashes(*id);
             self.copy(*id);
+            self.settle(*id);
         }
         if message.wants_answer {
             self.send(from, &ids, false);
@@ -216,7 +252,7 @@ impl Jobs {
         let old = peer.status;
         match old {
             Some(old) if old.run != new.run => {
-                peer.previous = Some((old.run, now));
+                (peer.previous, peer.acknowledged) = (Some((old.run, now)), 0);
                 self.count_crash(from);
                 // Its disk may be older than what it had told.
                 for remotes in self.remotes.values_mut() {
@@ -231,6 +267,7 @@ impl Jobs {
         (peer.status, peer.unanswered_since) = (Some(new), None);
         let is_new = was_unresponsive || old.is_none_or(|old| old.run != new.run);
         if is_new {
+            self.review.hurry();
             self.send_heartbeat_soon();
         }
         if is_new || old.is_some_and(|it| (it.storage, it.has_room) != (new.storage, new.has_room))
@@ -269,26 +306,38 @@ impl Jobs {
 
     fn remote_mut(&mut self, id: ListId, machine: KeeperId) -> &mut Remote {
         let remotes = self.remotes.entry(id).or_default();
-        remotes.entry(machine).or_insert_with(|| Remote {
-            updated: self.now,
-            ..Remote::default()
+        remotes.entry(machine).or_insert_with(|| {
+            Box::new(Remote {
+                updated: self.now,
+                ..Remote::default()
+            })
         })
     }
 
-    /// Forgets machines that are gone, and offers that nobody repeats.
-    pub(super) fn forget_old_remotes(&mut self) {
-        let (now, members) = (self.now, &self.machines.members);
+    /// Forgets machines that are gone.
+    pub(super) fn forget_old_peers(&mut self) {
+        let (now, members, known) = (self.now, &self.machines.members, self.peers.0.len());
         self.peers.0.retain(|machine, peer| {
             let is_recent = |status: PeerStatus| now.since(status.heard) < 2 * ABSENCE_TIMEOUT;
             members.contains(machine) || peer.status.is_some_and(is_recent)
         });
-        self.remotes.retain(|id, remotes| {
-            let has_batch = self.lists.contains_key(id);
-            remotes.retain(|machine, remote| {
-                let is_recent = now.since(remote.updated) < 2 * REFRESH_INTERVAL;
-                self.peers.0.contains_key(machine) && (has_batch || is_recent)
+        if self.peers.0.len() < known {
+            self.remotes.retain(|_, remotes| {
+                remotes.retain(|machine, _| self.peers.0.contains_key(machine));
+                !remotes.is_empty()
             });
-            !remotes.is_empty()
-        });
+        }
+    }
+
+    /// Forgets the offers of a batch that nobody repeats.
+    pub(super) fn forget_old_offers(&mut self, id: ListId) {
+        let offers = self.remotes.get_mut(&id);
+        let Some(offers) = offers.filter(|_| !self.lists.contains_key(&id)) else {
+            return;
+        };
+        offers.retain(|_, offer| self.now.since(offer.updated) < 2 * REFRESH_INTERVAL);
+        if offers.is_empty() {
+            self.remotes.remove(&id);
+        }
     }
 }

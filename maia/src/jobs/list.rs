@@ -2,7 +2,7 @@
 
 use super::message::Replica;
 use super::results::{ResultId, Results};
-use super::state::{Crash, End, KeeperId, ListState, Terms};
+use super::state::{Crash, End, KeeperId, ListState, Refusal, Terms};
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,6 +17,18 @@ pub(super) struct List {
     pub(super) open: u32,
     /// Since when this machine has it.
     pub(super) since: Instant,
+    /// The number of the next message at that time. 0 if an earlier process has stored it.
+    pub(super) added_at: u64,
+    /// Whether a client has sent it to this process.
+    pub(super) is_submitted: bool,
+    /// Why its client got no id.
+    pub(super) refusal: Option<Refusal>,
+    /// Whether clients may have read its results as final.
+    pub(super) is_published: bool,
+    /// Whether a request was stopped without a result after it had begun, here or on another machine.
+    pub(super) was_interrupted: bool,
+    /// Until when this machine starts none of its requests.
+    pub(super) paused_until: Instant,
     /// The machines that should have a replica now, in their order.
     pub(super) replicas: Vec<KeeperId>,
     /// The requests that this machine runs, or is about to run.
@@ -44,6 +56,8 @@ pub(super) struct Claim {
     /// The number of the change.
     pub(super) sequence: u64,
     pub(super) is_started: bool,
+    /// Whether all attempts so far have run nothing, and it waits for the next one.
+    pub(super) is_waiting: bool,
 }
 
 impl List {
@@ -56,6 +70,12 @@ impl List {
                 results: Results::default(),
             },
             since: now,
+            added_at: sequence,
+            is_submitted: false,
+            refusal: None,
+            is_published: false,
+            was_interrupted: false,
+            paused_until: Instant::START,
             replicas,
             claims: BTreeMap::new(),
             unsent_claims: 0,
@@ -66,6 +86,33 @@ impl List {
             log: VecDeque::new(),
             log_start: sequence,
         }
+    }
+
+    pub(super) fn restored(
+        mut state: ListState,
+        replicas: Vec<KeeperId>,
+        now: Instant,
+        may_have_begun: bool,
+    ) -> Self {
+        let (good, failed) = state.results.count(state.terms.lines);
+        let mut open = state.terms.lines - good - failed;
+        if state.end == Some(End::Deleted) {
+            (open, state.results) = (0, Results::default());
+        }
+        let empty = Self::new(state.terms.clone(), replicas, now, 1);
+        Self {
+            state,
+            open,
+            added_at: 0,
+            is_published: open == 0,
+            was_interrupted: may_have_begun && open > 0,
+            ..empty
+        }
+    }
+
+    /// Whether an earlier process has stored it.
+    pub(super) fn is_restored(&self) -> bool {
+        self.added_at == 0
     }
 
     /// Whether lines are to be run.
@@ -106,6 +153,7 @@ impl List {
             since: now,
             sequence,
             is_started: false,
+            is_waiting: false,
         };
         self.claims.insert(line, claim);
         self.unsent_claims += 1;
@@ -137,6 +185,7 @@ impl List {
                 state: self.state.clone(),
                 claims: self.claims.keys().copied().collect(),
                 crashes: self.crashes.clone(),
+                was_interrupted: self.was_interrupted && self.is_open(),
             };
         }
         let new = self.log.iter().rev();

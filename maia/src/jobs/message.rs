@@ -39,6 +39,15 @@ pub(super) struct Sync {
     pub(super) claims: usize,
     /// The request that the sender runs alone, or will when the others have ended.
     pub(super) isolated: Option<(ListId, u32)>,
+    /// The most requests that the sender claims, if it has a limit for all batches together.
+    #[cfg_attr(
+        feature = "wire",
+        serde(default, skip_serializing_if = "Option::is_none")
+    )]
+    pub(super) limit: Option<usize>,
+    /// Whether the sender says which of its replicas were interrupted. The second release with batches does not.
+    #[cfg_attr(feature = "wire", serde(default))]
+    pub(super) tells_interruptions: bool,
     pub(super) updates: Vec<Update>,
 }
 
@@ -70,6 +79,12 @@ pub(super) enum Replica {
         state: ListState,
         claims: BTreeSet<u32>,
         crashes: BTreeSet<Crash>,
+        /// Whether a request was stopped without a result after it had begun.
+        #[cfg_attr(
+            feature = "wire",
+            serde(default, skip_serializing_if = "std::ops::Not::not")
+        )]
+        was_interrupted: bool,
     },
     /// The new results and claims since the sender's message `since`. A result ends the claim of its request.
     Changes {

@@ -21,7 +21,7 @@ use std::time::Duration;
 pub const REPLICAS: usize = 3;
 
 /// How many of them are present at any time.
-const MIN_PRESENT: usize = 2;
+pub(super) const MIN_PRESENT: usize = 2;
 
 /// After this time, other machines get the replicas of an absent machine. Restarts are shorter.
 pub(super) const ABSENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -45,30 +45,44 @@ impl Jobs {
 
     /// Whether this machine leaves and may stop: it runs nothing, and two other machines have all that it has, or as many as there are.
     pub fn is_handed_over(&self) -> bool {
-        if self.storage != Storage::Leaving {
-            return false;
-        }
-        self.lists.iter().all(|(id, list)| {
-            let wanted = self.other_replicas(list).count().min(MIN_PRESENT);
-            list.claims.is_empty()
-                && (self.confirmed_replicas(*id, list).count() >= wanted
-                    || self.may_be_over(&list.state.terms))
-        })
+        let mut ids = self.open_lists().chain(self.review.unsettled());
+        self.storage == Storage::Leaving
+            && !self.review.is_urgent()
+            && ids.all(|id| (self.lists.get(&id)).is_none_or(|it| self.has_handed_over(id, it)))
     }
 
-    /// The batches that are lost with the disk of this machine, as far as it knows: no other member has them, or not all results of a
-    /// finished one.
-    pub fn unreplicated(&self) -> impl Iterator<Item = ListId> {
+    pub(super) fn has_handed_over(&self, id: ListId, list: &List) -> bool {
+        let wanted = self.other_replicas(list).count().min(MIN_PRESENT);
+        list.claims.is_empty()
+            && (self.is_passed_on(list)
+                || self.confirmed_replicas(id, list).count() >= wanted
+                || self.may_be_over(&list.state.terms))
+    }
+
+    /// How many batches of a machine that leaves no machine that stays has confirmed. This looks at each batch.
+    pub fn count_left_behind(&self) -> usize {
         let lists = self.lists.iter().filter(|(id, list)| {
-            let is_replicated = self.remotes_of(**id).any(|(machine, remote)| {
-                let mut theirs = remote.state.iter();
-                self.machines.members.contains(&machine)
-                    && !self.peers.is_unresponsive(machine, self.now)
-                    && theirs.any(|theirs| list.is_open() || theirs.includes(&list.state))
-            });
-            !is_replicated && list.state.end != Some(End::Deleted) && self.knows_results(**id, list)
+            let is_gone = list.state.end == Some(End::Deleted) || self.is_passed_on(list);
+            !is_gone
+                && self.confirmed_replicas(**id, list).next().is_none()
+                && !self.may_be_over(&list.state.terms)
         });
-        lists.map(|(id, _)| *id)
+        lists.count()
+    }
+
+    /// Whether a batch is lost with the disk of this machine, as far as it knows: no other member has it, or not all results of a finished
+    /// one.
+    pub(super) fn is_only_here(&self, id: ListId, list: &List) -> bool {
+        let is_replicated = self.remotes_of(id).any(|(machine, remote)| {
+            let mut theirs = remote.state.iter();
+            self.machines.members.contains(&machine)
+                && !self.peers.is_unresponsive(machine, self.now)
+                && theirs.any(|theirs| list.is_open() || theirs.includes(&list.state))
+        });
+        !is_replicated
+            && list.state.end != Some(End::Deleted)
+            && !self.pending.contains_key(&id)
+            && self.knows_results(id, list)
     }
 
     pub(super) fn set_members(&mut self, mut members: BTreeSet<KeeperId>) {
@@ -76,6 +90,7 @@ impl Jobs {
         members.remove(&self.me);
         if members != self.machines.members {
             self.machines.members = members;
+            self.review.hurry();
             self.update_machines();
         }
     }
@@ -85,12 +100,11 @@ impl Jobs {
             return;
         }
         if storage == Storage::Leaving {
-            // All replicas may leave at the same time. So only machines count that have confirmed a batch while they knew that this
-            // one leaves: they do not count on this one in turn.
-            for list in self.lists.values_mut() {
-                list.changed = self.sequence;
-            }
+            // No list that came before has this number.
+            self.sequence += 1;
+            self.left_at = self.sequence;
         }
+        self.review.hurry();
         self.update_machines();
         (self.next_heartbeat, self.next_round) = (self.now, self.now);
     }
@@ -137,15 +151,24 @@ impl Jobs {
         self.place_replicas();
     }
 
+    /// Places the batches that need attention now. The review finds the others.
     fn place_replicas(&mut self) {
-        let moved = self.lists.iter().filter_map(|(id, list)| {
-            let replicas = self.choose_replicas(*id, &list.state.terms);
-            (replicas != list.replicas).then_some((*id, replicas))
-        });
-        for (id, replicas) in moved.collect::<Vec<_>>() {
-            if let Some(list) = self.lists.get_mut(&id) {
-                list.replicas = replicas;
-            }
+        for id in self.unsettled_lists() {
+            self.place(id);
+        }
+        self.review_all();
+    }
+
+    /// Chooses the replicas of a batch again.
+    pub(super) fn place(&mut self, id: ListId) {
+        let Some(list) = self.lists.get(&id) else {
+            return;
+        };
+        let mut replicas = self.choose_replicas(id, &list.state.terms);
+        let borrower = self.lent.get(&id).filter(|it| !replicas.contains(it));
+        replicas.extend(borrower.filter(|it| self.machines.is_present(**it)));
+        if let Some(list) = self.lists.get_mut(&id).filter(|it| it.replicas != replicas) {
+            list.replicas = replicas;
             self.mark_changed(id);
         }
     }
@@ -192,8 +215,8 @@ impl Jobs {
     /// The other machines that are present, and have said since the last change of a batch that they have all of it.
     fn confirmed_replicas(&self, id: ListId, list: &List) -> impl Iterator<Item = KeeperId> {
         let confirmed = self.living_replicas(id).filter(|(machine, remote)| {
-            let is_current =
-                remote.acknowledged >= list.changed || self.peers.is_first_release(*machine);
+            let is_current = self.has_acknowledged(*machine, list, remote)
+                || self.peers.is_first_release(*machine);
             is_current
                 && self.machines.is_present(*machine)
                 && remote.state.iter().all(|it| it.includes(&list.state))
@@ -213,9 +236,10 @@ impl Jobs {
         machines.filter(|it| terms.position(*it) < own).count()
     }
 
-    /// Removes the replicas that three machines before this one have, unless another machine would offer them again.
-    pub(super) fn remove_spare_replicas(&mut self) {
-        let spare = self.lists.iter().filter(|(id, list)| {
+    /// Removes those of these replicas that three machines before this one have, unless another machine would offer them again.
+    pub(super) fn remove_spare_replicas(&mut self, ids: &BTreeSet<ListId>) {
+        let lists = ids.iter().filter_map(|id| self.lists.get_key_value(id));
+        let spare = lists.filter(|(id, list)| {
             self.is_spare(list)
                 && list.claims.is_empty()
                 && self.count_earlier(list, self.confirmed_replicas(**id, list)) >= REPLICAS

@@ -19,13 +19,26 @@ use std::time::Duration;
 /// After this time, one acknowledgement of a claim is enough. The other replica may have failed.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// How long a machine starts no request of a batch after it could not read one.
+pub const UNREADABLE_PAUSE: Duration = Duration::from_secs(10);
+
 /// The greatest number that fits into the id of a result: 194 days.
 const MAX_SECONDS_LEFT: u64 = (1 << 24) - 1;
 
 impl Jobs {
     /// Whether this machine runs no request.
     pub fn is_idle(&self) -> bool {
-        self.lists.values().all(|list| list.claims.is_empty())
+        self.count_claims() == 0
+    }
+
+    /// Whether this machine runs a request, or is about to.
+    pub fn is_claimed(&self, id: ListId, line: u32) -> bool {
+        (self.lists.get(&id)).is_some_and(|list| list.claims.contains_key(&line))
+    }
+
+    /// Whether another machine that answers has a batch.
+    pub fn has_other_replica(&self, id: ListId) -> bool {
+        self.living_replicas(id).next().is_some()
     }
 
     /// Whether this machine may start requests. While it runs one alone, the other replicas run its batches.
@@ -33,15 +46,26 @@ impl Jobs {
         self.places > 0 && self.isolated.is_none()
     }
 
-    pub(super) fn count_claims(&self) -> usize {
-        self.lists.values().map(|list| list.claims.len()).sum()
+    /// How many requests this machine runs, or is about to.
+    pub fn count_claims(&self) -> usize {
+        let lists = self.active.iter().filter_map(|id| self.lists.get(id));
+        lists.map(|list| list.claims.len()).sum()
     }
 
     pub(super) fn abandon(&mut self) {
         self.set_places(0);
         self.abandoned += 1;
-        for id in self.lists.keys().copied().collect::<Vec<_>>() {
+        for id in self.active.clone() {
             self.stop(id);
+        }
+    }
+
+    pub(super) fn pause(&mut self, id: ListId) {
+        // The other requests of the batch may run again here.
+        self.abandoned += 1;
+        self.stop(id);
+        if let Some(list) = self.lists.get_mut(&id) {
+            list.paused_until = self.now + UNREADABLE_PAUSE;
         }
     }
 
@@ -50,7 +74,9 @@ impl Jobs {
         let Some(list) = self.lists.get_mut(&id) else {
             return;
         };
-        if !std::mem::take(&mut list.claims).is_empty() {
+        let claims = std::mem::take(&mut list.claims);
+        if !claims.is_empty() {
+            list.was_interrupted |= claims.values().any(|it| it.is_started && !it.is_waiting);
             list.forget_changes(self.sequence);
             self.outputs.push(Output::Stop(id));
             self.unstored.insert(id);
@@ -60,16 +86,31 @@ impl Jobs {
 
     /// Claims requests for the free places, and starts those whose claims are acknowledged.
     pub(super) fn schedule(&mut self) {
-        let open = self.lists.iter().filter(|(_, list)| list.is_open());
-        let open: Vec<_> = open.map(|(id, _)| *id).collect();
-        let own: Vec<_> = (open.iter().copied())
+        self.active.retain(|id| {
+            let list = self.lists.get(id);
+            list.is_some_and(|list| !list.claims.is_empty() || !list.crashes.is_empty())
+        });
+        // With a limit, most lists of a backlog only wait, and need no look.
+        let open: Vec<_> = if self.has_limit {
+            self.active.iter().copied().collect()
+        } else {
+            self.open_lists().collect()
+        };
+        let mut own: Vec<_> = (open.iter().copied())
             .filter(|id| self.update_runner(*id))
             .collect();
         for id in &open {
             self.withdraw_claims(*id);
         }
         let mut claimed = self.claim_suspects(&own);
-        if self.isolated.is_none() {
+        if self.isolated.is_none() && self.has_limit {
+            for id in self.next_jobs() {
+                if self.update_runner(id) && self.claim_requests(id, 1) {
+                    own.push(id);
+                    claimed.insert(id);
+                }
+            }
+        } else if self.isolated.is_none() {
             // Each list has at least one place.
             let places = (self.places / own.len().max(1)).max(1);
             claimed.extend(own.iter().filter(|id| self.claim_requests(**id, places)));
@@ -112,22 +153,24 @@ impl Jobs {
     }
 
     /// Whether no earlier keeper can run a list.
-    fn is_runner(&self, id: ListId, list: &List) -> bool {
+    pub(super) fn is_runner(&self, id: ListId, list: &List) -> bool {
         // An earlier keeper has some seconds to copy a new list.
         let is_new = self.now < list.since + SILENCE;
         let awaited = list.replicas.iter().copied().filter(|_| is_new);
         let holders = self.living_replicas(id).map(|(machine, _)| machine);
         let can_run = |machine: KeeperId| match self.peers.status(machine) {
-            Some(status) => status.has_room && status.is_alive(self.now),
+            Some(status) => status.has_free_place() && status.is_alive(self.now),
             None => true,
         };
         let mut others = awaited.chain(holders);
         !others.any(|machine| self.is_earlier(machine, list) && can_run(machine))
+            && self.now >= list.paused_until
+            && list.refusal.is_none()
             && self.knows_results(id, list)
             && !self.may_be_over(&list.state.terms)
     }
 
-    fn is_earlier(&self, machine: KeeperId, list: &List) -> bool {
+    pub(super) fn is_earlier(&self, machine: KeeperId, list: &List) -> bool {
         let terms = &list.state.terms;
         terms.position(machine) < terms.position(self.me)
     }
@@ -204,11 +247,14 @@ impl Jobs {
     pub(super) fn claim(&mut self, id: ListId, line: u32) {
         if let Some(list) = self.lists.get_mut(&id) {
             list.claim(line, self.now, self.sequence);
+            self.active.insert(id);
         }
     }
 
     fn start_requests(&mut self, id: ListId) {
-        let Some(list) = self.lists.get(&id) else {
+        // A request whose client may still get an error must not have run.
+        let is_accepted = !self.pending.contains_key(&id);
+        let Some(list) = self.lists.get(&id).filter(|_| is_accepted) else {
             return;
         };
         let (mut ready, mut contested, mut is_waiting) = (Vec::new(), Vec::new(), false);
@@ -216,7 +262,7 @@ impl Jobs {
             let mut others = self.living_replicas(id);
             if others.any(|(_, it)| it.claims.contains(&line) || it.contested.contains(&line)) {
                 contested.push(line);
-            } else if self.is_acknowledged(id, list, claim) {
+            } else if self.is_acknowledged(id, list, claim) && !self.awaits_report(id, list) {
                 ready.push(line);
             } else {
                 is_waiting = true;

@@ -106,3 +106,20 @@ pub enum Storage {
     /// It is about to stop, and hands its replicas over.
     Leaving,
 }
+
+/// Why a machine does not take a client's change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// It has [`MAX_OBJECTS`](super::MAX_OBJECTS).
+    TooManyObjects,
+    /// It has [`MAX_UNFINISHED`](super::MAX_UNFINISHED).
+    TooManyUnfinished,
+    /// It leaves the mesh or has left, and no machine that stays can take the change.
+    Leaving,
+    /// The machines that should store a replica do not answer, or take too long.
+    NoReplica,
+    /// The end date of the list has come before it had a replica.
+    Expired,
+    /// Its event loop has ended.
+    Stopped,
+}

@@ -288,11 +288,13 @@ async fn delete_batches(
     let Some(batches) = &app.batches else {
         return Ok(0);
     };
-    let _ = tombstones;
-    Ok(match client {
+    let named = match client {
         Some(client) => batches.delete_all_of(client).await,
-        None => 0,
-    })
+        None => Ok(0),
+    };
+    // Replicas that arrive later need the tombstones even if the disk has just failed.
+    let forgotten = batches.forget(tombstones).await;
+    Ok(named? + forgotten?)
 }
 
 /// Learns from other nodes what was deleted while this one was off or did not reach them. Runs until it is dropped.

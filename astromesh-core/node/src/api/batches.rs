@@ -16,19 +16,25 @@ use hyper::header::HeaderValue;
 use hyper::{Request, StatusCode};
 use maia::Label;
 use maia::key::MachineId;
+use maia::store::Disk;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
-
-/// The log target. Operators' filters name it, so it does not follow the module path.
-const LOG: &str = "astromeshd::batches";
 
 /// Says why this node has no batches.
 fn no_folder(app: &App) -> String {
     const OTHER_CAUSE: &str = "this node has no folder in which it could keep batches: see its log, and give each node of a machine its own name and a home folder";
     let problem = app.settings.folder_problem();
     problem.unwrap_or_else(|| OTHER_CAUSE.to_owned())
+}
+
+/// Says why this node cannot use its folder for batches, if it has one.
+pub(crate) fn problem(app: &App) -> Option<String> {
+    match &app.batches {
+        Some(batches) => batches.problem(),
+        None => app.settings.folder_problem(),
+    }
 }
 
 /// Opens the lists of this machine. `None` if it has no folder for them.
@@ -38,16 +44,8 @@ pub(crate) async fn open(models: &Arc<Models>, machine: MachineId) -> Option<Arc
         let settings = &models.router.settings;
         let folder = OwnFolder::of(&settings.environment)?;
         let folder = node_folder(folder.path(), &settings.node_name).ok()?;
-        match Batches::open(&folder, machine, Arc::clone(&models)) {
-            Ok(batches) => {
-                batches.announce(machine);
-                Some(Arc::new(batches))
-            }
-            Err(error) => {
-                log::warn!(target: LOG, "this node has no batches: {}: {error}", folder.display());
-                None
-            }
-        }
+        let batches = Batches::open(Disk::default(), &folder, machine, Arc::clone(&models));
+        Some(Arc::new(batches))
     });
     opened.await.ok().flatten()
 }
@@ -128,6 +126,13 @@ pub(crate) async fn hand_over(app: &App, limit: Duration) -> Duration {
     limit.saturating_sub(start.elapsed())
 }
 
+/// Refuses new batches on a node that is about to leave, and waits at most for `limit` until the last ones have their replicas.
+pub(crate) async fn close(app: &App, limit: Duration) {
+    if let Some(batches) = &app.batches {
+        batches.close(limit).await;
+    }
+}
+
 /// Answers another node.
 pub(crate) async fn receive_from_member(call: Call<'_>) -> HandlerResult {
     let batches = call.app.batches.as_ref();
@@ -135,3 +140,6 @@ pub(crate) async fn receive_from_member(call: Call<'_>) -> HandlerResult {
     let missing = || common_error(StatusCode::NOT_FOUND, "this node has no batches");
     Ok(batches.ok_or_else(missing)?.answer_node(body).await)
 }
+
+#[cfg(test)]
+mod tests;

@@ -50,6 +50,7 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
         mesh.node.tell(Command::Drain);
         finish_work(app, deadline).await;
         close_connections(app, time_until(deadline)).await;
+        batches::close(app, time_until(deadline)).await;
         app.agents.hand_over_sessions().await;
     }
     if departure == Departure::ForGood {

@@ -224,9 +224,7 @@ fn node(app: &App) -> NodeStatus {
     let agents = app.agents.hosted.registry();
     let mut warnings = app.warnings.load().to_vec();
     warnings.extend(agents.warnings());
-    if app.batches.is_none() {
-        warnings.extend(app.settings.folder_problem());
-    }
+    warnings.extend(batches::problem(app));
     NodeStatus {
         name: app.name().to_owned(),
         role: app.settings.role.to_string(),

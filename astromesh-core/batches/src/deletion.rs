@@ -1,0 +1,136 @@
+//! Cancellation and deletion. A client is told of either only when the other replicas that answer have stored it too.
+
+use crate::Batches;
+use crate::catalog::List;
+use crate::head::{Head, now};
+use crate::rejection::{Rejection, of_disk, of_refusal, reject};
+use astromesh_core::client_name::ClientName;
+use astromesh_core::tombstones::{DataId, Tombstones};
+use hyper::StatusCode;
+use maia::jobs::{End, Input, ListId, Terms};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+impl Batches {
+    /// Ends a list for its client. This machine may not have had it.
+    pub(crate) async fn end_for_client(
+        self: &Arc<Self>,
+        id: ListId,
+        terms: Terms,
+        end: End,
+    ) -> Result<(), Rejection> {
+        let unavailable = |reason: &str| reject(StatusCode::SERVICE_UNAVAILABLE, reason);
+        let ticket = self.store.admit_end(&self.conditions());
+        let _ticket = ticket.map_err(of_refusal)?;
+        self.end(id, terms, end).await.map_err(of_disk)?;
+        let confirmed = self.store.confirm_end(id, end).await;
+        confirmed.map_err(|_| {
+            unavailable("this node has stored the change, but the other replicas have not confirmed it: repeat the request")
+        })
+    }
+
+    async fn end(self: &Arc<Self>, id: ListId, terms: Terms, end: End) -> io::Result<()> {
+        let own = Arc::clone(self);
+        let ended = (self.store).write(id, move || own.end_list(id, &terms, end));
+        ended.await
+    }
+
+    /// Stores that a list has ended, and tells the state machine. The caller has the write lock of the list.
+    pub(crate) fn end_list(&self, id: ListId, terms: &Terms, end: End) -> io::Result<()> {
+        let stored = {
+            let catalog = self.catalog.lock();
+            (catalog.get(id)).map(|list| (list.is_deleted, list.cancelled_at > 0))
+        };
+        match (stored, end) {
+            (None | Some((true, _) | (_, true)), End::Cancelled) => Ok(()),
+            (Some(_), End::Cancelled) => {
+                self.folder.end(id, end)?;
+                (self.catalog.lock()).update(id, |list| list.cancelled_at = now().max(1));
+                self.store.tell(Input::End(id, end));
+                Ok(())
+            }
+            (None, End::Deleted) => {
+                let head = Head::of_deleted(terms.clone());
+                self.folder.add_tombstone(id, &head)?;
+                let mut list = List::new(head, 0, Vec::new());
+                list.delete();
+                self.insert(id, list);
+                self.store.tell(Input::Tombstone(id, terms.clone()));
+                Ok(())
+            }
+            (Some((is_deleted, _)), End::Deleted) => {
+                if !is_deleted {
+                    self.folder.end(id, end)?;
+                    self.catalog.lock().update(id, List::delete);
+                }
+                self.store.tell(Input::Tombstone(id, terms.clone()));
+                let purged = self.folder.purge(id);
+                purged.inspect_err(|_| self.catalog.lock().erasable.extend([id]))
+            }
+        }
+    }
+
+    /// Deletes all lists of a client on this node, and returns how many there were.
+    ///
+    /// # Errors
+    /// If the disk fails, or the folder is not open yet. The other lists are deleted all the same.
+    pub async fn delete_all_of(self: &Arc<Self>, client: &ClientName) -> io::Result<usize> {
+        let machines = self.machine_clients();
+        self.delete_where(|head| {
+            head.is_of_machine(client) || head.owner_among(&machines) == *client
+        })
+        .await
+    }
+
+    /// Deletes the lists that their clients had before these tombstones, and returns how many there were. Replicas of such lists that
+    /// arrive later are deleted too.
+    ///
+    /// # Errors
+    /// As [`delete_all_of`](Self::delete_all_of).
+    pub async fn forget(self: &Arc<Self>, tombstones: Tombstones) -> io::Result<usize> {
+        let tombstones = {
+            let mut known = self.tombstones.lock();
+            known.merge(tombstones);
+            known.clone()
+        };
+        let (machines, mut ids) = (self.machine_clients(), BTreeMap::new());
+        self.delete_where(|head| {
+            [head.owner.clone(), head.owner_among(&machines)]
+                .into_iter()
+                .any(|name| {
+                    let id = ids.entry(name).or_insert_with_key(DataId::of_client);
+                    tombstones.deletes(id, head.created, head.last_tombstone)
+                })
+        })
+        .await
+    }
+
+    /// Whether a tombstone of its client deletes a list.
+    pub(crate) fn is_forgotten(&self, head: &Head) -> bool {
+        [&head.owner, &self.owner(head)].into_iter().any(|name| {
+            let id = DataId::of_client(name);
+            (self.tombstones.lock()).deletes(&id, head.created, head.last_tombstone)
+        })
+    }
+
+    async fn delete_where(
+        self: &Arc<Self>,
+        mut is_wanted: impl FnMut(&Head) -> bool,
+    ) -> io::Result<usize> {
+        let is_open = self.check_open();
+        is_open.map_err(|(_, reason)| io::Error::other(reason))?;
+        let lists: Vec<_> = {
+            let catalog = self.catalog.lock();
+            let lists = catalog.live().filter(|(_, list)| is_wanted(&list.head));
+            (lists.map(|(id, list)| (id, list.head.terms.clone()))).collect()
+        };
+        let mut deleted = Ok(lists.len());
+        for (id, terms) in lists {
+            if let Err(error) = self.end(id, terms, End::Deleted).await {
+                deleted = Err(error);
+            }
+        }
+        deleted
+    }
+}
