@@ -238,3 +238,48 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="AstromeshModelOnOneMachine",alertstate="firing",job="astromesh",model="qwen3:8b",severity="info"}'
             value: 1
+
+  - interval: 1m
+    input_series:
+      - series: 'astromesh_batch_objects_only_here{job="astromesh",instance="a"}'
+        values: '3x30'
+      - series: 'astromesh_batch_objects_only_here{job="astromesh",instance="restarting"}'
+        values: '0x14 3x6 0x10'
+      - series: 'astromesh_batch_objects_only_here{job="astromesh",instance="without-mesh"}'
+        values: '3x30'
+      - series: 'astromesh_members{job="astromesh",instance="a",status="alive"}'
+        values: '2x30'
+      - series: 'astromesh_members{job="astromesh",instance="restarting",status="alive"}'
+        values: '2x30'
+    promql_expr_test:
+      - expr: ALERTS{alertname="AstromeshBatchesOnOneMachine",alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="AstromeshBatchesOnOneMachine",alertstate="firing",instance="a",job="astromesh",severity="warning"}'
+            value: 1
+
+  - interval: 1m
+    input_series:
+      - series: 'astromesh_batch_disk_bytes{job="astromesh",instance="a"}'
+        values: '95x30'
+      - series: 'astromesh_batch_disk_limit_bytes{job="astromesh",instance="a"}'
+        values: '100x30'
+      - series: 'astromesh_batch_objects{job="astromesh",instance="b"}'
+        values: '100000x30'
+    promql_expr_test:
+      - expr: ALERTS{alertname="AstromeshBatchesNearLimit",alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="AstromeshBatchesNearLimit",alertstate="firing",instance="a",job="astromesh",severity="warning"}'
+            value: 1
+
+  - interval: 1m
+    input_series:
+      - series: 'astromesh_batch_disk_errors_total{job="astromesh",instance="a"}'
+        values: '0x20 1x40'
+    promql_expr_test:
+      - expr: ALERTS{alertname="AstromeshBatchDiskFails",alertstate="firing"}
+        eval_time: 25m
+        exp_samples:
+          - labels: 'ALERTS{alertname="AstromeshBatchDiskFails",alertstate="firing",instance="a",job="astromesh",severity="warning"}'
+            value: 1

@@ -136,3 +136,29 @@ groups:
         annotations:
           summary: "Only one machine has {{ $labels.model }}"
           action: Its answers break off with that machine. astromeshctl pull MODEL --copies 2 copies it to another one.
+
+      # The replica on an absent machine is replaced after five minutes. A node without a mesh has no astromesh_members, and no alert.
+      - alert: AstromeshBatchesOnOneMachine
+        expr: astromesh_batch_objects_only_here > 0 and on (job, instance) astromesh_members
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Only {{ $labels.instance }} has {{ $value }} batches, files or background requests"
+          action: They are lost with its disk. Start a second node, or make room on the others; their logs say why they store no replica.
+
+      - alert: AstromeshBatchesNearLimit
+        expr: >-
+          astromesh_batch_disk_bytes > 0.9 * astromesh_batch_disk_limit_bytes
+          or astromesh_batch_objects > 180000 or astromesh_batch_objects_unfinished > 9000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} will soon refuse batches, files and background requests"
+          action: Compare the metrics astromesh_batch_… with their limits. Delete large files, raise limits.batch_disk_bytes, or add nodes.
+
+      - alert: AstromeshBatchDiskFails
+        expr: increase(astromesh_batch_disk_errors_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read or store batches"
+          action: Its log has the error. The other replicas continue the batches meanwhile.

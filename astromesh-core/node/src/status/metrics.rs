@@ -1,5 +1,6 @@
 //! `GET /metrics`: the metrics that are counted during operation, and those that are read when the request arrives.
 
+mod batches;
 mod slots;
 
 use crate::api::call::{Call, HandlerResult};
@@ -39,6 +40,7 @@ fn read(app: &App) -> Registry {
     node(&mut metrics, app);
     requests(&mut metrics, app);
     slots::read(&mut metrics, app);
+    batches::read(&mut metrics, app);
     if let Some(mesh) = &app.mesh {
         mesh.read_metrics(&mut metrics);
         let nodes = servers::known(app);
