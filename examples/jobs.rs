@@ -1,7 +1,7 @@
 //! Instances of one service do each other's jobs, also if some of them die: `jobs ADDRESS FOLDER [SEED]...`
 use axum::{Extension, Router, extract::Path, http::StatusCode, routing};
 use maia::tokio::{Jobs, Mesh, identity, shutdown_signal};
-use std::{io, time::Duration};
+use std::{io, io::ErrorKind, time::Duration};
 use tokio::{net::TcpListener, time::sleep, time::timeout};
 
 #[tokio::main]
@@ -15,14 +15,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let me = identity("worker", listener.local_addr()?)?;
     let mesh = Mesh::join(config, me).await?;
     tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));
-    let jobs = mesh.jobs("reports", folder, write_report).await?;
+    let jobs = mesh.jobs_builder("reports", folder).concurrency_limit(8);
+    let jobs = jobs.run(write_report).await?;
     let routes = Router::new()
         .route("/jobs", routing::post(add))
         .route("/jobs/{id}", routing::get(result));
     let serving = tokio::spawn(mesh.serve_with(listener, routes.layer(Extension(jobs))));
     shutdown_signal().await?;
-    mesh.leave().await;
+    let handed_over = mesh.try_leave().await;
     drop(timeout(Duration::from_secs(8), serving).await); // the last responses
+    if let Err(error) = handed_over {
+        eprintln!("{error}");
+    }
     Ok(())
 }
 
@@ -43,8 +47,12 @@ async fn result(jobs: Extension<Jobs>, id: Path<String>) -> Result<Vec<u8>, (Sta
 }
 
 fn to_status(error: &io::Error) -> (StatusCode, String) {
-    match error.kind() {
-        io::ErrorKind::NotFound => (StatusCode::NOT_FOUND, error.to_string()),
-        _ => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-    }
+    let status = match error.kind() {
+        ErrorKind::NotFound => StatusCode::NOT_FOUND,
+        // The client asks again, and its load balancer chooses another instance.
+        ErrorKind::NotConnected | ErrorKind::TimedOut => StatusCode::SERVICE_UNAVAILABLE,
+        ErrorKind::QuotaExceeded | ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    (status, error.to_string())
 }
