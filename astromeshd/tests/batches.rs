@@ -1,5 +1,7 @@
 //! Batches are finished whatever machine fails, and belong to their clients.
 
+mod background;
+mod faults;
 mod files;
 mod machines;
 mod servers;
@@ -28,6 +30,8 @@ struct Mesh {
     /// The provider for `model`, and further settings, in YAML.
     provider: String,
     spec: String,
+    /// The times of the protocol, in YAML.
+    timeouts: &'static str,
     keys: Keys,
     /// No node needs an agent.
     agents: TempDir,
@@ -38,6 +42,7 @@ impl Mesh {
         Self {
             provider: format!("{{name: p, base_url: '{}', models: [m]}}", model.url("/v1")),
             spec: String::new(),
+            timeouts: QUICK,
             model,
             keys: Key::generate().into(),
             agents: folder_with_agent("ana", "model: {primary: {provider: p, model: m}}"),
@@ -55,7 +60,8 @@ impl Mesh {
         let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
         let (provider, more, seeds) = (&self.provider, &self.spec, seeds.join(", "));
         let spec = format!(
-            "providers: [{provider}]\n{more}\nmesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}"
+            "providers: [{provider}]\n{more}\nmesh: {{enabled: true, {}, seeds: [{seeds}]}}",
+            self.timeouts
         );
         let variables = [("ASTROMESH_KEY", &*self.keys.expose())];
         let mut settings = settings_with(&self.agents, name, &spec, &variables);

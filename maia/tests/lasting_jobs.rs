@@ -1,5 +1,8 @@
 //! Jobs that outlive the member that took them, over TCP connections on loopback. `jobs.rs` simulates the faults.
 
+mod disk_faults;
+mod lifecycle;
+
 use maia::tokio::{Jobs, Mesh, identity};
 use maia::{Command, Config, Metadata, Url};
 use std::io::ErrorKind;

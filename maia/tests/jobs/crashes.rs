@@ -2,7 +2,7 @@
 
 use super::house::House;
 use super::{assert_complete, secs};
-use maia::jobs::ListId;
+use maia::jobs::{KeeperId, ListId};
 use std::collections::BTreeSet;
 
 /// A mesh with these batches, and so many poison requests among them.
@@ -211,4 +211,25 @@ fn other_machines_run_the_batches_while_a_suspect_runs_alone() {
     house.run_for(secs(60));
     assert_eq!(open_requests(&house, 0), [(job, 0)].into());
     assert_eq!(house.runs[&(job, 0)], 3);
+}
+
+/// A machine that is silent for 5 s shares its jobs with the next one. If both die then, each job was running at two crashes.
+#[test]
+fn a_job_of_a_stalled_machine_waits_for_a_second_member_if_its_next_machine_dies_too() {
+    let mut house = House::new(1, 3);
+    house.request_time = Some(secs(20));
+    house.run_for(secs(1));
+    for id in [1, 2].map(ListId) {
+        let keepers = [0, 1, 2].map(KeeperId).into();
+        house.submit_with(id, 0, 1, house.ends_in(secs(10_000)), keepers);
+    }
+    house.run_for(secs(1));
+    house.isolate(0);
+    house.run_for(secs(13));
+    [0, 1].into_iter().for_each(|place| house.kill(place));
+    house.run_for(secs(100));
+    assert_eq!(house.jobs(2).held_requests(), 2);
+    house.replace(1);
+    house.run_for(secs(100));
+    assert!(open_requests(&house, 2).is_empty() && house.failed.is_empty());
 }

@@ -1,0 +1,144 @@
+//! What a node has acknowledged is never lost, and what it has deleted stays deleted.
+
+use super::{Mesh, id_in};
+use crate::support::mock_server::{MockServer, text_response};
+use crate::support::{
+    QUICK, STEADY, client, eventually, kill_and_wait, post_with, wait_for_members,
+};
+use astromesh_core::http::full;
+use astromeshd::Daemon;
+use hyper::{Method, Request};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+const RUN: &str = r#"{"query": "hi", "background": true}"#;
+
+/// Starts `N` nodes that know each other. With `STEADY`, a node that is killed stays a member.
+async fn start<const N: usize>(timeouts: &'static str) -> (Mesh, [TempDir; N], Vec<Daemon>) {
+    let mut mesh = Mesh::new(MockServer::new(|_, _| text_response("yes")).await);
+    mesh.timeouts = timeouts;
+    let (homes, mut nodes) = ([(); N].map(|()| TempDir::new().unwrap()), Vec::new());
+    for (number, home) in homes.iter().enumerate() {
+        let seeds = Vec::from_iter(nodes.first());
+        let node = mesh.start(&format!("n{number}"), home, &seeds).await;
+        nodes.push(node);
+    }
+    wait_for_members(&Vec::from_iter(&nodes)).await;
+    (mesh, homes, nodes)
+}
+
+fn has_replica(homes: &[TempDir], number: usize, path: &str) -> bool {
+    let (_, id) = path.rsplit_once(['_', '-']).unwrap();
+    let head = format!("node-n{number}/batches/{id}/head.json");
+    homes[number].path().join(head).exists()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_run_that_a_stopping_node_accepts_is_on_another_one() {
+    let (mesh, _homes, mut nodes) = start::<3>(STEADY).await;
+    let leaving = nodes.remove(2);
+    let (url, stop) = (leaving.url(), tokio::spawn(leaving.stop()));
+    let mut accepted = Vec::new();
+    while !stop.is_finished() {
+        let mut request = Request::post("/v1/agents/ana/run").body(full(RUN)).unwrap();
+        *request.headers_mut() = mesh.headers("ana");
+        match client().send_request(&url, request).await {
+            Ok(answer) if answer.status == 200 => accepted.push(id_in(&answer)),
+            Ok(answer) => assert_eq!(answer.status, 503, "{}", answer.detail()),
+            Err(_) => {}
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert!(!accepted.is_empty());
+    for id in &accepted {
+        let state = mesh.end_of(&nodes[0], &format!("/v1/runs/{id}")).await;
+        assert_eq!(state["answer"], "yes", "{state}");
+    }
+    assert_eq!(mesh.model.requests().len(), accepted.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_left_accepts_no_run() {
+    let (mesh, _homes, nodes) = start::<2>(STEADY).await;
+    mesh.administer(&nodes[1], "/v1/mesh/leave", r#"{"node_id": "self"}"#)
+        .await;
+    let refused = post_with(
+        &nodes[1].url(),
+        "/v1/agents/ana/run",
+        RUN,
+        mesh.headers("ana"),
+    )
+    .await;
+    assert_eq!(refused.status, 503, "{}", refused.detail());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_is_refused_and_does_not_run_while_the_other_members_are_silent() {
+    let (mesh, _homes, mut nodes) = start::<2>(STEADY).await;
+    kill_and_wait(nodes.remove(1)).await;
+    let refused = post_with(
+        &nodes[0].url(),
+        "/v1/agents/ana/run",
+        RUN,
+        mesh.headers("ana"),
+    )
+    .await;
+    assert_eq!(refused.status, 503, "{}", refused.detail());
+    sleep(Duration::from_secs(2)).await;
+    assert!(mesh.model.requests().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_object_is_not_missing_while_its_replicas_are_absent() {
+    for timeouts in [STEADY, QUICK] {
+        let (mesh, homes, mut nodes) = start::<4>(timeouts).await;
+        let file = format!("/v1/files/{}", mesh.upload("ana", &nodes[0], "a\n").await);
+        let others = || (0..4).filter(|it| !has_replica(&homes, *it, &file));
+        eventually("it has three replicas", || others().count() == 1).await;
+        let gateway = nodes.remove(others().next().unwrap());
+        let status = async |path: &str| mesh.call("ana", &gateway, Method::GET, path).await.status;
+        assert_eq!(status(&file).await, 200);
+        assert_eq!(status(&format!("/v1/files/file-{:032}", 7)).await, 404);
+        for node in nodes {
+            kill_and_wait(node).await;
+        }
+        // With `QUICK`, they are alive, suspect and dead meanwhile.
+        for _ in 0..8 {
+            assert_eq!(status(&file).await, 503);
+            sleep(Duration::from_millis(600)).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_confirmed_deletion_holds_on_each_node_also_on_one_that_was_off() {
+    let (mesh, homes, mut nodes) = start::<3>(STEADY).await;
+    let file = format!("/v1/files/{}", mesh.upload("ana", &nodes[0], "a\n").await);
+    eventually("all have it", || {
+        (0..3).all(|it| has_replica(&homes, it, &file))
+    })
+    .await;
+    nodes.remove(2).stop().await;
+    let first = nodes.remove(0);
+    assert_eq!(
+        mesh.call("ana", &first, Method::DELETE, &file).await.status,
+        200
+    );
+    first.kill().await;
+    let back = mesh.start("n2", &homes[2], &[&nodes[0]]).await;
+    for node in [&back, &nodes[0]] {
+        assert_eq!(mesh.call("ana", node, Method::GET, &file).await.status, 404);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_completed_run_is_not_in_progress_after_a_restart() {
+    let (mesh, homes, mut nodes) = start::<2>(STEADY).await;
+    let run = mesh.begin_run(&nodes[0], "hi").await;
+    let completed = mesh.end_of(&nodes[0], &run).await;
+    kill_and_wait(nodes.remove(1)).await;
+    let back = mesh.start("n1", &homes[1], &[&nodes[0]]).await;
+    let state = mesh.call("ana", &back, Method::GET, &run).await;
+    assert_eq!(state.json::<serde_json::Value>().unwrap(), completed);
+}
