@@ -130,3 +130,27 @@ async fn usage_is_deleted_on_a_full_disk() {
     assert!(rows.iter().map(|row| &row.client).eq(["ben"]), "{rows:?}");
     assert_eq!(stored.deleted(), node.app.agents.tombstones());
 }
+
+#[tokio::test]
+async fn a_node_that_was_off_deletes_the_background_runs_of_a_deleted_client() {
+    let homes = [(); 2].map(|()| TempDir::new().expect("a folder"));
+    let submit = async |node: &Daemon, query: &str| {
+        let body = Some(json!({"query": query, "background": true}));
+        let answer = send(node, Method::POST, "/v1/agents/echo/run", body).await;
+        assert!(answer.status.is_success(), "{}", answer.detail());
+    };
+    let laptop = start("laptop", homes[0].path(), &[]).await;
+    submit(&laptop, "my diagnosis").await;
+    laptop.stop().await;
+    let desk = start("desk", homes[1].path(), &[]).await;
+    delete_everywhere(&desk.app, forget("machine:laptop")).await;
+
+    let laptop = start("laptop", homes[0].path(), &[&desk]).await;
+    let is_stored = |text: &str| homes.iter().any(|home| has_text(home.path(), text));
+    until("the run is deleted", || !is_stored("my diagnosis")).await;
+    submit(&laptop, "a new question").await;
+    for node in [&laptop, &desk] {
+        delete_everywhere(&node.app, forget("eve")).await;
+    }
+    assert!(is_stored("a new question"), "later runs remain");
+}
