@@ -3,12 +3,15 @@
 Each text that they send is a name that occurs once, such as `turn-17`. The servers respond with it, and the audit finds it on the disks.
 """
 
+import contextlib
 import itertools
 import json
 import random
+import socket
 import threading
+import time
 
-from cluster import GATEWAYS
+from cluster import GATEWAYS, PORT
 from history import Operation, now
 from rules import ENDED
 from servers import STORY
@@ -39,7 +42,7 @@ class Clients:
         self.threads, self.errors = [], []
 
     def start(self):
-        clients = [self.talk, self.talk, self.run, self.stream, self.background, self.batch, self.poll, self.guest]
+        clients = [self.talk, self.talk, self.run, self.stream, self.background, self.batch, self.poll, self.guest, self.latecomer]
         for place, client in enumerate(clients):
             rng = random.Random(f"client {self.seed} {place}")
             self.threads.append(threading.Thread(target=self.repeat, args=(client(rng),), daemon=True))
@@ -68,9 +71,9 @@ class Clients:
     def name(self, kind):
         return f"{kind}-{next(self.numbers)}"
 
-    def ask(self, rng, kind, subject, *request, client=None, **facts):
+    def ask(self, rng, kind, subject, *request, client=None, gateway=None, **facts):
         """Sends a request to a gateway. Returns the response, and the facts of the operation, to which the caller adds."""
-        gateway, began = rng.choice(GATEWAYS), now()
+        gateway, began = gateway or rng.choice(GATEWAYS), now()
         response = self.cluster.nodes[gateway].request(*request, client=client)
         if not 200 <= response.status < 300:
             facts["error"] = response.text[:300]
@@ -129,13 +132,24 @@ class Clients:
             self.submit(rng, rng.choice(["response", "once", "keyed", "tool"]))
             yield 0.6
 
-    def submit(self, rng, agent, client=None):
+    def latecomer(self, rng):
+        """Sends work to a gateway that shuts down, until its last moment. An idle connection keeps it listening after it has left."""
+        while True:
+            for node in (self.cluster.nodes[name] for name in GATEWAYS):
+                with contextlib.suppress(OSError), contextlib.ExitStack() as connections:
+                    while node.is_stopping:
+                        connections.enter_context(socket.create_connection((node.address, PORT), timeout=1))
+                        self.submit(rng, rng.choice(["response", "once"]), gateway=node.name)
+                        time.sleep(0.25)
+            yield 0.2
+
+    def submit(self, rng, agent, **route):
         name = self.name("job")
         if agent == "response":
             path, place, body = "/v1/responses", "responses", {"model": "m", "input": name, "background": True}
         else:
             path, place, body = f"/v1/agents/{agent}/run", "runs", {"query": name, "background": True}
-        self.create(rng, name, place, "POST", path, body, {"idempotency-key": name}, client=client, agent=agent, text=name)
+        self.create(rng, name, place, "POST", path, body, {"idempotency-key": name}, agent=agent, text=name, **route)
 
     def create(self, rng, name, place, *request, client=None, **facts):
         """Stores an object that has the text `facts["text"]`. Returns its id, if it is acknowledged."""
@@ -208,7 +222,7 @@ class Clients:
         for number in itertools.count():
             client, session = self.cluster.new_client(number), self.name("session")
             self.turn(rng, session, client)
-            self.submit(rng, "response", client)
+            self.submit(rng, "response", client=client)
             self.submit_batch(rng, client)
             yield rng.choice([1, 6, 12])
             gateway, began = rng.choice(GATEWAYS), now()

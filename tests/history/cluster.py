@@ -68,6 +68,7 @@ class Node:
         self.servers = Servers(HOST, name, cluster.history) if name in WORKERS else None
         self.process = None
         self.is_paused = True  # whether a fault keeps it from responding
+        self.is_stopping = False
         self.home.mkdir(parents=True)
         (self.folder / "agents").mkdir()
         run(f"mount -t tmpfs -o size={DISK} tmpfs {self.home}")
@@ -123,6 +124,7 @@ class Node:
     def stop(self, number):
         """Sends a signal, and records how the process ends."""
         began, self.is_paused = now(), True
+        self.is_stopping = number == signal.SIGTERM
         self.process.send_signal(number)
         try:
             code = self.process.wait(HANG_TIMEOUT)
@@ -130,6 +132,7 @@ class Node:
             code = None
             self.process.kill()
             self.process.wait()
+        self.is_stopping = False
         self.record_exit(began, signal.Signals(number).name, code)
 
     def record_exit(self, began, cause, code):

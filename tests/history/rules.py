@@ -215,7 +215,8 @@ def deleted_object(history, deletion, reads):
         if read is last_final(reads) and read.status != 404:
             yield Violation("a deleted object is back", read.subject, read.began, f"{read.status} at {read.node}", True)
         has_spread = read.began > deletion.ended + SPREAD and not had(history, None, read.began - SPREAD, read.ended)
-        if read.is_acknowledged and not read.is_final and has_spread:
+        is_known = (deletion.kind == "delete" or is_complete(deletion)) and not may_be_alone(history, deletion.began, read.ended)
+        if read.is_acknowledged and not read.is_final and (has_spread or is_known):
             yield Violation("a deleted object is back", read.subject, read.began, f"at {read.node}")
 
 

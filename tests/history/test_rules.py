@@ -253,6 +253,13 @@ class Objects(Scene):
         self.add("read", "job", state="completed", is_final=True)
         self.expect("a deleted object is back")
 
+    def test_a_replica_that_returns_does_not_serve_a_deleted_object(self):
+        self.create()
+        self.add("delete", "job")
+        self.fault("kill")
+        self.add("read", "job", state="completed")
+        self.expect("a deleted object is back")
+
     def test_the_text_of_a_file_may_stay_on_a_disk_as_long_as_its_batch(self):
         self.create("file", "file", "text")
         self.create("batch", "batch", "text")
