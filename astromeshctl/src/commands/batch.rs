@@ -82,7 +82,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
 /// Prints the answers for a file. Submits it unless the nodes have it already.
 async fn run_file(file: &str, options: &Options, daemon: &DaemonClient) -> CommandResult {
     let input = read_input(file, options)?;
-    if let Some(remark) = input.remark {
+    if let Some(remark) = input.remark() {
         drop(writeln!(stderr(), "{}: {remark}", one_line(file)));
     }
     let mut batches = batch::find(&input, daemon, options.retry).await?;

@@ -27,8 +27,6 @@ pub struct Input {
     pub(super) prompt: String,
     /// The table that gets the answers. `None` if the file has requests.
     table: Option<Table>,
-    /// How a file was read that can be meant in another way. It follows the name of the file.
-    pub remark: Option<&'static str>,
 }
 
 /// How a file becomes requests. A file that has requests already needs none of it.
@@ -70,7 +68,7 @@ impl Input {
         drop(bytes);
         let ending = path.extension().unwrap_or_default().to_ascii_lowercase();
         let is_table = ending == "csv" || ending == "tsv";
-        let (mut prompt, mut remark) = (options.prompt.unwrap_or_default(), None);
+        let mut prompt = options.prompt.unwrap_or_default();
         let table = match template {
             None if is_json(&file.text) || ending == "jsonl" => {
                 return Self::of_requests(file.text, options.model).map_err(fail);
@@ -88,17 +86,13 @@ impl Input {
             }
             None if is_table => {
                 check_no_header(&file.text).map_err(fail)?;
-                remark = Some(
-                    "each row is a prompt, also the first one; if that is a header, name its column with --prompt",
-                );
                 Table::of_cells(file).map_err(fail)?
             }
             None => Table::of_lines(file),
             Some(template) => Table::read(file, template).map_err(fail)?,
         };
         let model = options.model.ok_or(InputError::NoModel)?;
-        let input = Self::of_table(table, model, prompt).map_err(fail)?;
-        Ok(Self { remark, ..input })
+        Self::of_table(table, model, prompt).map_err(fail)
     }
 
     fn of_requests(requests: String, model: Option<&str>) -> Result<Self, String> {
@@ -119,7 +113,6 @@ impl Input {
             endpoint: checked.endpoint.unwrap_or_default(),
             prompt: String::new(),
             table: None,
-            remark: None,
         })
     }
 
@@ -149,8 +142,12 @@ impl Input {
             endpoint: CHAT.to_owned(),
             prompt: template.to_owned(),
             table: Some(table),
-            remark: None,
         })
+    }
+
+    /// Says how the file was read, if it can also be meant in another way. The text follows the name of the file.
+    pub fn remark(&self) -> Option<&str> {
+        self.table.as_ref()?.remark.as_deref()
     }
 
     /// How many requests there are.
@@ -262,7 +259,7 @@ mod tests {
         let prompts = input.table.as_ref().expect("a table").prompts();
         Ok((
             prompts.map(|(_, prompt)| prompt).collect(),
-            input.remark.is_some(),
+            input.remark().is_some(),
         ))
     }
 

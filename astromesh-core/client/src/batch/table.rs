@@ -26,6 +26,8 @@ pub struct Table {
     has_quotes: bool,
     /// The column for each name of the template.
     columns: Vec<Option<usize>>,
+    /// How the file was read, if it can also be meant in another way. It follows the name of the file.
+    pub(super) remark: Option<String>,
 }
 
 impl Table {
@@ -35,8 +37,11 @@ impl Table {
     /// If it lacks a column, or can be read in more than one way. The message follows the name of the file.
     pub fn read(file: FileText, template: Template) -> Result<Self, String> {
         let header = Header::find(&file.text, &template)?;
-        check_step(&header, &template)?;
-        let columns = template.names().map(|name| header.column(name));
+        let latest_answer = latest_answer(&header, &template);
+        let columns = template.names().map(|name| match &latest_answer {
+            Some(latest) if is_same(name, ANSWER) => header.column(latest),
+            _ => header.column(name),
+        });
         let columns = columns.collect::<Result<_, _>>()?;
         let width = header.names.len();
         for (place, row) in Rows::new(&file.text, header.separator).enumerate() {
@@ -49,7 +54,13 @@ impl Table {
                 ));
             }
         }
+        let remark = latest_answer.map(|latest| {
+            format!(
+                "{{{ANSWER}}} is the answer of the latest batch, in the column {latest}; for the column {ANSWER}, write {{{FIRST_ANSWER}}}"
+            )
+        });
         Ok(Self {
+            remark,
             file,
             header,
             template: Some(template),
@@ -70,6 +81,7 @@ impl Table {
             template: None,
             has_quotes: false,
             columns: vec![Some(0)],
+            remark: None,
         }
     }
 
@@ -79,8 +91,10 @@ impl Table {
     /// If a quotation mark is not closed. The message follows the name of the file.
     pub fn of_cells(file: FileText) -> Result<Self, String> {
         Rows::new(&file.text, None).try_for_each(|row| row.map(drop))?;
+        let remark = "each row is a prompt, also the first one; if that is a header, name its column with --prompt";
         Ok(Self {
             has_quotes: true,
+            remark: Some(remark.to_owned()),
             ..Self::of_lines(file)
         })
     }
@@ -168,23 +182,17 @@ impl Table {
     }
 }
 
-/// Fails if the table is the output of several batches, and `{answer}` may mean the answer of the first or of the last. A prompt that also
-/// names a later one is clear.
-fn check_step(header: &Header, template: &Template) -> Result<(), String> {
+/// The column that `{answer}` means if the table is the output of several batches: that of the latest one. `None` if the prompt also names
+/// a later answer by its number, because then `{answer}` is the column with this name.
+fn latest_answer(header: &Header, template: &Template) -> Option<String> {
     let has = |name: &str| header.names.iter().any(|other| is_same(other, name));
-    let later = (2..).map(|number| format!("{ANSWER}_{number}"));
-    let later: Vec<String> = later.take_while(|name| has(name)).collect();
     let is_named = |name: &str| template.names().any(|other| is_same(other, name));
-    match later.last() {
-        Some(last)
-            if is_named(ANSWER) && !has(FIRST_ANSWER) && !later.iter().any(|it| is_named(it)) =>
-        {
-            Err(format!(
-                "has the answers of several batches, so {{{ANSWER}}} is not clear: write {{{last}}} for the latest one, or {{{FIRST_ANSWER}}} for the first"
-            ))
-        }
-        _ => Ok(()),
-    }
+    let later = (2..).map(|number| format!("{ANSWER}_{number}"));
+    let mut later: Vec<String> = later.take_while(|name| has(name)).collect();
+    // No batch adds `answer_1`, so these columns are the user's own.
+    let is_chain = has(ANSWER) && !has(FIRST_ANSWER);
+    let is_latest = is_chain && is_named(ANSWER) && !later.iter().any(|name| is_named(name));
+    later.pop().filter(|_| is_latest)
 }
 
 /// A cell that no spreadsheet program runs as a formula.
@@ -315,9 +323,18 @@ mod tests {
             let expected = format!("n,Answer,answer_2,answer_3\na,b,c,{expected}");
             assert_eq!(answer(file, None, prompt), Ok(expected));
         }
-        let error = answer(b"n,answer,answer_2,answer_3\na,b,c,d", None, "{n} {answer}");
-        let error = error.expect_err("it may mean three columns");
-        assert!(error.contains("{answer_3} for the latest one"), "{error}");
+        let third = read(
+            b"answer,answer_2,answer_3\na,b,c",
+            None,
+            "{answer_1} {answer}",
+        );
+        let third = third.expect("a table");
+        assert_eq!(third.prompts().collect::<Vec<_>>(), [(1, "a c".to_owned())]);
+        assert!(
+            third
+                .remark
+                .is_some_and(|it| it.contains("column answer_3"))
+        );
         let own = answer(
             b"answer,answer_1,answer_2\na,b,c",
             None,
