@@ -14,9 +14,11 @@ spec:
   # With true, the agent's server, or those of its tools, recognise a repeated request by its header Idempotency-Key.
   # Then requests that have this header are repeated.
   idempotency_key: false
+  # How many runs of this agent the node does at once: its slots. Further runs take the first free slot of any node. By
+  # default only the node's `limits.concurrent_requests` applies, which all agents share.
   parallel: 8
   http:
-    # Gets each run as a POST.
+    # Gets each run as a POST, by http or https.
     url: http://127.0.0.1:9000/run
     # A path that must answer GET with 2xx. By default `url` is requested, and any status but 502, 503 and 504 is
     # healthy.
@@ -48,7 +50,7 @@ spec:
     pattern: react
     # Requests to the model in one run. 10 by default.
     max_iterations: 10
-    # Time for one run. 120 s by default.
+    # Time for one run. 120 s by default. Without this key, the server of an agent has 300 s to begin its response.
     timeout_seconds: 120
     # Bytes of the history that the model gets: set it for a model with a short context. By default the whole history.
     history_bytes: 20000

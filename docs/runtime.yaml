@@ -59,7 +59,8 @@ spec:
     tools: true
     # Accepts messages for channels.
     channels: true
-    # Only a label that other nodes see.
+    # Only a label that other nodes see: the daemon has no retrieval. On by default; a file that sets it to true gets a
+    # warning.
     rag: true
     # Has /metrics.
     observability: true
@@ -77,8 +78,8 @@ spec:
     # Any nodes of the mesh, through which this one joins: http://host:port, or srv://name for SRV records. None by
     # default. [ASTROMESH_SEEDS]
     seeds: ["http://10.0.0.1:8000", "http://10.0.0.2:8000"]
-    # A file in which the node keeps the addresses of the members. When it starts, these are seeds, too. `mesh leave`
-    # empties the file. None by default.
+    # A file in which the node keeps the addresses of up to 64 members, also of those that are off. When it starts,
+    # these are seeds, too. `mesh leave` empties the file. None by default.
     seeds_file: /var/lib/astromesh/members
     # Whether the node looks in its own networks for members that are missing, because they may have new addresses. This
     # needs a key. By default, a node with a `seeds_file` looks.

@@ -58,7 +58,7 @@ fn each_key_without_effect_has_a_warning() {
         ("", "api: {revoked: [ana]}", "spec.api.revoked is ignored"),
         (
             "",
-            "mesh: {seeds: [a], dead_timeout: 60}",
+            "mesh: {seeds: ['a:1'], dead_timeout: 60}",
             "spec.mesh.dead_timeout, spec.mesh.seeds are ignored",
         ),
         (

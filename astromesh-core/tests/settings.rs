@@ -508,7 +508,13 @@ fn every_documented_variable_is_read() {
         (LevelFilter::Debug, LogFormat::Json)
     );
     assert_eq!(settings.limits.stop_timeout, Duration::from_secs(90));
-    assert_eq!(settings.warnings, [""; 0]);
+    // A worker knows the variables of providers, and does not use them.
+    let ignored = "ANTHROPIC_API_KEY, ANTHROPIC_BASE_URL, OLLAMA_HOST, OPENAI_API_KEY, OPENAI_API_KEY_FILE, OPENAI_BASE_URL are ignored";
+    let warnings = settings.warnings;
+    assert!(
+        matches!(&warnings[..], [one] if one.starts_with(ignored)),
+        "{warnings:?}"
+    );
 }
 
 #[test]

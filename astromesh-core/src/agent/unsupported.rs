@@ -7,7 +7,7 @@ use crate::config_file::ConfigFile;
 use crate::error::ConfigError;
 use figment::value::Value;
 
-const OWN_SERVER: &str = "an agent with its own server (spec.http.url) can have them";
+const OWN_SERVER: &str = "run the agent as a server of your own, with spec.http.url";
 const ONE_MODEL: &str =
     "name one model in spec.model.primary, for which the mesh chooses a server and fails over";
 const OF_PROVIDER: &str = "set this in spec.providers of an inference node";
