@@ -28,7 +28,6 @@ async fn member(name: &str, seeds: &[&Daemon]) -> Daemon {
     config.gossip_interval = GOSSIP_INTERVAL;
     config.failure_timeout = 8 * GOSSIP_INTERVAL;
     config.dead_timeout = 15 * GOSSIP_INTERVAL;
-    lab::follow_test_clock(&mut settings);
     Daemon::start(settings).await.expect("starts")
 }
 
@@ -61,8 +60,7 @@ async fn are_one_mesh(nodes: &[&Daemon]) -> bool {
     true
 }
 
-/// The paused clock stands still while the program runs, because `spawn_blocking` waits for it.
-#[tokio::test(start_paused = true)]
+#[tokio::test(flavor = "multi_thread")]
 async fn after_mesh_leave_all_nodes_remove_the_member_permanently() {
     let one = member("one", &[]).await;
     let two = member("two", &[&one]).await;

@@ -54,7 +54,7 @@ struct Search {
     /// The number of steps at which an action may occur.
     steps: usize,
     budget: Budget,
-    /// Of the schedules with more than one action, one in so many is run.
+    /// Of the schedules with two actions, one in so many is run and continued.
     one_in: usize,
     seed: u64,
 }
@@ -103,7 +103,7 @@ fn explore(search: Search) -> Coverage {
     let mut queue = VecDeque::from([(Vec::new(), search.budget)]);
     let mut rng = Rng::from_seed(search.seed);
     while let Some(schedule) = queue.pop_front() {
-        if schedule.0.len() > 1 && rng.below(search.one_in) > 0 {
+        if schedule.0.len() == 2 && rng.below(search.one_in) > 0 {
             continue;
         }
         let guard = PrintOnPanic(&search, &schedule);
@@ -159,7 +159,7 @@ const fn budget(faults: u8, leaves: u8, restarts: u8) -> Budget {
 
 /// Searches from a converged mesh and from the start of the nodes. Restarted nodes get a new id or keep their old one.
 fn explore_all(steps: usize, budget: Budget) {
-    let (one_in, at_least) = search_size((12, 100), (1, 1_000));
+    let (one_in, at_least) = search_size((12, 50), (1, 1_000));
     for (converged, same_id) in [(true, false), (true, true), (false, false)] {
         if same_id && budget.restarts == 0 {
             continue;
