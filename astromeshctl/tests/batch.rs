@@ -123,7 +123,7 @@ async fn a_cancelled_batch_is_reported_and_can_be_completed() {
     scene.write("a.txt", "one\nslow\n");
     let cancel = async {
         let mut batch = Value::Null;
-        lab::within(lab::PATIENCE, "one request is answered", async || {
+        lab::eventually("one request is answered", async || {
             batch = scene.batches().await[0].clone();
             batch["request_counts"]["completed"] == 1
         })

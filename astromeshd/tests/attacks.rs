@@ -455,11 +455,9 @@ async fn rejections_are_logged_at_most_once_in_ten_seconds() {
     let most = 1 + began.elapsed().as_secs() as usize / 10;
     let peer_lines = nodes[0].logged("127.0.0.1 ");
     assert!((1..=most).contains(&peer_lines.len()), "{peer_lines:#?}");
-    within(
-        Duration::from_secs(5),
-        "the rejected ids are logged",
-        async || !nodes[0].logged("rejected from member lists").is_empty(),
-    )
+    eventually("the rejected ids are logged", async || {
+        !nodes[0].logged("rejected from member lists").is_empty()
+    })
     .await;
     let id_lines = nodes[0].logged("rejected from member lists");
     let most = 1 + began.elapsed().as_secs() as usize / 10;

@@ -381,7 +381,7 @@ async fn only_an_open_node_serves_public_clients_of_a_proxy() {
 }
 
 /// A browser adds the saved password for a node to the requests of every web page.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn other_web_pages_cannot_use_a_token_saved_in_the_browser() {
     let (key, folder) = (Key::generate(), TempDir::new().unwrap());
     let variables = [("ASTROMESH_KEY", &*key.expose())];

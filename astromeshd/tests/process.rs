@@ -621,7 +621,7 @@ fn the_program_keeps_running_if_the_log_cannot_be_written() {
     let full = File::options().write(true).open("/dev/full").unwrap();
     let mut child =
         ChildProcess::spawn(astromeshd(&["--config", &path, "--port", &port]).stderr(full));
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
+    let deadline = std::time::Instant::now() + lab::PATIENCE;
     while std::net::TcpStream::connect(format!("127.0.0.1:{port}")).is_err() {
         assert!(child.try_wait().unwrap().is_none(), "the node has exited");
         assert!(std::time::Instant::now() < deadline, "nothing listens");

@@ -1,11 +1,11 @@
 //! Tests that a rolling restart of worker processes under load loses no request.
 
 use crate::program;
+use crate::support::QUICK;
 use lab::{DaemonProcess, RequestLoad, eventually, free_port, spec, wait_for_members};
 use maia::key::Key;
 use std::time::Instant;
 
-const QUICK: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 1.5, dead_timeout: 3, stable_after: 1";
 const GATEWAY: &str = "agents: false, inference: false, memory: false, tools: false, rag: false";
 
 /// Environment variables of a process.

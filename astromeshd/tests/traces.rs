@@ -4,7 +4,7 @@ use crate::support::child_process::ChildProcess;
 use crate::support::collector::{Span, collector, spans};
 use crate::support::mock_server::{MockServer, call_response, reply_json, text_response};
 use crate::support::{
-    QUICK, eventually, folder_with_agent, get, post_with, settings_with, wait_for_members,
+    STEADY, eventually, folder_with_agent, get, post_with, settings_with, wait_for_members,
 };
 use astromesh_core::api::RunAnswer;
 use astromesh_core::http::{Answer, Body};
@@ -63,7 +63,7 @@ impl TestMesh {
     async fn new(model: &MockServer, collector: Option<&str>) -> Self {
         let mesh = |seed: Option<&Daemon>| {
             let seeds = seed.map(|seed| seed.url().to_string()).unwrap_or_default();
-            format!("mesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}\nservices: ")
+            format!("mesh: {{enabled: true, {STEADY}, seeds: [{seeds}]}}\nservices: ")
         };
         let folders = [
             TempDir::new().unwrap(),

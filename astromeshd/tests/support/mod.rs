@@ -28,7 +28,8 @@ use tokio::time::Instant;
 
 pub(crate) use lab::{PATIENCE, eventually};
 
-/// Mesh settings with timeouts that are ten times shorter than the defaults. Only for a paused clock: a busy machine reaches them.
+/// Mesh settings with timeouts that are ten times shorter than the defaults. A starved thread reaches them, so they are for a paused clock, and
+/// for tests of processes that need a member to be found dead.
 pub(crate) const QUICK: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_timeout: 1.5, dead_timeout: 3, stable_after: 1";
 
 /// Mesh settings with short intervals, and with timeouts that a busy machine does not reach. A suspect member would change the routing.
