@@ -154,7 +154,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} will soon refuse batches, files and background requests"
-          action: Compare the metrics astromesh_batch_… with their limits. Delete large files, raise limits.batch_disk_bytes, or add nodes.
+          action: Compare the metrics of batches with their limits. Delete large files, raise limits.batch_disk_bytes, or add nodes.
 
       - alert: AstromeshBatchDiskFails
         expr: increase(astromesh_batch_disk_errors_total[10m]) > 0
