@@ -300,7 +300,7 @@ async fn waiting_requests_survive_a_node_that_dies_drains_or_stops() {
             _ => {
                 succeeded(send(
                     &node,
-                    post("/v1/mesh/drain", &json!({"reason": "test"})),
+                    post("/v1/mesh/drain", &json!({"node_id": "self", "drain": true})),
                 ))
                 .await;
                 ((), Some(node))

@@ -103,7 +103,7 @@ impl Batches {
     }
 
     /// How many lines this node may run at once. Some of them wait on the node, so that servers never do. Requests of people do not wait for
-    /// these: see `fair_order` in the router.
+    /// these: see `ConcurrencyLimit` in `maia`.
     fn places(&self) -> usize {
         let is_running = self.nodes.router.lifecycle.phase() == Phase::Running;
         let has_clients = self.nodes.router.settings.services.contains(&Service::Api);

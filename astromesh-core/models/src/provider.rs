@@ -149,8 +149,8 @@ impl Provider {
     }
 
     /// Whether requests that wait for any server should avoid this one.
-    pub(crate) fn is_in_doubt(&self, wanted: &Wanted, now: Instant) -> bool {
-        self.history.is_in_doubt(&self.own_request(wanted), now)
+    pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
+        self.history.is_in_doubt(&self.own_request(wanted))
     }
 
     /// The server has refused a request that another one has answered.

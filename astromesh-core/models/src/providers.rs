@@ -57,6 +57,8 @@ pub(crate) struct Terms {
     /// Servers that list the model worse would answer with another one.
     pub(crate) worst: NameMatch,
     pub(crate) admission: Admission,
+    /// Whether other nodes may ask for quotes.
+    pub(crate) is_in_mesh: bool,
 }
 
 impl Providers {
@@ -108,7 +110,14 @@ impl Providers {
         rng: Rng,
         known: impl Fn() -> BTreeSet<String> + Send,
     ) -> Result<Response, Response> {
-        let (wanted, Terms { worst, admission }) = (request.wanted(), terms);
+        let (
+            wanted,
+            Terms {
+                worst,
+                admission,
+                is_in_mesh,
+            },
+        ) = (request.wanted(), terms);
         let listed = self.refresh_lists(&wanted).await;
         let worst = listed.map_or(worst, |name| name.min(worst));
         let mut obstacles = Obstacles::new(headers);
@@ -186,6 +195,8 @@ impl Providers {
             let claim = Claim {
                 places,
                 permit,
+                // With one server and no mesh, nothing depends on the cache.
+                remembers_prompt: is_in_mesh || has_others,
                 in_flight: server.load.begin(),
             };
             let sent = provider.send(
@@ -297,7 +308,7 @@ impl Providers {
             + u8::from(self.is_fallback(provider));
         (server.warm_up, server.swap) = (fit.warm_up, fit.swap);
         server.servers = provider.slot_weight().count;
-        server.slots = Some(server.servers).filter(|_| !provider.is_in_doubt(wanted, now));
+        server.slots = Some(server.servers).filter(|_| !provider.is_in_doubt(wanted));
         true
     }
 

@@ -85,7 +85,11 @@ impl House {
         let admission = Admission::Queue;
         let answer = gateway.forward(
             &request,
-            Terms { worst, admission },
+            Terms {
+                worst,
+                admission,
+                is_in_mesh: false,
+            },
             headers,
             &mut model_use,
             rng,

@@ -152,6 +152,8 @@ pub(crate) struct Claim {
     pub(crate) places: Option<Arc<Places>>,
     /// `None` if it has to wait for one.
     pub(crate) permit: Option<Permit>,
+    /// Whether its prompt is hashed and remembered.
+    pub(crate) remembers_prompt: bool,
     pub(crate) in_flight: RequestGuard,
 }
 
@@ -244,8 +246,9 @@ impl Provider {
             start: now,
             is_over: false,
         };
-        let remembered = request
-            .prompt()
+        let remembered = (claim.remembers_prompt)
+            .then(|| request.any_prompt())
+            .flatten()
             .map(|prompt| NewPrefixes::insert(self, prompt));
         let answer = match request.continues {
             Some(tokens) => {

@@ -14,7 +14,6 @@ use maia::selector::{
 };
 use std::cmp::Reverse;
 use std::sync::Arc;
-use tokio::time::Instant;
 
 impl Providers {
     /// The limits of the servers of which a request for `wanted` takes any: none if it needs no slot. `None` if no server is ready.
@@ -25,8 +24,8 @@ impl Providers {
         many_texts: bool,
         client: &ClientName,
     ) -> Option<Vec<Arc<ConcurrencyLimit>>> {
-        let (mut servers, now) = (self.preferred(wanted, worst), Instant::now());
-        servers.retain(|provider| !provider.is_in_doubt(wanted, now));
+        let mut servers = self.preferred(wanted, worst);
+        servers.retain(|provider| !provider.is_in_doubt(wanted));
         let places = servers.iter();
         let places =
             places.filter_map(|it| it.places(wanted.api, &wanted.model, many_texts, client));

@@ -142,6 +142,11 @@ impl ConversationKeys {
         matches!(self.last_turn(last), LastTurn::Shared)
     }
 
+    /// The server that has answered the turn before, if this node knows it.
+    pub(crate) fn last_server(&self, last: &RecentSessions) -> Option<NodeId> {
+        last.get(self.before.last()?)
+    }
+
     fn last_turn(&self, last: &RecentSessions) -> LastTurn {
         let turns = self.before.iter().rev().take(1 + MAX_LOOKUPS);
         let mut servers = turns.map(|said| last.get(said));

@@ -166,14 +166,14 @@ impl<'a> RoutingFields<'a> {
         Ok(())
     }
 
-    /// What the model reads of the `body` with these fields. `None` if that is certain to be short, or leaves nothing in a cache.
+    /// What the model reads of the `body` with these fields. `None` if that is too short for a hash, or leaves nothing in a cache.
     pub(super) fn prompt_text(
         &self,
         api: ModelApi,
         model: &str,
         body: &Bytes,
     ) -> Option<PromptText> {
-        if body.len() < Prompt::MIN_BYTES || !makes_text(api) {
+        if body.len() < Prompt::BLOCK_BYTES || !makes_text(api) {
             return None;
         }
         let part = |json: &str| body.slice_ref(json.as_bytes());
