@@ -312,7 +312,7 @@ async fn background_tasks_of_a_chat_program_run_no_agent() {
     let choices: Vec<_> = stream.iter().map(|event| &event["choices"][0]).collect();
     assert_eq!(
         choices,
-        [&json!({"index": 0, "delta": {}, "finish_reason": "stop"})]
+        [&json!({"index": 0, "delta": {"role": "assistant"}, "finish_reason": "stop"})]
     );
 
     let about_documents = format!("### Task:\nAnswer.\n<context>{history}</context>\nWhy?");

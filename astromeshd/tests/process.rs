@@ -419,7 +419,9 @@ fn changes_of_the_file_that_need_a_restart_are_logged_once() {
     let mut next = |api: &str| {
         let text = VALID.replace("host: 127.0.0.1", api);
         std::fs::write(&path, format!("{text}  # a comment\n")).unwrap();
-        lines.next().unwrap()
+        // The node has no key, so it also warns that a revocation keeps nobody out.
+        let is_warning = |line: &String| line.contains("spec.api.revoked is ignored");
+        lines.find(|line| !is_warning(line)).unwrap()
     };
     // The flag overrides the port in the file.
     let line = next("host: 127.0.0.1, port: 7, open: true, hosts: [a.example]");

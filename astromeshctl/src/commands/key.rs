@@ -67,7 +67,7 @@ pub(super) fn run(options: &Options, context: &Context) -> CommandResult {
         KeyCommand::New(_) => {
             let key = Key::generate();
             match context.json {
-                true => serde_json::json!({ "key": key.expose(), "id": key.id().to_string() })
+                true => serde_json::json!({ "id": key.id().to_string(), "key": key.expose() })
                     .to_string(),
                 false => key.expose(),
             }

@@ -39,7 +39,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let (node_id, name, url) = (&forgotten.node_id, &forgotten.name, daemon.url());
     Ok(CommandOutput::done(match context.json {
         true => serde_json::json!({
-            "forgotten": true, "node_id": node_id, "name": name, "url": url.as_str()
+            "forgotten": true, "name": name, "node_id": node_id, "url": url.as_str()
         })
         .to_string(),
         false => format!(

@@ -43,7 +43,7 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     };
     let output = match problem {
         _ if context.json => CommandOutput::done(
-            serde_json::json!({ "url": url.as_str(), "joined": problem.is_none(), "nodes": nodes })
+            serde_json::json!({ "joined": problem.is_none(), "nodes": nodes, "url": url.as_str() })
                 .to_string(),
         ),
         Some(_) => CommandOutput::silent(),

@@ -30,7 +30,7 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     daemon.leave().await?;
     let url = daemon.url();
     Ok(CommandOutput::done(match context.json {
-        true => serde_json::json!({ "url": url.as_str(), "left": true }).to_string(),
+        true => serde_json::json!({ "left": true, "url": url.as_str() }).to_string(),
         false => left_hint(url.as_str(), url.as_str()),
     }))
 }
