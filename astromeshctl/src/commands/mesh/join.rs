@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long the command waits for another node, and how often it asks.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
+const LONGEST_WAIT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const ADVICE: &str = "To join a member at another address, start the node with astromeshd --seed ADDRESS, or with a new code: astromeshd --join CODE";
@@ -63,7 +63,7 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
 
 /// Waits until the node sees another one, or has tried all addresses that it knows.
 async fn settled(daemon: &DaemonClient) -> Result<MeshStatus, ClientError> {
-    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let deadline = Instant::now() + LONGEST_WAIT;
     loop {
         let seen = daemon.status().await?;
         let mesh = mesh_of(&seen, daemon)?;
