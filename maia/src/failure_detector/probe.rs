@@ -120,25 +120,24 @@ impl Node {
 
     /// Probes a member that has been silent for `failure_timeout`, and has `waited` for its probe since.
     pub(crate) fn probe_silent(&mut self, id: &NodeId, waited: Duration) {
-        let timeout = probe_timeout(&self.config);
-        // The time for a direct probe and an indirect one. The direct one always has all of its time.
-        let time = timeout + timeout.saturating_sub(waited);
-        if self.begin_silent_probe(id, ProbeState::Direct, time) {
+        if self.begin_silent_probe(id, ProbeState::Direct, waited) {
             self.probes.silent_probed();
         }
     }
 
     /// Probes a silent member with a single request. If many members fail at once, most get no more than that.
-    pub(crate) fn probe_silent_directly(&mut self, id: &NodeId) {
-        self.begin_silent_probe(id, ProbeState::DirectOnly, probe_timeout(&self.config));
+    pub(crate) fn probe_silent_directly(&mut self, id: &NodeId, waited: Duration) {
+        self.begin_silent_probe(id, ProbeState::DirectOnly, waited);
     }
 
-    /// Sends the direct probe of a silent member, which has `time` to answer. False if too many probes are in flight.
-    fn begin_silent_probe(&mut self, id: &NodeId, state: ProbeState, time: Duration) -> bool {
+    /// Sends the direct probe of a silent member. False if too many probes are in flight.
+    fn begin_silent_probe(&mut self, id: &NodeId, state: ProbeState, waited: Duration) -> bool {
         let url = self.table.get(id).map(|member| member.url().clone());
         let is_sent = url.is_some_and(|url| self.probe_at(url, Some(id), MAX_ALL_PROBES));
         if is_sent {
-            let until = self.now + time;
+            // The time for a direct probe and an indirect one. The direct one always has all of its time.
+            let timeout = probe_timeout(&self.config);
+            let until = self.now + timeout + timeout.saturating_sub(waited);
             self.table.update(id, |member| {
                 (member.probe, member.probed_until) = (state, until);
             });
