@@ -41,12 +41,17 @@ part_mechanisms() {
 
 # The benchmarks and the other tools for developers run once, briefly. Their figures mean nothing here.
 part_tools() {
-    step 'compilation of the programs' cargo build --locked --workspace --profile test --bins --test astromesh-node
-    step 'the benchmark of copies' target/debug/copies --size 20 --runs 1 --plugs 1
-    step 'the comparison with other libraries' target/debug/peers --nodes 16 --comparison
-    step 'the benchmark of the gateway' target/debug/proxy --chat-rounds 1 --turns 2 --rounds 1 --seconds 1 --rate 100 --threads 1
+    step 'compilation of the benchmarks' cargo build --locked --release --bin copies --bin peers --bin proxy --bin astromeshd
+    step 'the benchmark of copies' target/release/copies --size 20 --runs 1 --plugs 1
+    step 'the comparison with other libraries' target/release/peers --nodes 16 --comparison
+    if apt_tools haproxy; then
+        step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1 --turns 2 --rounds 1 --seconds 1 --rate 100 --threads 1
+    else
+        not_run 'the benchmark of the gateway: it needs haproxy'
+    fi
     step 'the routing rules can be switched off' env HOUSE_COUNT=2 HOUSE_SEEDS=2 tests/house.py pauses
     if apt_tools chromium; then
+        step 'compilation of the programs' cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromesh-node
         step 'the pictures of the web page' env LOAD_SECONDS=45 MANY=3 tests/pictures.py "$scratch"
     else
         not_run 'the pictures of the web page: they need chromium'
