@@ -356,12 +356,14 @@ async fn a_node_that_fails_quickly_gets_almost_no_requests() {
         run(&gateway, "served", "hello").await;
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let mut failed = 0;
-    for _ in 0..1_000 {
+    // These take five seconds, in which the gateway may try the failing worker again.
+    let (count, mut failed) = (lab::search_size(250, 1_000), 0);
+    for _ in 0..count {
         let answer = run(&gateway, "served", "hello").await;
         failed += usize::from(answer.status != 200);
+        tokio::time::sleep(Duration::from_secs(5) / count).await;
     }
-    assert!(failed <= 10, "{failed} of 1,000");
+    assert!(failed <= 10, "{failed} of {count}");
 }
 
 #[tokio::test(start_paused = true)]
