@@ -140,6 +140,10 @@ impl Batches {
         body: &[u8],
     ) -> Result<(PublicId, Response), Rejection> {
         let admitted = self.admit(body.len() as u64)?;
+        if !self.nodes.has_runner() {
+            let reason = "this node is drained or stops, and no other node with the service api can run a background request: send it again later";
+            return Err(reject(StatusCode::SERVICE_UNAVAILABLE, reason));
+        }
         let mut body = RawObject::read(body)
             .map_err(|error| reject(StatusCode::BAD_REQUEST, error.to_string()))?;
         body.remove("background");

@@ -11,7 +11,9 @@ use astromeshd::Daemon;
 use hyper::{Method, Request};
 use maia::tokio::Tls;
 use serde_json::{Value, json};
+use std::time::Duration;
 use tempfile::TempDir;
+use tokio::time::sleep;
 
 impl Mesh {
     /// A mesh whose agent `ana` is the server `model`. `more` are further lines of its file.
@@ -167,23 +169,42 @@ async fn a_stream_of_a_drained_node_comes_from_the_node_that_runs_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_has_not_begun_survives_a_restart_of_its_only_node() {
-    let server = agent_server(|_| Some((200, json!({"answer": "fine"}))));
-    let (mesh, home) = (
-        Mesh::with_own_server(server.await, ""),
-        TempDir::new().unwrap(),
-    );
+async fn a_drained_node_refuses_a_run_that_no_node_would_begin() {
+    let mesh = Mesh::new(MockServer::new(|_, _| None).await);
+    let home = TempDir::new().unwrap();
     let node = mesh.start("desk", &home, &[]).await;
     mesh.drain(&node).await;
+    let body = r#"{"query": "pay", "background": true}"#;
+    let refused = post_with(&node.url(), "/v1/agents/ana/run", body, mesh.headers("ana")).await;
+    assert_eq!(refused.status, 503, "{}", refused.detail());
+    node.kill().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_waits_for_its_agent_survives_a_restart_of_its_only_node() {
+    let (mesh, home) = (
+        Mesh::new(MockServer::new(|_, _| None).await),
+        TempDir::new().unwrap(),
+    );
+    let address = lab::free_address();
+    let start_server =
+        || MockServer::at(address, |_, _| reply_json(200, &json!({"answer": "fine"})));
+    let server = start_server().await;
+    let agent = format!("http: {{url: '{}', health: /healthz}}", server.url("/run"));
+    write_agent(mesh.agents.path(), "ana", &agent);
+    let node = mesh.start("desk", &home, &[]).await;
+    drop(server);
+    sleep(Duration::from_millis(10)).await;
     let run = mesh.begin_run(&node, "pay").await;
+    sleep(Duration::from_millis(500)).await;
     node.stop().await;
+
+    let server = start_server().await;
     let node = mesh.start("desk", &home, &[]).await;
     let state = mesh.end_of(&node, &run).await;
-    assert_eq!(
-        (&state["answer"], mesh.count_runs()),
-        (&json!("fine"), 1),
-        "{state}"
-    );
+    assert_eq!(state["answer"], "fine", "{state}");
+    let requests = server.requests();
+    assert_eq!(requests.iter().filter(|it| it.path == "/run").count(), 1);
     node.kill().await;
 }
 
