@@ -284,6 +284,17 @@ async fn only_a_conversation_waits_for_its_cache_a_second_for_two_kib() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_conversation_does_not_move_to_a_member_that_has_refused_a_request() {
+    let service = Service::new(&[("a", 8), ("b", 8), ("c", 8)]);
+    let at = |name| service.with(cost(&[(name, 16, 0, 16)]));
+    let _open = (at("a").choose(1).await, at("c").choose(1).await);
+    at("b").choose(1).await.1[0].rejected();
+    // By its cost, the idle member would get it.
+    let rule = cost(&[("a", 2, 0, 2)]).in_conversation(true);
+    assert_eq!(service.with(rule).choose(1).await.0, "a");
+}
+
 #[test]
 fn the_hashes_of_a_prompt_do_not_depend_on_its_pieces_or_the_release() {
     let text: Vec<u8> = (0..5_000_u32)

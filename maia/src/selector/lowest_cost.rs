@@ -98,12 +98,18 @@ impl Selector for LowestCost {
         // More slots do not load a model sooner.
         let fewest_slots = available.iter().map(slots).min()?;
         let has_turns = !self.follows_key() || is_any_half_open(available);
+        // A conversation tests no other member, and does not move to one that has missed a request.
+        let turn = |member: &Candidate<'_>| match member.turn() {
+            turn if has_turns => turn,
+            Turn::Waiting if self.cached(member) == 0 => Turn::Waiting,
+            _ => Turn::Free,
+        };
         let rank = |member: &Candidate<'_>| {
             let unread = 8 * self.prompt_bytes.max(1) as u128 - 7 * self.cached(member) as u128;
             let load = (u128::from(member.load.in_flight()) + 1) * UNIT / slots(member);
             let warm_up = u128::from(member.warm_up) * UNIT / fewest_slots;
             (
-                if has_turns { member.turn() } else { Turn::Free },
+                turn(member),
                 member.load.is_full(),
                 unread * (load + warm_up),
                 member.pressure(capacity),

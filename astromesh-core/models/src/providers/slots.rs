@@ -74,6 +74,8 @@ impl Providers {
         }
         let (available, prompt) = (available(), request.prompt()?);
         let quote = |server: &Candidate<'_>| {
+            // A server that is in doubt has none. It looks idle, and would draw conversations from busy ones.
+            server.slots?;
             let provider = self
                 .provider(server.id())
                 .filter(|it| it.slot_weight().is_known)?;
