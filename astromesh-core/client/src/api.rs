@@ -9,7 +9,7 @@ use astromesh_core::api::{
 };
 use maia::wire::Endpoint;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::marker::PhantomData;
@@ -170,14 +170,19 @@ impl DaemonClient {
         }
     }
 
-    /// Brings a node that left back into the mesh. Returns how many nodes it sees.
+    /// Brings a node that left back into the mesh. Returns how many nodes it sees that are not dead, itself included.
     pub async fn join(&self) -> Result<usize, ClientError> {
         #[derive(Deserialize)]
         struct Members {
-            nodes: Vec<IgnoredAny>,
+            nodes: Vec<Member>,
+        }
+        #[derive(Deserialize)]
+        struct Member {
+            #[serde(default)]
+            status: String,
         }
         let Members { nodes } = self.post_json(Endpoint::Join.path(), &this_node()).await?;
-        Ok(nodes.len())
+        Ok(nodes.iter().filter(|node| node.status != "dead").count())
     }
 
     /// Makes a code with which other machines can join; an `old` one is for release 0.1.2. `None` if the mesh has no key, or the daemon

@@ -31,16 +31,13 @@ pub(crate) struct Options {}
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
-    let had_left = mesh_of(&daemon.status().await?, daemon)?.left;
-    daemon.join().await?;
-    let mesh = settled(daemon).await?;
-    let (url, nodes) = (daemon.url(), living(&mesh));
-    let has_seeds = mesh.seeds.iter().any(|seed| seed.status != "itself");
-    let problem = match (nodes > 1, has_seeds) {
-        (false, true) => Some("no other node answers; the node keeps trying"),
-        (false, false) if !had_left => Some("it knows no other node"),
-        _ => None,
-    };
+    let (url, begun) = (daemon.url(), Instant::now());
+    let (mut nodes, mut problem) = (daemon.join().await?, None);
+    if nodes == 1 {
+        let mesh = settled(daemon).await?;
+        nodes = living(&mesh);
+        problem = why_alone(&mesh, begun.elapsed()).filter(|_| nodes == 1);
+    }
     let output = match problem {
         _ if context.json => CommandOutput::done(
             serde_json::json!({ "joined": problem.is_none(), "nodes": nodes, "url": url.as_str() })
@@ -59,6 +56,18 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
         ),
         None => output,
     })
+}
+
+/// Why a node that sees no other has not joined, `elapsed` after the request. `None` if it was the only node of its mesh before it left.
+fn why_alone(mesh: &MeshStatus, elapsed: Duration) -> Option<&'static str> {
+    let mut members = mesh.members.iter();
+    let has_rejoined =
+        members.any(|member| member.here && member.since_seconds <= elapsed.as_secs_f64());
+    if mesh.seeds.iter().any(|seed| seed.status != "itself") {
+        Some("no other node answers; the node keeps trying")
+    } else {
+        (!has_rejoined).then_some("it knows no other node")
+    }
 }
 
 /// Waits until the node sees another one, or has tried all addresses that it knows.
