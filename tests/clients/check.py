@@ -222,6 +222,23 @@ def anthropic_messages():
     assert strict.models.retrieve(MODEL).type == "model"
 
 
+def usage_of_short_streams():
+    """llama.cpp reports the prompt of Messages only in the first event."""
+
+    def prompt_tokens():
+        usage = gpt.get("/mesh/usage", cast_to=object)
+        return sum(row["prompt_tokens"] for node in usage["nodes"] for row in node["rows"])
+
+    before, deadline = prompt_tokens(), time.monotonic() + 60
+    with claude.messages.stream(model=MODEL, max_tokens=2, messages=user_message()) as stream:
+        usage = stream.get_final_message().usage
+    expected = usage.input_tokens + (usage.cache_read_input_tokens or 0)
+    assert expected > 0, usage
+    while (counted := prompt_tokens() - before) != expected:
+        assert time.monotonic() < deadline, (counted, usage)
+        time.sleep(0.2)
+
+
 def openai_agents():
     import agents
 
@@ -300,12 +317,13 @@ def agent_in_frameworks():
     import agents
     import langchain_openai
 
-    error = raises(
-        openai.BadRequestError, lambda: agents.Runner.run_sync(agents.Agent(name="a", model="agent/echo"), "hello")
-    )
+    def ask(kind):
+        model = kind("agent/echo", openai.AsyncOpenAI(**CLIENT_OPTIONS))
+        return agents.Runner.run_sync(agents.Agent(name="a", model=model), "hello").final_output
+
+    error = raises(openai.BadRequestError, lambda: ask(agents.OpenAIResponsesModel))
     assert "/v1/chat/completions" in error.message, error
-    model = agents.OpenAIChatCompletionsModel("agent/echo", openai.AsyncOpenAI(**CLIENT_OPTIONS))
-    assert agents.Runner.run_sync(agents.Agent(name="a", model=model), "hello").final_output == "hello"
+    assert ask(agents.OpenAIChatCompletionsModel) == "hello"
     chat = langchain_openai.ChatOpenAI(model="agent/echo")
     assert "".join(chunk.content for chunk in chat.stream("hello, mesh")) == "hello, mesh"
     question = {"model": "agent/echo", "max_tokens": 8, "messages": user_message()}
@@ -323,8 +341,11 @@ def agents_as_tools():
             assert "echo" in {tool.name for tool in tools.tools}, tools
             response = await client.call_tool("echo", {"query": "hello"})
             assert response.content[0].text == "hello" and not response.is_error, response
-            response = await client.call_tool("nobody", {"query": "hello"})
-            assert response.is_error, response
+            # A failed run is an error of the tool, and an unknown tool one of the protocol.
+            response = await client.call_tool("strict", {"query": "hello"})
+            assert response.is_error and "Field required" in response.content[0].text, response
+            [error] = await asyncio.gather(client.call_tool("nobody", {"query": "hello"}), return_exceptions=True)
+            assert isinstance(error, mcp.MCPError) and "nobody" in str(error), error
 
     for mode in ["auto", "legacy"]:
         asyncio.run(call(mode))
@@ -437,6 +458,7 @@ for check in [
     openai_embeddings,
     openai_batches,
     anthropic_messages,
+    usage_of_short_streams,
     openai_agents,
     pydantic_ai,
     langchain,
@@ -452,13 +474,15 @@ for check in [
     errors,
     servers_down,
 ]:
+    if check.__name__ not in (os.environ.get("CHECKS", "").split() or [check.__name__]):
+        continue
     began = time.monotonic()
     try:
         check()
         result = "ok    "
     except Exception as error:  # noqa: BLE001: the other checks must still run
         failed.append(check.__name__)
-        result = f"FAILED {type(error).__name__}: {error}\n      "
+        result = f"FAILED {error!r}\n      "
     print(f"{result} {check.__name__} ({time.monotonic() - began:.1f} s)", flush=True)
 for name in ["openai", "anthropic", "openai-agents", "pydantic-ai-slim", "langchain-openai", "litellm", "llm", "mcp", "ollama"]:
     print(f"{name} {importlib.metadata.version(name)}")
