@@ -42,7 +42,7 @@ fn of_run(operation: Operation) -> Operation {
         .error("404", "The client has no run with this id.")
         .error(
             "503",
-            "The node has no folder for batches, or is still copying the run from another node.",
+            "The node has no folder for batches or leaves the mesh, or the replicas of the run do not answer.",
         )
 }
 
@@ -91,7 +91,7 @@ pub(super) fn agents() -> Group {
                 &[(JSON, ANSWER_OR_STATE), (EVENTS, ANYTHING)],
             )
             .error("404", "No node has the agent.")
-            .error("507", "The node has no disk space for a background run."),
+            .error("507", "The node has no room for a background run."),
         of_agent(operation("DELETE /v1/agents/{name}/sessions/{id}", "delete_session", "Delete a session of the client on all nodes"))
             .see("DATA.md#delete-it")
             .in_path("id", "The `session_id`.", "my-session")
@@ -100,9 +100,11 @@ pub(super) fn agents() -> Group {
         of_run(operation("GET /v1/runs/{id}", "get_run", "Get the state and the answer of a background run"))
             .returns::<RunState>("The run."),
         of_run(operation("POST /v1/runs/{id}/cancel", "cancel_run", "Stop a background run"))
-            .returns::<RunState>("The run."),
+            .returns::<RunState>("The run.")
+            .error("507", "The node cannot write to its disk."),
         of_run(operation("DELETE /v1/runs/{id}", "delete_run", "Delete a background run and its answer"))
-            .returns::<Deleted>("The run is deleted."),
+            .returns::<Deleted>("The run is deleted.")
+            .error("507", "The node cannot write to its disk."),
         operation("POST /mcp", "call_mcp", "List and run the agents as MCP tools")
             .about("The transport is Streamable HTTP. Each agent of the mesh is a tool, and the server has no resources and no prompts.")
             .follows(MCP)
