@@ -2,6 +2,7 @@
 //!
 //! The provider's key is sent to the provider only, and is removed from what it says.
 
+mod capacity;
 pub(crate) mod client;
 mod description;
 mod header_allowlist;

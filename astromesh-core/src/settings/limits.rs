@@ -65,7 +65,8 @@ limits! {
     concurrent_gossip: usize = 64;
     /// Runs of agents in progress on this node. The same number of requests for models has places of its own.
     concurrent_requests: usize = 1_024;
-    /// Requests that wait for one of these places: half as many by default. Further ones get 429.
+    /// Requests that wait for one of these places: half as many by default. As many more may wait at this node for the first free slot of
+    /// any node. Further ones get 429.
     queued_requests: usize = 512;
     /// Bytes of a request for a model.
     inference_body_bytes: usize = 32 * MIB;

@@ -2,8 +2,9 @@
 
 use crate::record::Fingerprint;
 use crate::rng::Rng;
-use crate::selector::routing_table::Capacity;
-use crate::selector::{Candidate, LeastConnections, RequestInfo, Selector, is_any_half_open};
+use crate::selector::{
+    Candidate, Capacity, LeastConnections, RequestInfo, Selector, is_any_half_open,
+};
 
 /// Sends requests with the same [affinity key](RequestInfo::affinity_key) to the same member, unless it is much busier than
 /// the others: for members that keep something between requests, such as the cached beginning of a conversation.

@@ -3,9 +3,8 @@
 use crate::id::NodeId;
 use crate::rng::Rng;
 use crate::selector::affinity::score;
-use crate::selector::routing_table::Capacity;
 use crate::selector::{
-    Candidate, LeastConnections, RequestInfo, Selector, is_any_half_open, least,
+    Candidate, Capacity, LeastConnections, RequestInfo, Selector, is_any_half_open, least,
 };
 use std::time::Duration;
 

@@ -4,9 +4,9 @@ use crate::id::Label;
 use crate::message::Status;
 use crate::selector::comparison::Turn;
 use crate::selector::health::{Health, LatencyBaseline};
-use crate::selector::least;
 use crate::selector::load::{LoadTracker, MemberLoad};
 use crate::selector::replicas::{Replicas, Standing};
+use crate::selector::{Capacity, least};
 use crate::time::Instant;
 use crate::view::{Capability, Member, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,33 +85,6 @@ pub struct Candidate<'a> {
     standing: Standing,
     /// How many other members could take the request.
     pub(super) alternatives: u16,
-}
-
-/// What the loads of members are divided by.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Capacity {
-    Slots,
-    Servers,
-}
-
-impl Capacity {
-    /// Slots, unless one of the members does not say them: it would get an eighth of its share.
-    pub(super) fn common_to(members: &[Candidate<'_>]) -> Self {
-        if members.iter().all(|member| member.slots.is_some()) {
-            Self::Slots
-        } else {
-            Self::Servers
-        }
-    }
-
-    #[inline]
-    pub(super) fn of(self, member: &Candidate<'_>) -> u32 {
-        let servers = member.servers.max(1);
-        match (self, member.slots) {
-            (Self::Slots, Some(slots)) => slots.clamp(1, servers.saturating_mul(MAX_SLOTS)),
-            _ => servers,
-        }
-    }
 }
 
 /// How certain it is that a member is alive. The best comes first.

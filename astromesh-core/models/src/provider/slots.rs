@@ -7,13 +7,10 @@
 //! Ollama has places for each model. Batches of texts for vectors have a few of their own on each server, so that a search does not wait for
 //! all batches of an index.
 
-use super::Provider;
-use crate::fit::{SlotWeight, names};
-use crate::request::runs_model;
+use crate::fit::names;
 use astromesh_core::client_name::ClientName;
-use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_servers::Queue;
-use maia::selector::{ConcurrencyLimit, Permit, Quote};
+use maia::selector::{ConcurrencyLimit, Permit};
 use maia::tokio::SystemClock;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -100,52 +97,6 @@ struct Search {
 struct Mean {
     sum: f64,
     count: u32,
-}
-
-impl Provider {
-    /// What the server does with more requests than it can run.
-    pub(super) fn queue(&self) -> Queue {
-        match self.is_private.get() {
-            Some(true) => self.product().queue,
-            Some(false) | None => Queue::None,
-        }
-    }
-
-    /// The places for a request of `client` for `model`. `None` if it needs none. `many_texts` says whether it asks for many vectors.
-    pub(crate) fn places(
-        &self,
-        api: ModelApi,
-        model: &str,
-        many_texts: bool,
-        client: &ClientName,
-    ) -> Option<Arc<Places>> {
-        let is_batch = many_texts && self.is_private.get() == Some(&true);
-        // These take milliseconds, beside the others.
-        let is_short = !runs_model(api) || api.makes_vectors() || api == ModelApi::Rerank;
-        if is_short && !is_batch {
-            return None;
-        }
-        Some((self.slots).places(self.queue(), client, self.own_name(model), is_batch))
-    }
-
-    /// How many requests the server gets at once, if there is a limit, and whether that is what it really runs.
-    pub(super) fn slot_count(&self) -> (Option<usize>, bool) {
-        let (limit, is_known) = self.slots.count(self.queue());
-        let is_judged = self.is_private.get().is_some() || limit.is_some();
-        (limit, is_known && is_judged)
-    }
-
-    /// The same for the choice of a server.
-    pub(crate) fn slot_weight(&self) -> SlotWeight {
-        let (limit, is_known) = self.slot_count();
-        SlotWeight::new(limit, is_known)
-    }
-
-    /// How much of a prompt with these prefixes the server has got before.
-    pub(crate) fn quote(&self, prefixes: &[u64]) -> Quote {
-        let slots = self.slot_weight().count;
-        self.prompts.lock().quote(prefixes, slots)
-    }
 }
 
 impl Slots {
@@ -235,7 +186,7 @@ impl Slots {
     }
 
     /// How many requests the server gets at once, if there is a limit, and whether it really runs so many. Each server runs one.
-    fn count(&self, queue: Queue) -> (Option<usize>, bool) {
+    pub(super) fn count(&self, queue: Queue) -> (Option<usize>, bool) {
         if self.parallel.is_some() {
             return (self.parallel, true);
         }
