@@ -58,7 +58,7 @@ const SCENES: &[Scene] = &[
     ("hangs", 1, &[LLAMA, (LlamaCpp, A, Hangs)], &[Impatient, Impatient, Chat, Codex], 4.1),
     ("small context", 1, &[LLAMA, (Vllm, A, Context)], MIXED, 0.6),
     ("rate limit", 1, &[LLAMA, (Vllm, A, RateLimit)], MIXED, 0.7),
-    ("crashes", 1, &[LLAMA; 4], &[Chat, Chat, Chat, Chat, Chat, Chat, Deadly], 0.6),
+    ("crashes", 1, &[LLAMA; 4], &[Chat, Chat, Chat, Chat, Chat, Chat, Deadly], 0.8),
     ("crashes, busy", 1, &[LLAMA; 4], &[Script, Chat, Chat, Deadly], 1.4),
     ("stop", 1, TWO, &[Stop, Chat, Chat, Codex], 0.5),
     ("stop, paid", 1, &[LLAMA, PAID], &[Stop, Chat, Chat], 0.3),
