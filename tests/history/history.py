@@ -3,7 +3,6 @@
 All times are seconds since the start of the run, on one monotonic clock.
 """
 
-import dataclasses
 import json
 import time
 from dataclasses import dataclass, field
@@ -74,7 +73,7 @@ class History:
         """Writes one JSON object a line, in the order of time, so that `grep NAME` tells the story of one subject."""
         events = [*self.operations, *self.executions, *self.faults]
         events.sort(key=lambda it: it.at if isinstance(it, Execution) else it.began)
-        path.write_text("".join(json.dumps({"type": type(it).__name__, **dataclasses.asdict(it)}) + "\n" for it in events))
+        path.write_text("".join(json.dumps({"type": type(it).__name__, **vars(it)}) + "\n" for it in events))
 
     @classmethod
     def load(cls, path):
