@@ -65,6 +65,10 @@ impl Batches {
                     self.catalog.lock().update(id, List::delete);
                 }
                 self.store.tell(Input::Tombstone(id, terms.clone()));
+                // This needs space, so it must not keep the other files from being removed.
+                if self.folder.erase_head(id).is_err() {
+                    self.catalog.lock().erasable.insert(id);
+                }
                 let purged = self.folder.purge(id);
                 purged.inspect_err(|_| self.catalog.lock().erasable.extend([id]))
             }

@@ -1,6 +1,6 @@
 //! The lists on the disk of this machine. Each has a folder with these files:
 //!
-//! - `head.json`: what never changes. It is written last, and makes the list valid.
+//! - `head.json`: what never changes, until a deletion removes the client's texts from it. It is written last, and makes the list valid.
 //! - `lines`: the file of the client. For a batch, this is a link to its input file, so the client may delete the input file.
 //! - `results`: see [`result_log`](crate::result_log).
 //! - `attempts`: the requests that run on this machine, and the crashes so far. It is there only while there are any.
@@ -231,6 +231,21 @@ impl Folder {
             End::Deleted => &[],
         };
         self.with_reserve(|| self.disk.replace(&self.path_of(id, END), text))
+    }
+
+    /// Removes the client's texts from the head of a deleted list.
+    pub(crate) fn erase_head(&self, id: ListId) -> io::Result<()> {
+        let path = self.path_of(id, HEAD);
+        let Some(stored) = if_exists(self.disk.read(&path))? else {
+            return Ok(());
+        };
+        let mut head: Head = serde_json::from_slice(&stored)?;
+        head.erase_texts();
+        let erased = serde_json::to_vec(&head)?;
+        if erased == stored {
+            return Ok(());
+        }
+        self.with_reserve(|| self.disk.replace(&path, &erased))
     }
 
     /// Removes the texts of a deleted list.

@@ -107,6 +107,22 @@ impl Head {
         }
     }
 
+    /// Removes the texts that the client has sent. A deleted list keeps its head until its end date.
+    pub(crate) fn erase_texts(&mut self) {
+        match &mut self.kind {
+            Kind::File { name, .. } => name.clear(),
+            Kind::Batch {
+                metadata, errors, ..
+            } => (*metadata, *errors) = (None, Vec::new()),
+            Kind::Response { .. } => {}
+            Kind::Run {
+                session_owner,
+                headers,
+                ..
+            } => (*session_owner, *headers) = (None, BTreeMap::new()),
+        }
+    }
+
     /// The head of a deleted list that this machine has never had.
     pub(crate) fn of_deleted(terms: Terms) -> Self {
         Self {

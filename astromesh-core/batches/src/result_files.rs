@@ -169,6 +169,7 @@ impl Batches {
             let is_deleted = own.catalog.lock().get(id).map(|list| list.is_deleted);
             if is_deleted == Some(true) {
                 own.folder.purge(id)?;
+                own.folder.erase_head(id)?;
             }
             for file in own.files_to_erase(id) {
                 own.erase_file(file)?;

@@ -154,3 +154,19 @@ async fn a_node_that_was_off_deletes_the_background_runs_of_a_deleted_client() {
     }
     assert!(is_stored("a new question"), "later runs remain");
 }
+
+#[tokio::test]
+async fn a_deleted_run_leaves_no_header_on_the_disk() {
+    let home = TempDir::new().expect("a folder");
+    let node = start("desk", home.path(), &[]).await;
+    let body = astromesh_core::http::full(r#"{"query": "hi", "background": true}"#);
+    let request = hyper::Request::post("/v1/agents/echo/run").header("idempotency-key", "order-17");
+    let request = request.body(body).expect("it is valid");
+    let (client, url) = (Client::new(HANG_TIMEOUT), node.url());
+    let answer = client.send_request(&url, request).await;
+    let run: Value = answer.expect("it responds").json().expect("it is JSON");
+    assert!(has_text(home.path(), "order-17"));
+    let path = format!("/v1/runs/{}", run["id"].as_str().expect("it has an id"));
+    assert_eq!(send(&node, Method::DELETE, &path, None).await.status, 200);
+    assert!(!has_text(home.path(), "order-17"));
+}
