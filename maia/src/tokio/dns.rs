@@ -163,12 +163,20 @@ mod tests {
     fn resolver() -> (Resolver, mpsc::Sender<io::Result<Vec<IpAddr>>>) {
         let (answers, results) = mpsc::channel();
         let results = Mutex::new(results);
-        let next = move |_: &str| results.lock().unwrap().recv().map_err(io::Error::other)?;
+        let next = move |_: &str| {
+            results
+                .lock()
+                .expect("unpoisoned")
+                .recv()
+                .map_err(io::Error::other)?
+        };
         (Resolver::new(next), answers)
     }
 
     async fn wait_for_lookup(resolver: &Resolver) {
-        let mut state = resolver.names.lock().unwrap().entries["seed"].state.clone();
+        let mut state = resolver.names.lock().expect("unpoisoned").entries["seed"]
+            .state
+            .clone();
         ended(&mut state).await;
     }
 
@@ -177,9 +185,11 @@ mod tests {
         let (resolver, answers) = resolver();
         for address in [OLD, NEW] {
             let _ = timeout(Duration::from_millis(1), resolver.resolve("seed")).await;
-            answers.send(Ok(vec![address.into()])).unwrap();
+            answers
+                .send(Ok(vec![address.into()]))
+                .expect("the resolver exists");
             wait_for_lookup(&resolver).await;
-            let found = resolver.resolve("seed").await.unwrap();
+            let found = resolver.resolve("seed").await.expect("it has an address");
             assert_eq!(found, [IpAddr::from(address)]);
         }
     }
@@ -188,18 +198,25 @@ mod tests {
     async fn the_last_addresses_outlive_a_failed_lookup() {
         let (resolver, answers) = resolver();
         let fail = || {
-            answers
-                .send(Err(io::Error::other("no name server")))
-                .unwrap()
+            let error = io::Error::other("no name server");
+            answers.send(Err(error)).expect("the resolver exists");
         };
         fail();
-        let error = resolver.resolve("seed").await.unwrap_err();
+        let error = resolver
+            .resolve("seed")
+            .await
+            .expect_err("it has no address");
         assert_eq!(error.to_string(), "no name server");
-        answers.send(Ok(vec![OLD.into()])).unwrap();
-        resolver.resolve("seed").await.unwrap();
+        answers
+            .send(Ok(vec![OLD.into()]))
+            .expect("the resolver exists");
+        resolver.resolve("seed").await.expect("it has an address");
         fail();
         assert!(resolver.refresh("seed").await.is_err());
         fail();
-        assert_eq!(resolver.resolve("seed").await.unwrap(), [IpAddr::from(OLD)]);
+        assert_eq!(
+            resolver.resolve("seed").await.expect("it has an address"),
+            [IpAddr::from(OLD)]
+        );
     }
 }
