@@ -89,7 +89,8 @@ def figures(chats: list[Chat], free_periods: list[Period], stalls: list[Period])
     def waited_needlessly(chat: Chat) -> bool:
         return any(is_long(max(begin, chat.sent), min(end, chat.started)) for begin, end in free_periods)
 
-    duration = time.monotonic() - min(chat.sent for chat in chats)
+    first_sent = min(chat.sent for chat in chats)
+    stalled_seconds = sum(max(0, end - max(begin, first_sent)) for begin, end in stalls)
     first_tokens = [1000 * (chat.first_token - chat.sent) for chat in chats]
     return {
         "cached_percent": 100 * sum(chat.cached_size for chat in chats) / sum(chat.prompt_size for chat in chats),
@@ -98,7 +99,7 @@ def figures(chats: list[Chat], free_periods: list[Period], stalls: list[Period])
         "first_token_median_ms": statistics.median(first_tokens),
         "first_token_p95_ms": statistics.quantiles(first_tokens, n=20, method="inclusive")[-1],
         "total_mean_ms": statistics.fmean(1000 * (chat.ended - chat.sent) for chat in chats),
-        "stalled_percent": 100 * sum(end - begin for begin, end in stalls) / duration,
+        "stalled_percent": 100 * stalled_seconds / (time.monotonic() - first_sent),
     }
 
 
