@@ -224,7 +224,8 @@ spec:
     stop_delay: 5s
     # Runs of agents in progress on this node. The same number of requests for models has places of its own.
     concurrent_requests: 1024
-    # Requests that wait for one of these places: half as many by default. Further ones get 429.
+    # Requests that wait for one of these places: half as many by default. As many more may wait at this node for the
+    # first free slot of any node. Further ones get 429.
     queued_requests: 512
     # Open connections. Above it, an idle one is closed.
     connections: 4096
