@@ -156,7 +156,7 @@ async fn delete_after(app: &App, data: &DataToDelete, mut tombstones: Tombstones
         tombstones,
     };
     let (own, others) = tokio::join!(
-        delete_here(app, wanted.clone()),
+        delete_with_receipt(app, wanted.clone()),
         ask(app, AskedNodes::All, &wanted)
     );
     let mut outcome = Outcome::default();
@@ -222,9 +222,14 @@ async fn delete_for_node(app: &App, wanted: DeletionRequest) -> DeletionReceipt 
         Tombstones::default()
     };
     DeletionReceipt {
-        nodes: vec![delete_here(app, wanted).await],
+        nodes: vec![delete_with_receipt(app, wanted).await],
         tombstones,
     }
+}
+
+async fn delete_with_receipt(app: &App, wanted: DeletionRequest) -> NodeDeletion {
+    let _guard = app.deletions.read().await;
+    delete_here(app, wanted).await
 }
 
 /// Deletes the data of a request, and whatever an earlier deletion has left because the disk failed.
@@ -305,6 +310,7 @@ pub(crate) async fn follow(app: Arc<App>) {
         let own = app.agents.tombstones().hash();
         // The last process may have ended in the middle of a deletion, or the disk may have failed.
         if own != applied && Instant::now() >= next_try {
+            let _guard = app.deletions.write().await;
             match delete_here(&app, DeletionRequest::default()).await.trouble {
                 None => applied.clone_from(&own),
                 Some(_) => next_try = Instant::now() + RETRY_INTERVAL,

@@ -74,8 +74,15 @@ async fn a_deletion_comes_after_the_tombstones_that_its_node_lacks() {
         tombstones: tombstones.expect("a tombstone"),
     };
     pi.app.agents.delete(request).await;
-    let outcome = delete_everywhere(&desk.app, forget("eve")).await;
-    assert_eq!(outcome.nodes.len(), 2);
+    // A busy disk can make `pi` miss the timeout, and then the deletion is not confirmed.
+    let is_confirmed = |outcome: Outcome| {
+        let confirmed = outcome.nodes.iter().filter(|node| node.trouble.is_none());
+        confirmed.count() == 2
+    };
+    let deleting =
+        async { while !is_confirmed(delete_everywhere(&desk.app, forget("eve")).await) {} };
+    let deleted = timeout(HANG_TIMEOUT, deleting).await;
+    deleted.expect("both nodes confirm it");
     for node in [&desk, &pi] {
         assert!(node.app.agents.tombstones().number(&forget("eve").id()) > ahead);
     }
