@@ -5,7 +5,7 @@ from html import escape
 from report import MAIA, Results, name, number
 from workloads import WORKLOADS
 
-MARGIN, LABEL_WIDTH, COLUMN_WIDTH, BAR_WIDTH = 16, 176, 164, 108
+MARGIN, LABEL_WIDTH, COLUMN_WIDTH, BAR_WIDTH = 16, 176, 182, 124
 HEAD_HEIGHT, BAR_HEIGHT, ROW_GAP = 108, 12, 14
 COLORS = {MAIA: "#0969da", "HAProxy": "#bf8700", "SMG": "#8250df"}
 INK, GREY = "#1f2328", "#59636e"
