@@ -18,6 +18,7 @@ use std::convert::Infallible;
 #[cfg(feature = "ctl")]
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Once;
 use system::Signals;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -122,7 +123,7 @@ async fn supervise(
 ) -> Result<(), ExitError> {
     let mut signals = Signals::listen().map_err(ExitError::other)?;
     let (mut supervisor, stop) = Supervisor::new();
-    system::keep_telling_alive();
+    let watchdog = Once::new();
     loop {
         log::info!(
             "astromeshd {}, configured by {}",
@@ -135,6 +136,7 @@ async fn supervise(
         let on_start = async |daemon: &Daemon| {
             report::log_start(daemon, &settings);
             system::tell_ready(&format!("listens on {}", daemon.address()));
+            watchdog.call_once(system::keep_telling_alive);
             if let Some(first_minute) = first_minute.take() {
                 first_minute.describe(daemon).await;
             }
