@@ -23,7 +23,7 @@ const KEY_PARTS: [&str; 3] = ["\"usage\"", "\"cache_n\"", "eval_c"];
 const MAX_VALUE_BYTES: usize = 4 * 1_024;
 
 /// A long part of a response is searched in pieces of this length, so that it is never copied as a whole.
-const PIECE_BYTES: usize = 16 * 1_024;
+const PIECE_BYTES: usize = 1_024;
 
 /// Finds the token counts in a response while it is forwarded.
 ///
@@ -65,9 +65,16 @@ impl ReportedTokens {
     }
 
     /// Searches the next part of the response.
-    pub(super) fn add(&mut self, part: &[u8]) {
+    pub(super) fn add(&mut self, mut part: &[u8]) {
         let mut unread = std::mem::take(&mut self.unread);
-        for piece in part.chunks(PIECE_BYTES) {
+        while !part.is_empty() {
+            // Each key begins with a quotation mark, and the numbers of an embedding have none for many kilobytes.
+            if !unread.contains(&b'"') {
+                unread.clear();
+                part = &part[memchr::memchr(b'"', part).unwrap_or(part.len())..];
+            }
+            let piece;
+            (piece, part) = part.split_at(part.len().min(PIECE_BYTES));
             unread.extend_from_slice(piece);
             let read_bytes = self.search(&unread);
             unread.drain(..read_bytes);
