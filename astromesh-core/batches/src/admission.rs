@@ -6,7 +6,8 @@ use crate::disk_limit::Reservation;
 use crate::head::{Head, PublicId};
 use crate::rejection::{Rejection, of_disk, of_refusal};
 use crate::result_log::line_starts;
-use astromesh_core::http::response::Response;
+use astromesh_core::http::response::{Response, json};
+use hyper::StatusCode;
 use maia::jobs::{End, Input, KeeperId, ListId, REPLICAS, Terms};
 use maia::store::{StagedFile, Ticket, blocking};
 use std::io::{self, ErrorKind, Write};
@@ -73,7 +74,13 @@ impl Batches {
             confirmed.map_err(of_refusal)
         };
         submit.await.inspect_err(|_| self.count_refusal())?;
-        self.object(id)
+        self.object(id).or_else(|rejection| match id {
+            // It may have run already. After an error in reading its result, the client would send it again.
+            PublicId::Response(_) | PublicId::Run(_) => {
+                Ok(json(StatusCode::OK, &self.accepted_object(id)?))
+            }
+            _ => Err(rejection),
+        })
     }
 
     /// Stores a list with these lines, and gives the state machine the `input` for it.

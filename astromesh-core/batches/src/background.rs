@@ -174,13 +174,26 @@ impl Batches {
 
     /// The response or the run as far as it is known.
     pub(crate) fn background_object(&self, name: PublicId) -> Result<Box<RawValue>, Rejection> {
+        self.describe_background(name, true)
+    }
+
+    /// The response or the run as it was when it was accepted. This reads no file.
+    pub(crate) fn accepted_object(&self, name: PublicId) -> Result<Box<RawValue>, Rejection> {
+        self.describe_background(name, false)
+    }
+
+    fn describe_background(
+        &self,
+        name: PublicId,
+        with_result: bool,
+    ) -> Result<Box<RawValue>, Rejection> {
         let id = name.list();
         let head = self.head(id).filter(|head| head.public_id(id) == name);
         let head = head.ok_or_else(|| missing(name))?;
         let (end, is_done) = {
             let jobs = self.store.jobs();
             let state = jobs.get(id).ok_or_else(|| missing(name))?;
-            (state.end, jobs.is_complete(id))
+            (state.end, with_result && jobs.is_complete(id))
         };
         let public_id = name.to_string();
         let object = |status: &str, error: Option<&str>| match &head.kind {
