@@ -155,6 +155,17 @@ async fn a_node_that_was_off_deletes_the_background_runs_of_a_deleted_client() {
     let laptop = start("laptop", homes[0].path(), &[&desk]).await;
     let is_stored = |text: &str| homes.iter().any(|home| has_text(home.path(), text));
     until("the run is deleted", || !is_stored("my diagnosis")).await;
+    // The replica of `desk` can be deleted first. In the second of a deletion, only a node that knows of it tells later runs from earlier ones.
+    let has_tombstone = || {
+        laptop
+            .app
+            .agents
+            .tombstones()
+            .number(&forget("machine:laptop").id())
+            > 0
+    };
+    until("the laptop knows of the deletion", has_tombstone).await;
+    delete_here(&laptop.app, DeletionRequest::default()).await;
     submit(&laptop, "a new question").await;
     for node in [&laptop, &desk] {
         delete_everywhere(&node.app, forget("eve")).await;
