@@ -337,10 +337,11 @@ async fn each_client_with_a_token_has_its_own_sessions() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+/// The cache of sessions has a clock of its own, which cannot be paused.
+#[tokio::test]
 async fn a_session_has_a_message_limit_and_expires() {
     let model = MockServer::new(|_, before| text_response(&format!("answer {before}"))).await;
-    let limits = "limits: {session_messages: 4, session_timeout: 1}";
+    let limits = "limits: {session_messages: 4, session_timeout: 5}";
     let (node, _folder) = node(&model, "", limits).await;
     for query in ["one", "two", "three", "four"] {
         ask(&node, &json!({"query": query, "session_id": "s"})).await;
