@@ -82,7 +82,7 @@ impl Batches {
     pub async fn delete_all_of(self: &Arc<Self>, client: &ClientName) -> io::Result<usize> {
         let machines = self.machine_clients();
         self.delete_where(|head| {
-            head.is_of_machine(client) || head.owner_among(&machines) == *client
+            head.is_from_host(client) || head.owner_among(&machines) == *client
         })
         .await
     }

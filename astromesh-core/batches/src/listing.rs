@@ -2,7 +2,7 @@
 
 use crate::Batches;
 use crate::head::{Head, Kind, PublicId};
-use crate::nodes::{ListSummary, NodeCall};
+use crate::nodes::{ListSummary, NodeCall, replica_id};
 use crate::rejection::{Rejection, reject};
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::{Response, json};
@@ -31,7 +31,7 @@ impl Batches {
         let query = request.uri.query().unwrap_or_default();
         let query: BTreeMap<_, _> = form_urlencoded::parse(query.as_bytes()).collect();
         let purpose = query.get("purpose").map(|purpose| &**purpose);
-        let mut lists = self.all_summaries(&owner).await;
+        let (mut lists, is_incomplete) = self.all_summaries(&owner).await;
         lists.retain(|list| {
             let has_purpose = purpose.is_none_or(|purpose| list.object["purpose"] == purpose);
             let is_wanted = match list.head.kind {
@@ -60,22 +60,31 @@ impl Batches {
         let page = lists.into_iter().take(limit);
         let page: Vec<_> = page.map(|list| list.object).collect();
         let id = |object: Option<&Value>| object.map(|object| object["id"].clone());
-        let answer = json!({
+        let mut answer = json!({
             "object": "list",
             "first_id": id(page.first()),
             "last_id": id(page.last()),
             "has_more": has_more,
             "data": page,
         });
+        if is_incomplete {
+            answer["incomplete"] = true.into();
+        }
         Ok(json(StatusCode::OK, &answer))
     }
 
-    /// Each list of a client, as the replica describes it that is furthest.
-    async fn all_summaries(&self, owner: &ClientName) -> Vec<ListSummary> {
+    /// Each list of a client, as the replica describes it that is furthest. Also whether nodes that may have further ones have not answered.
+    async fn all_summaries(&self, owner: &ClientName) -> (Vec<ListSummary>, bool) {
         let call = NodeCall::Owned {
             owner: owner.clone(),
         };
+        let (may_miss, asked) = (
+            self.store.may_miss_objects(&self.conditions()),
+            self.nodes.replica_ids(),
+        );
         let others = self.nodes.call_all::<Vec<ListSummary>>(&call).await;
+        let answered = others.iter().filter_map(|(member, _)| replica_id(member));
+        let is_incomplete = may_miss || !asked.is_subset(&answered.collect());
         let others = others.into_iter().flat_map(|(_, lists)| lists);
         let progress = |list: &ListSummary| {
             let status = &list.object["status"];
@@ -88,7 +97,8 @@ impl Batches {
             }
         }
         let lists = lists.into_values();
-        lists.filter(|list| !self.is_deleted(list.id)).collect()
+        let lists = lists.filter(|list| !self.is_deleted(list.id));
+        (lists.collect(), is_incomplete)
     }
 
     /// A client may delete the lists of a page before it asks for the next one.

@@ -59,7 +59,7 @@ impl Batches {
         let ids: Vec<ListId> = {
             let catalog = self.catalog.lock();
             let own = catalog.listed().filter(|(_, list)| {
-                list.head.is_of_machine(owner) || list.head.owner_among(&machines) == *owner
+                list.head.is_from_host(owner) || list.head.owner_among(&machines) == *owner
             });
             own.map(|(id, _)| id).collect()
         };

@@ -27,7 +27,7 @@ impl Batches {
     }
 
     pub(crate) fn is_owner(&self, client: &ClientName, head: &Head) -> bool {
-        head.is_of_machine(client) || self.owner(head) == *client
+        head.is_from_host(client) || self.owner(head) == *client
     }
 }
 
@@ -36,9 +36,9 @@ impl Head {
         machines.present_name(&self.owner, self.machine.as_ref())
     }
 
-    /// Whether the name of `client` has the tag of the machine that has made the batch. Gossip may not have brought that name yet. A
-    /// gateway of an earlier release names a Docker host by the address that the batch has.
-    pub(crate) fn is_of_machine(&self, client: &ClientName) -> bool {
+    /// Whether `client` is another name of the host that has made the batch: one with the tag of its machine, which gossip may not have
+    /// brought yet, or its address, by which a gateway of an earlier release names a Docker host.
+    pub(crate) fn is_from_host(&self, client: &ClientName) -> bool {
         (self.machine.iter()).any(|tag| self.owner.with_tag(tag) == *client)
             || (self.owner == *client && client.is_address())
     }

@@ -4,6 +4,7 @@
 //! lacks it answers 404, and the next one gets the request.
 
 pub(crate) mod model_list;
+mod presence;
 pub(crate) mod route;
 mod slots;
 

@@ -1,13 +1,18 @@
 //! What a node has acknowledged is never lost, and what it has deleted stays deleted.
 
 use super::{Mesh, id_in};
-use crate::support::mock_server::{MockServer, text_response};
+use crate::support::mock_server::{MockServer, reply_json, text_response};
 use crate::support::{
-    QUICK, STEADY, client, eventually, kill_and_wait, post_with, wait_for_members,
+    PATIENCE, QUICK, STEADY, client, eventually, kill_and_wait, post_with, settings_with,
+    wait_for_members,
 };
-use astromesh_core::http::full;
+use astromesh_core::api::HOPS_HEADER;
+use astromesh_core::http::{Client, empty, full};
 use astromeshd::Daemon;
 use hyper::{Method, Request};
+use maia::tokio::Tls;
+use maia::wire::{NODE_ID_HEADER, RECIPIENT_HEADER};
+use serde_json::{Value, json};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -140,5 +145,109 @@ async fn a_completed_run_is_not_in_progress_after_a_restart() {
     kill_and_wait(nodes.remove(1)).await;
     let back = mesh.start("n1", &homes[1], &[&nodes[0]]).await;
     let state = mesh.call("ana", &back, Method::GET, &run).await;
-    assert_eq!(state.json::<serde_json::Value>().unwrap(), completed);
+    assert_eq!(state.json::<Value>().unwrap(), completed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_object_is_not_missing_at_a_node_that_the_replicas_no_longer_list() {
+    let (mesh, homes, nodes) = start::<4>(STEADY).await;
+    let id = mesh.upload("ana", &nodes[0], "a\n").await;
+    let file = format!("/v1/files/{id}");
+    let others = || (0..4).filter(|it| !has_replica(&homes, *it, &file));
+    eventually("it has three replicas", || others().count() == 1).await;
+    let gateway = &nodes[others().next().unwrap()];
+    mesh.administer(gateway, "/v1/mesh/leave", r#"{"node_id": "self"}"#)
+        .await;
+    for method in [Method::GET, Method::DELETE] {
+        let answer = mesh.call("ana", gateway, method, &file).await;
+        assert_eq!(answer.status, 503, "{}", answer.detail());
+    }
+
+    // This is what a replica gets from such a node, also from one of an earlier release.
+    let member = Client::with_key(PATIENCE, Some(Tls::new(&mesh.keys)));
+    let request = Request::get(&file)
+        .header(HOPS_HEADER, 1)
+        .header(NODE_ID_HEADER, "a-former-member")
+        .header(RECIPIENT_HEADER, "a-replica");
+    let request = request.body(empty()).unwrap();
+    let answer = member.send_request(&nodes[0].url(), request).await.unwrap();
+    assert_eq!(answer.status, 503, "{}", answer.detail());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_says_that_it_is_incomplete_while_members_are_silent() {
+    let (mesh, _homes, mut nodes) = start::<3>(STEADY).await;
+    let id = mesh.upload("ana", &nodes[0], "a\n").await;
+    let gateway = nodes.remove(0);
+    let list = async || {
+        let answer = mesh.call("ana", &gateway, Method::GET, "/v1/files").await;
+        let list: Value = answer.json().unwrap();
+        assert_eq!(list["data"][0]["id"], id);
+        list["incomplete"].as_bool()
+    };
+    assert_eq!(list().await, None);
+    for node in nodes {
+        kill_and_wait(node).await;
+    }
+    assert_eq!(list().await, Some(true));
+}
+
+fn background_response(model: &str) -> String {
+    json!({"model": model, "input": "hi", "background": true}).to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_that_has_just_started_stores_a_background_response_or_refuses_it() {
+    let (mesh, _homes, nodes) = start::<1>(STEADY).await;
+    let home = TempDir::new().unwrap();
+    let mut settings = mesh.settings("gateway", &home, &[&nodes[0]]);
+    settings.providers.clear();
+    let gateway = Daemon::start(settings).await.unwrap();
+    let (url, body) = (gateway.url(), background_response("m"));
+    let mut path = String::new();
+    eventually("it is accepted", async || {
+        let answer = post_with(&url, "/v1/responses", &body, mesh.headers("ana")).await;
+        if answer.status != 200 {
+            assert_eq!(answer.status, 503, "{}", answer.detail());
+            return false;
+        }
+        path = format!("/v1/responses/{}", id_in(&answer));
+        true
+    })
+    .await;
+    let stored = mesh.call("ana", &gateway, Method::GET, &path).await;
+    assert_eq!(stored.status, 200, "{}", stored.detail());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_background_response_of_a_model_that_no_list_names_is_stored() {
+    let server = MockServer::with_list(|request, _| match request.method {
+        // llama.cpp takes any name.
+        Method::GET => reply_json(200, &json!({"data": [{"id": "m", "owned_by": "llamacpp"}]})),
+        _ => reply_json(200, &json!({"id": "resp_1", "status": "completed"})),
+    });
+    let mut mesh = Mesh::new(server.await);
+    mesh.provider = format!("{{name: p, base_url: '{}'}}", mesh.model.url("/v1"));
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let body = background_response("another-name");
+    let response = mesh.respond_in_background(&node, &body).await;
+    assert_ne!(response["id"], "resp_1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_background_response_that_cannot_be_stored_reaches_no_model_server() {
+    let (mesh, _homes, nodes) = start::<1>(STEADY).await;
+    let send = async |node: &Daemon, model: &str| {
+        let body = background_response(model);
+        post_with(&node.url(), "/v1/responses", &body, mesh.headers("ana")).await
+    };
+    assert_eq!(send(&nodes[0], "a-typo").await.status, 404);
+
+    let spec = format!("providers: [{}]", mesh.provider);
+    let without_folder = settings_with(&mesh.agents, "bare", &spec, &[]);
+    let without_folder = Daemon::start(without_folder).await.unwrap();
+    let refused = send(&without_folder, "m").await;
+    assert_eq!(refused.status, 503, "{}", refused.detail());
+    assert!(mesh.model.requests().is_empty());
 }

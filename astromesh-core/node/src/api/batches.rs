@@ -1,6 +1,7 @@
 //! Lists of prompts: OpenAI's files and batches, and what nodes exchange of them.
 
 use crate::api::call::{Call, HandlerResult};
+use crate::api::handler::FromNonMember;
 use crate::api::models;
 use crate::app::App;
 use astromesh_batches::{BackgroundRun, Batches, RunOptions, RunRequest};
@@ -23,7 +24,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// Says why this node has no batches.
-fn no_folder(app: &App) -> String {
+pub(crate) fn no_folder(app: &App) -> String {
     const OTHER_CAUSE: &str = "this node has no folder in which it could keep batches: see its log, and give each node of a machine its own name and a home folder";
     let problem = app.settings.folder_problem();
     problem.unwrap_or_else(|| OTHER_CAUSE.to_owned())
@@ -103,6 +104,11 @@ pub(crate) async fn begin_run(app: &Arc<App>, agent: &Label, request: Request<By
 pub(crate) async fn files_and_batches(call: Call<'_>) -> HandlerResult {
     let missing = || common_error(StatusCode::SERVICE_UNAVAILABLE, &no_folder(call.app));
     let batches = call.app.batches.as_ref().ok_or_else(missing)?;
+    // The name of its client is not believed, so each object would seem to be that of another one.
+    if call.request.extensions().get::<FromNonMember>().is_some() {
+        let detail = "the node that has forwarded this request is not in the member list of this one: ask again";
+        return Err(common_error(StatusCode::SERVICE_UNAVAILABLE, detail));
+    }
     let is_node = call.app.router.origin(call.headers()).is_node();
     let is_local = !is_node && call.client.is_local(call.headers());
     let run = runner(call.app);

@@ -1,5 +1,6 @@
 //! The APIs for models. Chat programs know nothing else, so they find the agents among them: `agent/NAME`.
 
+use crate::api::batches::no_folder;
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::ModelList;
@@ -55,9 +56,11 @@ pub(crate) async fn serve(app: &Arc<App>, sender: Sender, request: Request<Body>
         ModelsRequest::Call(call) => call,
     };
     if call.request.is_background
-        && let Some(response) = Box::pin(begin_in_background(app, &call)).await
+        && call.request.api == ModelApi::Responses
+        && call.sender.origin == RequestOrigin::Client
+        && agent_of(app, &call).is_none()
     {
-        return Ok(response);
+        return Box::pin(begin_in_background(app, &call)).await;
     }
     if call.request.api.is_ollama()
         && let Some(response) = Box::pin(app.copies.answer_stop(&call)).await
@@ -78,20 +81,19 @@ async fn list(app: &App, wanted: &ListRequest) -> Response {
     wanted.response(&list)
 }
 
-/// Begins a response that the client comes back for. `None` if a model server is to get the request as it is.
-async fn begin_in_background(app: &App, call: &ModelCall) -> Option<Response> {
-    if call.request.api != ModelApi::Responses || call.sender.origin != RequestOrigin::Client {
-        return None;
-    }
-    let batches = app.batches.as_ref()?;
-    // A node that has just started may not have the lists of its model servers yet.
-    app.models.providers().refresh().await;
-    if !call.is_known() {
-        return None;
-    }
+/// Stores a response that the client comes back for, or refuses it. No model server gets it as it is: no node could find the id that
+/// the server would return.
+async fn begin_in_background(app: &App, call: &ModelCall) -> HandlerResult {
+    let Some(batches) = &app.batches else {
+        let format = ApiFormat::of(call.request.api);
+        let refusal = format.error(StatusCode::SERVICE_UNAVAILABLE, &no_folder(app));
+        return Err(app.models.reject(refusal));
+    };
+    let checked = call.check_model().await;
+    checked.map_err(|refusal| app.models.reject(refusal))?;
     let owner = ClientName::of_request(&call.head.headers);
     let (is_local, body) = (call.sender.is_local, &call.request.body);
-    Some(batches.begin_response(owner, is_local, body).await)
+    Ok(batches.begin_response(owner, is_local, body).await)
 }
 
 async fn chat_with_agent(app: &App, agent: String, call: Box<ModelCall>) -> HandlerResult {
