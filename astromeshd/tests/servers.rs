@@ -250,6 +250,10 @@ async fn a_new_node_gets_the_lists_of_many_members_from_a_few() {
     }
     wait_for_members(&nodes.iter().collect::<Vec<_>>()).await;
     let before = lists_asked_for_until_all_are_known(&nodes, &nodes).await;
+    // Nodes that start in the same instant have few lists to pass on, but even they need not all ask each other.
+    let [of_owners, of_anybody] = before;
+    let pairs = MEMBERS * (MEMBERS - 1);
+    assert!(of_owners < pairs && of_anybody > 0, "{before:?}");
 
     let new = [steady_member("new", &[&nodes[0]], "").await];
     eventually("it asks for all lists", async || {
