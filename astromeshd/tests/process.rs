@@ -6,6 +6,7 @@ use astromesh_core::api::UsageList;
 use hyper::{HeaderMap, Method};
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
+use lab::{PATIENCE, eventually_blocking};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::os::fd::OwnedFd;
@@ -547,15 +548,14 @@ fn a_second_signal_stops_the_program_at_once() {
     assert_eq!(&answer, b"HTTP/1.1 100");
     signal(&child, "-TERM");
     // Two signals count as one if the second arrives before the node has handled the first.
-    let start = std::time::Instant::now();
-    while &answer != b"HTTP/1.1 503" {
-        assert!(start.elapsed() < lab::PATIENCE, "the node stays ready");
+    eventually_blocking("the node is not ready", || {
         let mut probe = std::net::TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
         probe
             .write_all(b"GET /readyz HTTP/1.1\r\nhost: x\r\n\r\n")
             .unwrap();
         probe.read_exact(&mut answer).unwrap();
-    }
+        &answer == b"HTTP/1.1 503"
+    });
     // A node that does not wait would end within this time.
     std::thread::sleep(std::time::Duration::from_millis(200));
     assert!(
@@ -623,20 +623,16 @@ fn the_program_keeps_running_if_the_log_cannot_be_written() {
     let full = File::options().write(true).open("/dev/full").unwrap();
     let mut child =
         ChildProcess::spawn(astromeshd(&["--config", &path, "--port", &port]).stderr(full));
-    let deadline = std::time::Instant::now() + lab::PATIENCE;
-    while std::net::TcpStream::connect(format!("127.0.0.1:{port}")).is_err() {
+    eventually_blocking("the node listens", || {
         assert!(child.try_wait().unwrap().is_none(), "the node has exited");
-        assert!(std::time::Instant::now() < deadline, "nothing listens");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+        std::net::TcpStream::connect(format!("127.0.0.1:{port}")).is_ok()
+    });
     signal(&child, "-TERM");
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
 #[test]
 fn a_node_continues_if_nobody_reads_its_log() {
-    use std::time::{Duration, Instant};
-    const PATIENCE: Duration = Duration::from_secs(60);
     let (_folder, path) = config(&VALID.replace("spec: {", "spec: {log: {requests: true}, "));
     let port = free_port();
     let (mut child, mut lines) = log_of(&mut astromeshd(&["--config", &path, "--port", &port]));
@@ -651,7 +647,7 @@ fn a_node_continues_if_nobody_reads_its_log() {
     };
     // A long name makes long lines, which soon fill the pipe and the queue.
     let run = format!("POST /v1/agents/{}/run", "x".repeat(10_000));
-    let start = Instant::now();
+    let start = std::time::Instant::now();
     while ask("GET /metrics").contains("astromesh_log_lines_lost_total 0\n") {
         assert!(start.elapsed() < PATIENCE, "the log is never full");
         ask(&run);
@@ -661,11 +657,9 @@ fn a_node_continues_if_nobody_reads_its_log() {
     // It also stops.
     (0..20).for_each(|_| drop(ask(&run)));
     signal(&child, "-TERM");
-    let start = Instant::now();
-    while child.try_wait().unwrap().is_none() && start.elapsed() < PATIENCE {
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    child.kill().unwrap();
+    eventually_blocking("the node has exited", || {
+        child.try_wait().unwrap().is_some()
+    });
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 

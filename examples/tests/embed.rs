@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
+use wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -44,21 +45,12 @@ async fn the_example_joins_and_prints_the_members() {
     let printed = async { while lines.next_line().await.unwrap().unwrap() != gateway {} };
     timeout(TIMEOUT, printed).await.expect(&gateway);
 
-    let seen = async {
-        loop {
-            let view = daemon.view().unwrap();
-            let mut members = view.members.iter();
-            if members.any(|member| {
-                member.name().as_str() == "my-program"
-                    && member.status == Status::Alive
-                    && member.verified
-            }) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, seen)
-        .await
-        .expect("the daemon lists the example as alive");
+    eventually("the daemon lists the example as alive", || {
+        daemon.view().unwrap().members.iter().any(|member| {
+            member.name().as_str() == "my-program"
+                && member.status == Status::Alive
+                && member.verified
+        })
+    })
+    .await;
 }

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+use wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,15 +31,6 @@ async fn start(name: &str, seed: Option<&Url>) -> (Mesh, TcpListener) {
     me.services.push(name.parse().expect("a label"));
     let mesh = Mesh::join(config, me).await.expect("valid settings");
     (mesh, listener)
-}
-
-async fn wait_until(holds: impl Fn() -> bool) {
-    let wait = async {
-        while !holds() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, wait).await.expect("in time");
 }
 
 /// When `node` received the last heartbeat of the other member.
@@ -96,9 +88,9 @@ async fn a_job_that_occupies_the_only_thread_runs_once_and_its_member_stays_aliv
     }
     let has_jobs = |member: &&maia::Member| member.metadata().get("jobs:reports").is_some();
     let sees_both = |mesh: &Mesh| mesh.members().iter().filter(has_jobs).count() == 2;
-    wait_until(|| meshes.iter().all(sees_both)).await;
+    eventually("they know each other", || meshes.iter().all(sees_both)).await;
     let id = queues[0].add("report").await.expect("it is stored");
-    wait_until(|| runs.load(Ordering::Relaxed) > 0).await;
+    eventually("the task runs", || runs.load(Ordering::Relaxed) > 0).await;
     assert!(
         has_heartbeats.load(Ordering::Relaxed),
         "no heartbeats arrive while the job occupies the thread"
@@ -144,7 +136,7 @@ async fn requests_to_a_frozen_member_end_when_it_is_dead() {
         inner.local_addr().expect("an address"),
     ));
     tokio::spawn(bob.serve(inner));
-    wait_until(|| ana.members().len() == 2).await;
+    eventually("there are two members", || ana.members().len() == 2).await;
     let get = async |path| {
         let member = ana.choose_service("bob").next().await.expect("bob");
         let request = Request::get(path).body(Full::default());
@@ -179,7 +171,7 @@ async fn a_reader_that_lags_is_told_and_goes_on_with_new_events() {
     };
     (0..2_000).for_each(|_| forget("old"));
     mesh.node().tell(Command::Drain);
-    wait_until(|| mesh.me().is_draining()).await;
+    eventually("it is drained", || mesh.me().is_draining()).await;
     let lagged = events.recv().await.expect("it runs");
     assert!(lagged.expect_err("it has missed events").missed() >= 2_000);
     forget("new");

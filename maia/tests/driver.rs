@@ -17,6 +17,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
+use wait::eventually_blocking;
 
 /// The handles of all nodes, by address.
 type Network = Arc<Mutex<BTreeMap<Url, Handle>>>;
@@ -118,14 +119,6 @@ fn start(network: &Network, name: &str, seeds: &[&str], events: &mpsc::Sender<St
     handle
 }
 
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = std::time::Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(std::time::Instant::now() < deadline, "timeout: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 fn status(by: &Handle, of: &str) -> Option<Status> {
     let id = of.parse().expect("an id");
     by.view().member(&id).map(|seen| seen.status)
@@ -137,21 +130,21 @@ fn two_nodes_join_exchange_load_and_leave() {
     let (events, reported) = mpsc::channel();
     let ana = start(&network, "ana", &[], &events);
     let bob = start(&network, "bob", &["http://ana:8000"], &events);
-    eventually("both nodes see each other as alive", || {
+    eventually_blocking("both nodes see each other as alive", || {
         status(&ana, "bob") == Some(Status::Alive) && status(&bob, "ana") == Some(Status::Alive)
     });
 
     bob.tell(Command::Load(Load::new(1.0, 2.0, 7).expect("in range")));
-    eventually("ana receives the load of bob", || {
+    eventually_blocking("ana receives the load of bob", || {
         let view = ana.view();
         let seen = view.member(&"bob".parse().expect("an id"));
         seen.is_some_and(|seen| seen.load.active_requests() == 7)
     });
 
     block_on(bob.leave());
-    eventually("ana removes bob", || status(&ana, "bob").is_none());
+    eventually_blocking("ana removes bob", || status(&ana, "bob").is_none());
     // The view changes before the event is reported.
-    eventually("ana reports that bob left", || {
+    eventually_blocking("ana reports that bob left", || {
         reported.try_iter().any(|line| line == "ana: bob left")
     });
     network.lock().expect("no panic").clear();

@@ -18,8 +18,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tower_service::Service;
+use wait::{eventually, ok_if};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -58,18 +59,12 @@ async fn start(name: &str, seed: Option<&Url>, keys: Option<&Keys>) -> (Mesh, Ur
 }
 
 async fn wait_for_members(node: &Handle, count: usize) {
-    let is_complete = || {
+    eventually(&format!("there are {count} members"), async || {
         let view = node.view();
-        let members = view.members.iter();
-        members.filter(|member| member.verified).count() == count
-    };
-    let complete = async {
-        while !is_complete() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let outcome = timeout(TIMEOUT, complete).await;
-    assert!(outcome.is_ok(), "not {count} members: {:?}", node.view());
+        let verified = view.members.iter().filter(|member| member.verified);
+        ok_if(verified.count() == count, view)
+    })
+    .await;
 }
 
 /// The error of the first failed attempt to join.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
+use wait::{eventually, within};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -96,16 +97,10 @@ async fn add_jobs(mesh: &Mesh, name: &'static str, folder: &Path, log: &Log) -> 
 }
 
 async fn all_know_each_other(members: &[&Member]) {
-    let known = async {
-        let has_jobs = |member: &maia::Member| member.metadata().get("jobs:naps").is_some();
-        while members.iter().any(|member| {
-            let known = member.mesh.members();
-            known.iter().filter(|known| has_jobs(known)).count() < members.len()
-        }) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, known).await.expect("all know each other");
+    let has_jobs = |member: &&maia::Member| member.metadata().get("jobs:naps").is_some();
+    let knows_all =
+        |it: &&Member| it.mesh.members().iter().filter(has_jobs).count() >= members.len();
+    eventually("all know each other", || members.iter().all(knows_all)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,14 +127,8 @@ async fn each_job_is_done_although_members_die() {
         let log = log.lock().expect("no panic");
         ["ana", "bob", "eve"].map(|name| log.iter().filter(|(member, _)| member == name).count())
     };
-    let all_work = async {
-        while begun().iter().any(|count| *count < 2) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, all_work)
-        .await
-        .expect("each member gets jobs");
+    let all_work = || begun().iter().all(|count| *count >= 2);
+    eventually("each member gets jobs", all_work).await;
     assert!(begun().iter().all(|count| *count <= 20), "{:?}", begun());
 
     // Also the member that has taken all jobs.
@@ -160,12 +149,7 @@ async fn each_job_is_done_although_members_die() {
     all_know_each_other(&[&ana, &eve]).await;
     let (number, id) = &ids[0];
     let result = folders.0.join("ana").join(format!("{id}.result"));
-    let copied = async {
-        while !result.exists() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, copied).await.expect("it has copies");
+    eventually("it has copies", || result.exists()).await;
     eve.mesh.leave().await;
     assert_eq!(ana.result(id).await, format!("{number} done"));
 }
@@ -182,15 +166,11 @@ async fn another_member_goes_on_at_once_if_one_leaves() {
         let job = format!("{number} 600000");
         ana.jobs.add(job).await.expect("it is stored");
     }
-    let begun = async |number| {
-        while log.lock().expect("no panic").len() < number {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, begun(2)).await.expect("both have begun");
+    let begun = || log.lock().expect("no panic").len();
+    eventually("both have begun", || begun() >= 2).await;
     ana.mesh.leave().await;
     let quickly = Duration::from_secs(3);
-    timeout(quickly, begun(3)).await.expect("bob has both");
+    within(quickly, "bob has both", async || begun() >= 3).await;
     let last = log.lock().expect("no panic")[2].0.clone();
     assert_eq!(last, "bob");
 }
@@ -227,12 +207,8 @@ async fn a_member_with_a_copied_folder_is_a_replica_of_its_own() {
     std::fs::copy(file("ana", "member.json"), file("bob", "member.json")).expect("a file");
     let bob = Member::start("bob", &folders, Some(ana.mesh.me().url()), &log).await;
     let id = ana.jobs.add("1 0").await.expect("it is stored");
-    let copied = async {
-        while !file("bob", &format!("{id}.result")).exists() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, copied).await.expect("bob has a replica");
+    let result = file("bob", &format!("{id}.result"));
+    eventually("bob has a replica", || result.exists()).await;
     ana.kill().await;
     assert_eq!(bob.result(&id).await, "1 done");
 }
@@ -249,14 +225,8 @@ async fn a_job_goes_on_after_all_members_were_off() {
     // A later process with the same folder takes the place of this one.
     let other = Member::start("ana", &folders, None, &log).await;
     assert_eq!(other.result(&id).await, "1 done");
-    let stopped = async {
-        while ana.jobs.add("2 0").await.is_ok() {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(TIMEOUT, stopped)
-        .await
-        .expect("only one uses the folder");
+    let is_refused = async || ana.jobs.add("2 0").await.is_err();
+    eventually("only one uses the folder", is_refused).await;
 }
 
 #[tokio::test]
@@ -296,14 +266,8 @@ async fn full_metadata_is_an_error_that_says_so() {
     let text = "x".repeat(Metadata::MAX_BYTES - "shards".len());
     let full = Metadata::new([("shards", text.as_str())]).expect("it just fits");
     ana.mesh.node().tell(Command::Metadata(full.clone()));
-    let replaced = async {
-        while *ana.mesh.me().metadata() != full {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, replaced)
-        .await
-        .expect("the program has all bytes");
+    let is_replaced = || *ana.mesh.me().metadata() == full;
+    eventually("the program has all bytes", is_replaced).await;
 
     let error = ana.jobs.add("1 0").await.expect_err("nobody would copy it");
     let expected = "the metadata of this member is full, so other members cannot find its jobs; leave 25 bytes of it free";

@@ -6,7 +6,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+use wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -66,13 +67,9 @@ async fn another_member_goes_on_with_the_job() {
         Some(start("second", Some(&url), &said).await),
         Some(start("third", Some(&url), &said).await),
     ];
-    let known = async {
-        let all = || [&first].into_iter().chain(others.iter().flatten());
-        while all().any(|member| member.members().len() < 3) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, known).await.expect("all know each other");
+    let all = || [&first].into_iter().chain(others.iter().flatten());
+    let knows_all = |member: &Mesh| member.members().len() >= 3;
+    eventually("all know each other", || all().all(knows_all)).await;
     first.leave().await;
     assert_eq!(
         next().await,

@@ -19,6 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tower_service::Service;
+use wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -95,12 +96,7 @@ async fn start_three(keys: Option<&Keys>) -> [Member; 3] {
         members.iter().filter(|member| member.verified).count() == 3
     };
     let members = [ana, bob, eve];
-    let know_all = async {
-        while !members.iter().all(knows_all) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, know_all).await.expect("three members");
+    eventually("there are three members", || members.iter().all(knows_all)).await;
     members
 }
 
@@ -234,12 +230,7 @@ async fn a_member_that_leaves_finishes_its_responses() {
     let is_busy = |member: &maia::Member| {
         member.name().as_str() == "bob" && member.load.active_requests() == 1
     };
-    let is_reported = async {
-        while !ana.mesh.members().iter().any(is_busy) {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(TIMEOUT, is_reported).await.expect("bob runs a job");
+    eventually("bob runs a job", || ana.mesh.members().iter().any(is_busy)).await;
     bob.mesh.leave().await;
     assert_eq!(
         names(&choose_three(&ana.mesh).await).last().expect("three"),

@@ -2,8 +2,7 @@
 
 use crate::node::Node;
 use astromesh_core::api::SystemStatus;
-use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use wait::eventually;
 
 async fn has_recent_requests(node: &Node, query: &str) -> bool {
     let path = format!("/v1/system/status{query}");
@@ -14,14 +13,8 @@ async fn has_recent_requests(node: &Node, query: &str) -> bool {
 #[tokio::test]
 async fn recent_may_have_a_value() {
     let node = Node::start(&[]).await;
-    let first_sample = async {
-        while !has_recent_requests(&node, "?recent").await {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), first_sample)
-        .await
-        .unwrap();
+    let has_sample = async || has_recent_requests(&node, "?recent").await;
+    eventually("the node has a sample", has_sample).await;
     assert!(has_recent_requests(&node, "?recent=true").await);
     assert!(!has_recent_requests(&node, "?recent=false").await);
     assert!(!has_recent_requests(&node, "").await);

@@ -2,8 +2,7 @@
 
 use crate::node::Node;
 use serde_json::json;
-use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use wait::eventually;
 
 /// No machine takes a replica of an expired file, so the wait for one must end.
 #[tokio::test]
@@ -15,17 +14,10 @@ async fn a_file_that_expires_before_it_has_a_replica_is_rejected() {
     ];
     let second = Node::start(&second).await;
     // As long as the first node knows no other machine, it waits for none.
-    let rejection = async {
-        loop {
-            match first.upload_for(0).await {
-                answer if answer.status == 200 => sleep(Duration::from_millis(100)).await,
-                answer => break answer,
-            }
-        }
-    };
-    let answer = timeout(Duration::from_secs(30), rejection)
-        .await
-        .expect("the upload gets a response");
+    let answer = eventually("the upload is rejected", async || {
+        Some(first.upload_for(0).await).filter(|answer| answer.status != 200)
+    })
+    .await;
     assert_eq!(answer.status, 400);
     assert!(
         answer.detail().contains("expires_after"),

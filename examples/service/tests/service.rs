@@ -121,16 +121,11 @@ async fn instances_share_jobs_and_survive_the_death_of_one(name: &str) {
     let first = Instance::start(name, None).await;
     let second = Instance::start(name, Some(first.address)).await;
     let mut third = Instance::start(name, Some(second.address)).await;
-    let all_known = async {
-        loop {
-            let (_, state) = ask(first.address, "GET", "/v1/mesh/state").await;
-            if state.matches("\"status\":\"alive\"").count() == 3 {
-                return;
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(TIMEOUT, all_known).await.expect("three members");
+    eventually("there are three members", async || {
+        let (_, state) = ask(first.address, "GET", "/v1/mesh/state").await;
+        state.matches("\"status\":\"alive\"").count() == 3
+    })
+    .await;
     // Two that come at the same moment may choose the same instance.
     let counts = nine_jobs(first.address).await;
     assert!(counts.len() == 3 && counts[0] <= 4, "{counts:?}");
@@ -182,12 +177,7 @@ async fn the_service_leaves_at_sigterm_although_a_client_has_sent_half_a_request
             .matches("node_id")
             .count()
     };
-    let joined = async {
-        while members().await < 2 {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(TIMEOUT, joined).await.expect("two members");
+    eventually("there are two members", async || members().await >= 2).await;
     let mut client = TcpStream::connect(second.address)
         .await
         .expect("it listens");

@@ -5,13 +5,11 @@ use maia::Jobs;
 use maia::store::{Disk, Operation};
 use std::io::{self, Write};
 use std::path::Path;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
-use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+use wait::{drop_after, eventually};
 
 /// A disk whose operation with this number fails, and how many it has done. It does not count the regular look at `member.json`.
 fn failing_at(number: usize) -> (Disk, Arc<AtomicUsize>) {
@@ -90,15 +88,8 @@ async fn a_job_that_cannot_be_read_for_a_while_is_reported_and_stops_no_other() 
     let jobs = echo_jobs(&member, "q", &folders.0.join("q"), disk).await;
     let jobs = jobs.expect("a folder");
     let first = jobs.add("first").await.expect("it is stored");
-    let reported = async {
-        loop {
-            if let Some(error) = jobs.take_disk_error() {
-                return error.to_string();
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let error = timeout(TIMEOUT, reported).await.expect("it is reported");
+    let error = eventually("it is reported", async || jobs.take_disk_error()).await;
+    let error = error.to_string();
     assert_eq!(
         error,
         "this member cannot read a request: too many open files"
@@ -108,20 +99,6 @@ async fn a_job_that_cannot_be_read_for_a_while_is_reported_and_stops_no_other() 
     is_mended.store(true, Ordering::SeqCst);
     let result = timeout(TIMEOUT, jobs.result(&first)).await;
     assert_eq!(result.expect("it runs").expect("it has a result"), b"first");
-}
-
-/// Polls a future until it has waited so often, and drops it. Returns whether it has ended before.
-async fn drop_after(awaits: usize, future: impl Future) -> bool {
-    let (mut future, mut left) = (pin!(future), awaits);
-    let polled = std::future::poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Ready(_) => Poll::Ready(true),
-        Poll::Pending if left == 0 => Poll::Ready(false),
-        Poll::Pending => {
-            left -= 1;
-            Poll::Pending
-        }
-    });
-    polled.await
 }
 
 #[tokio::test]
@@ -136,12 +113,7 @@ async fn a_job_whose_caller_gives_up_runs_or_leaves_no_file() {
     }
     assert!(calls > 1, "it waits for the disk and for bob");
     let folder = folders.0.join("ana");
-    let all_done = async {
-        while files_with(&folder, ".result") < calls {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, all_done).await.expect("each job runs");
+    eventually("each job runs", || files_with(&folder, ".result") >= calls).await;
     assert_eq!(files_with(&folder, ".job"), calls);
 }
 

@@ -4,10 +4,10 @@ use super::{Folders, Log, Member, TIMEOUT, all_know_each_other};
 use maia::Command;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+use wait::eventually;
 
 async fn two_members(folders: &Folders, log: &Log) -> (Member, Member) {
     let ana = Member::start("ana", folders, None, log).await;
@@ -80,9 +80,7 @@ async fn a_drained_member_starts_no_job() {
     let (folders, log) = (Folders::new("drained"), Log::default());
     let (ana, _bob) = two_members(&folders, &log).await;
     ana.mesh.node().tell(Command::Drain);
-    while !ana.mesh.me().is_draining() {
-        sleep(Duration::from_millis(10)).await;
-    }
+    eventually("it is drained", || ana.mesh.me().is_draining()).await;
     for _ in 0..6 {
         let id = ana.jobs.add("1 0").await.expect("it is stored");
         assert_eq!(ana.result(&id).await, "1 done");

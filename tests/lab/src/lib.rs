@@ -12,7 +12,6 @@ mod sockets;
 pub mod untidy;
 mod virtual_network;
 mod virtual_time;
-mod wait;
 
 pub use daemon_process::{DaemonProcess, memory_bytes, program, spec, wrap};
 pub use generated_page::check_generated_page;
@@ -22,7 +21,9 @@ pub use request_load::{FinishedRequest, RequestLoad, RequestResults};
 pub use sockets::{connect, free_address, free_port, listen, listen_at};
 pub use virtual_network::VirtualNetwork;
 pub use virtual_time::{follow_test_clock, is_paused};
-pub use wait::{Check, Outcome, PATIENCE, eventually, ok_if, throughout, within};
+pub use wait::{
+    Check, Outcome, PATIENCE, eventually, eventually_blocking, ok_if, throughout, within,
+};
 
 use astromesh_core::clock;
 use std::fmt;

@@ -7,10 +7,9 @@ use astromesh_core::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request};
+use lab::eventually;
 use maia::key::{Key, Keys, Scope};
 use std::net::Ipv4Addr;
-use std::time::Duration;
-use tokio::time::{sleep, timeout};
 
 async fn gateway(key: Option<&str>) -> Daemon {
     let environment = Environment::empty()
@@ -43,22 +42,13 @@ async fn the_agent_answers_the_clients_of_a_mesh() {
             let answer = client.send_request(&gateway.url(), request).await;
             answer.expect("the gateway answers")
         };
-        let listed = async {
-            loop {
-                let list = ask(Method::GET, "/v1/agents", "").await;
-                let list: AgentList = list.json().expect("a list");
-                let prices = list.agents.iter().find(|agent| agent.name == "prices");
-                let is_complete = prices
-                    .is_some_and(|agent| agent.nodes.len() == 2 && agent.description.is_some());
-                if is_complete {
-                    return;
-                }
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(TIMEOUT, listed)
-            .await
-            .expect("both, with a description");
+        eventually("both are listed, with a description", async || {
+            let list = ask(Method::GET, "/v1/agents", "").await;
+            let list: AgentList = list.json().expect("a list");
+            let prices = list.agents.iter().find(|agent| agent.name == "prices");
+            prices.is_some_and(|agent| agent.nodes.len() == 2 && agent.description.is_some())
+        })
+        .await;
 
         let chat = r#"{"model":"agent/prices","messages":[{"role":"user","content":"tea"}]}"#;
         let answer = ask(Method::POST, "/v1/chat/completions", chat).await;

@@ -1,18 +1,15 @@
 //! A gRPC service shares its port with the mesh: clients speak HTTP/2 without TLS, and members with it.
 
 use hyper_util::client::legacy::connect::HttpConnector;
+use lab::eventually;
 use maia::key::{Key, Keys};
 use maia::tokio::{Connector, Mesh, Tls, identity};
 use maia::{Config, Url};
-use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic_health::ServingStatus;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn start(seed: Option<&Url>, keys: Option<&Keys>) -> Mesh {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -51,14 +48,7 @@ async fn a_grpc_service_shares_its_port_with_the_mesh() {
         let first = start(None, keys).await;
         let url = first.me().url().clone();
         let second = start(Some(&url), keys).await;
-        let joined = async {
-            while second.members().len() < 2 {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(TIMEOUT, joined)
-            .await
-            .expect("HTTP/1.1 for the mesh");
+        eventually("they meet over HTTP/1.1", || second.members().len() == 2).await;
         let endpoint = Endpoint::from_shared(url.to_string()).expect("a URL");
         let channel = endpoint.connect().await.expect("HTTP/2");
         assert!(is_serving(channel).await);

@@ -1,10 +1,9 @@
 //! Instances of the example `jobs` are killed while they work.
 
-use super::{Instance, TIMEOUT, ask, send};
+use super::{Instance, ask, send};
 use hyper::StatusCode;
+use lab::eventually;
 use std::net::SocketAddr;
-use std::time::Duration;
-use tokio::time::{sleep, timeout};
 
 async fn start(folder: &tempfile::TempDir, name: &str, seed: Option<SocketAddr>) -> Instance {
     let folder = folder.path().join(name).to_string_lossy().into_owned();
@@ -21,16 +20,11 @@ async fn jobs_are_done_although_instances_are_killed() {
     let mut first = start(&folder, "first", None).await;
     let mut second = start(&folder, "second", Some(first.address)).await;
     let third = start(&folder, "third", Some(first.address)).await;
-    let all_known = async {
-        loop {
-            let (_, state) = ask(first.address, "GET", "/v1/mesh/state").await;
-            if state.matches("jobs:reports").count() == 3 {
-                return;
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(TIMEOUT, all_known).await.expect("three members");
+    eventually("there are three members", async || {
+        let (_, state) = ask(first.address, "GET", "/v1/mesh/state").await;
+        state.matches("jobs:reports").count() == 3
+    })
+    .await;
     let mut ids = Vec::new();
     for customer in 0..9 {
         let (status, id) = send(first.address, "POST", "/jobs", &customer.to_string()).await;
@@ -39,12 +33,7 @@ async fn jobs_are_done_although_instances_are_killed() {
     }
     // `add` promises two replicas, and this test kills two instances.
     let has_job = |id: &String| folder.path().join(format!("third/{id}.job")).exists();
-    let all_copied = async {
-        while !ids.iter().all(has_job) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, all_copied).await.expect("three replicas");
+    eventually("there are three replicas", || ids.iter().all(has_job)).await;
     first.process.kill().await.expect("it runs");
     second.process.kill().await.expect("it runs");
     // If an instance had stalled for 5 s, its jobs were running on both. The last member of a mesh does not run such a job, which may be

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 use tokio::time::timeout;
+use wait::eventually;
 
 /// Only a node that hangs reaches it.
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,15 +30,6 @@ async fn send(node: &Daemon, method: Method, path: &str, body: Option<Value>) ->
     let body = body.map(|body| body.to_string().into_bytes());
     let answer = client.send(&url, method, path, body).await;
     answer.expect("the node responds")
-}
-
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(HANG_TIMEOUT, waiting).await.expect(what);
 }
 
 fn has_text(path: &Path, text: &str) -> bool {
@@ -65,7 +57,7 @@ async fn a_deletion_comes_after_the_tombstones_that_its_node_lacks() {
         let view = node.view().expect("it has a mesh");
         view.members.iter().any(|it| it.confirmed && !it.is_local)
     };
-    until("they meet", || knows_other(&desk) && knows_other(&pi)).await;
+    eventually("they meet", || knows_other(&desk) && knows_other(&pi)).await;
     // A node whose clock was ahead has made it. The turns that `pi` stores from now on have greater numbers.
     let ahead = u64::from(u32::MAX - 9) << 32;
     let tombstones = serde_json::from_value(json!({"session 0": ahead}));
@@ -104,7 +96,7 @@ async fn a_deletion_that_a_node_cannot_store_is_not_confirmed() {
     let home = TempDir::new().expect("a folder");
     let node = start("desk", home.path(), &[]).await;
     let file = home.path().join("node-desk/sessions.jsonl");
-    until("the file is written", || file.exists()).await;
+    eventually("the file is written", || file.exists()).await;
     fill_disk(&file);
     fs::write(&file, r#"{"written_at":0}"#).expect("it has no spare space now");
     let path = "/v1/agents/ana/sessions/s";
@@ -154,7 +146,7 @@ async fn a_node_that_was_off_deletes_the_background_runs_of_a_deleted_client() {
 
     let laptop = start("laptop", homes[0].path(), &[&desk]).await;
     let is_stored = |text: &str| homes.iter().any(|home| has_text(home.path(), text));
-    until("the run is deleted", || !is_stored("my diagnosis")).await;
+    eventually("the run is deleted", || !is_stored("my diagnosis")).await;
     // The replica of `desk` can be deleted first. In the second of a deletion, only a node that knows of it tells later runs from earlier ones.
     let has_tombstone = || {
         laptop
@@ -164,7 +156,7 @@ async fn a_node_that_was_off_deletes_the_background_runs_of_a_deleted_client() {
             .number(&forget("machine:laptop").id())
             > 0
     };
-    until("the laptop knows of the deletion", has_tombstone).await;
+    eventually("the laptop knows of the deletion", has_tombstone).await;
     delete_here(&laptop.app, DeletionRequest::default()).await;
     submit(&laptop, "a new question").await;
     for node in [&laptop, &desk] {

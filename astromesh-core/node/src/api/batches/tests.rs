@@ -14,14 +14,13 @@ use serde_json::{Value, json};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::task::Poll;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use wait::{drop_after, eventually};
 
 /// Is in each prompt and each answer.
 const SECRET: &str = "my diagnosis";
@@ -84,7 +83,7 @@ impl Machine {
 
     async fn start(&self, disk: Disk) -> Node {
         let node = self.start_locked(disk);
-        wait("the folder is open", || node.batches.problem().is_none()).await;
+        eventually("the folder is open", || node.batches.problem().is_none()).await;
         node
     }
 
@@ -99,16 +98,6 @@ impl Machine {
         let mut texts = self.files().into_iter().flat_map(fs::read_to_string);
         texts.any(|text| text.contains(SECRET))
     }
-}
-
-async fn wait(what: &str, holds: impl Fn() -> bool) {
-    for _ in 0..1_000 {
-        if holds() {
-            return;
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
-    panic!("not in time: {what}");
 }
 
 async fn read(response: Response) -> (u16, Value) {
@@ -158,7 +147,7 @@ impl Node {
     }
 
     async fn finish_all(&self) {
-        wait("all has run", || self.batches.metrics().unfinished == 0).await;
+        eventually("all has run", || self.batches.metrics().unfinished == 0).await;
     }
 
     async fn kill(self) {
@@ -248,20 +237,6 @@ async fn no_single_fault_of_the_disk_makes_a_response_untrue() {
             return assert!(number > 80, "only {number} operations");
         }
     }
-}
-
-/// Polls a future until it has waited so often, and drops it. Returns whether it has ended before.
-async fn drop_after(awaits: usize, future: impl Future) -> bool {
-    let (mut future, mut left) = (pin!(future), awaits);
-    let polled = std::future::poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Ready(_) => Poll::Ready(true),
-        Poll::Pending if left == 0 => Poll::Ready(false),
-        Poll::Pending => {
-            left -= 1;
-            Poll::Pending
-        }
-    });
-    polled.await
 }
 
 #[tokio::test(start_paused = true)]
@@ -385,7 +360,7 @@ async fn a_node_gets_its_batches_when_the_earlier_process_has_ended() {
         "{error}"
     );
     old.kill().await;
-    wait("the folder is open", || new.batches.problem().is_none()).await;
+    eventually("the folder is open", || new.batches.problem().is_none()).await;
     assert_eq!(new.call(Method::GET, &path).await, (200, file));
     assert_eq!(new.upload().await.0, 200);
 }

@@ -1,7 +1,11 @@
 //! Waits for conditions. All times are on tokio's clock, so they are virtual in a test that has paused it.
 
 use std::fmt::Debug;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
+use tokio::runtime::Builder;
 use tokio::time::{Instant, sleep};
 
 /// A timeout that a busy machine does not reach.
@@ -22,6 +26,13 @@ pub async fn eventually<C: Check<Kind>, Kind>(what: &str, mut check: C) -> C::Fo
         // Checks cost processor time, also on a paused clock. So they become rarer in a long wait.
         sleep((waited / 16).clamp(Duration::from_millis(10), Duration::from_millis(250))).await;
     }
+}
+
+/// [`eventually`] for a test without a runtime of tokio.
+pub fn eventually_blocking<C: Check<Kind>, Kind>(what: &str, check: C) -> C::Found {
+    let runtime = Builder::new_current_thread().enable_time().build();
+    let runtime = runtime.expect("a runtime with only a timer needs nothing of the system");
+    runtime.block_on(eventually(what, check))
 }
 
 /// The result of a check that has looked at `seen`. [`eventually`] returns it, or shows it if the condition never holds.
@@ -110,4 +121,18 @@ pub async fn throughout(span: Duration, what: &str, mut holds: impl AsyncFnMut()
         assert!(holds().await, "no longer true after {after:?}: {what}");
         sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Polls a future until it has waited so often, and drops it. Returns whether it has ended before.
+pub async fn drop_after(awaits: usize, future: impl Future) -> bool {
+    let (mut future, mut left) = (pin!(future), awaits);
+    let polled = poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(_) => Poll::Ready(true),
+        Poll::Pending if left == 0 => Poll::Ready(false),
+        Poll::Pending => {
+            left -= 1;
+            Poll::Pending
+        }
+    });
+    polled.await
 }
