@@ -1,9 +1,9 @@
-# The settings of a node, with their defaults or examples. Only the first two keys are required. Unknown keys are errors. Some limits are left
-# out, because no message names them.
+# The settings of a node, with their defaults or examples. Only the first two keys are required. Unknown keys are errors. A few internal limits
+# are left out: runtime.schema.json has them.
 #
 # A time is a number of seconds (2, 0.2) or has a unit: 200ms, 30s, 5m, 2h, 1d. A name in brackets is the variable that sets the key.
 # `astromeshd --check` checks a file, and `astromeshd --print` prints the configuration that flags, variables and file make together.
-# runtime.schema.json is the JSON Schema of this file. API.md, section "Schemas for editors", shows how to use it.
+# runtime.schema.json is the JSON Schema of this file. reference/configuration.md shows how to use it.
 apiVersion: astromesh/v1
 kind: RuntimeConfig
 metadata:

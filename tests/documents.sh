@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the documents: their links work, the files that they name exist, their tables of variables and examples are complete, and
+# Checks the documents: their links work, the files that they name exist, their tables agree with the source, and
 # the daemon accepts their configurations. For the configurations it needs a debug build of astromeshd.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -23,8 +23,16 @@ anchors() {
     sed -nE 's/^#+ +//p' "$1" | tr '[:upper:]' '[:lower:]' | sed -E 's/[^a-z0-9 _-]//g; s/ /-/g'
 }
 
+# The relative links and pictures of a document. Nodes serve docs/openapi.json, which names pages from the root of the repository.
+links_of() {
+    case $1 in
+        *.json) grep -oE '[A-Za-z_/-]+\.md(#[a-z0-9-]+)?' "$1" | sort -u | sed 's#^#../#' ;;
+        *) grep -oE '\]\([^)]+\)|<img src="[^"]+"' "$1" | sed -E 's/^(\]\(|<img src=")(.*).$/\2/' | grep -vE '^[a-z]+:' || true ;;
+    esac
+}
+
 links=0
-for document in "${documents[@]}"; do
+for document in "${documents[@]}" docs/openapi.json; do
     while IFS= read -r link; do
         links=$((links + 1))
         path=${link%%#*}
@@ -35,15 +43,37 @@ for document in "${documents[@]}"; do
         elif [[ $link == *'#'* ]] && ! grep -qxF -- "${link#*#}" <<<"$(anchors "$target")"; then
             report_error "$document: $target has no heading for #${link#*#}"
         fi
-    done < <(grep -oE '\]\([^)]+\)' "$document" | sed -E 's/^\]\((.*)\)$/\1/' | grep -vE '^[a-z]+:' || true)
+    done < <(links_of "$document")
+done
+
+for page in docs/*.md docs/*/*.md; do
+    [[ $page == docs/README.md ]] || grep -qF "](${page#docs/})" docs/README.md || report_error "docs/README.md: the index lacks $page"
 done
 
 # The table of variables has each one that the daemon knows. ASTROMESH_ETC is only for the tests of the entrypoint.
 variables=$(sed -n '/^pub(super) const ROLE/,/^const OF_LIBRARIES/p' astromesh-core/src/settings/layers.rs | grep -oE 'ASTROMESH_[A-Z_]+' | sort -u)
-table=$(sed -n '/^## Variables/,/^## Ports/p' docs/CONTAINERS.md)
+table=$(<docs/reference/variables.md)
 for variable in $variables; do
-    [[ $variable == ASTROMESH_ETC || $table == *"\`$variable\`"* ]] || report_error "docs/CONTAINERS.md: the variables lack $variable"
+    [[ $variable == ASTROMESH_ETC || $table == *"\`$variable\`"* ]] || report_error "docs/reference/variables.md lacks $variable"
 done
+
+for target in $(git grep -hE 'const [A-Z]+: &str = "astromeshd::' -- '*/src/*.rs' | cut -d '"' -f 2 | sort -u); do
+    grep -qF "\`$target\`" docs/reference/logs.md || report_error "docs/reference/logs.md lacks the target $target"
+done
+
+# Reads a time or a size, and prints it in seconds or bytes.
+as_number() {
+    tr -d ', ' | awk '{ unit = $0; sub(/^[0-9.]+/, "", unit)
+        printf "%.1f\n", $0 * (unit == "h" ? 3600 : unit == "KiB" ? 2 ^ 10 : unit == "MiB" ? 2 ^ 20 : 1) }'
+}
+
+# The table of limits has the defaults of docs/runtime.yaml, which a test compares with the source.
+# shellcheck disable=SC2016 # the backticks are Markdown
+while read -r key shown; do
+    default=$(sed -n "s/^    $key: //p" docs/runtime.yaml)
+    [[ $(as_number <<<"$shown") == "$(as_number <<<"$default")" ]] ||
+        report_error "docs/reference/limits.md: $key is $shown there, and $default in docs/runtime.yaml"
+done < <(sed -nE 's/.*\| `(limits|mesh)\.([a-z_]+)` \| ([^|]+) \|.*/\2 \3/p' docs/reference/limits.md)
 
 for example in examples/*.rs; do
     grep -qF "](../$example)" docs/EXAMPLES.md || report_error "docs/EXAMPLES.md: the examples lack $example"
@@ -66,7 +96,7 @@ if [[ -x $daemon ]]; then
             else runtime = text
             printf "%s", runtime > (path "/runtime.yaml")
         }
-        inside { text = text $0 "\n" }' docs/*.md
+        inside { text = text $0 "\n" }' docs/*.md docs/*/*.md
     for configuration in "$folder"/*/; do
         configurations=$((configurations + 1))
         env -i "$daemon" --config "$configuration" --check >/dev/null || report_error "a configuration in the documents is not valid"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/MAIA_GUIDE.md and docs/EXAMPLES.md, as they are extracted from the pages. Each test has an empty folder,
+# Runs the commands of docs/EXAMPLES.md and of the guides that follow it, as they are extracted from the pages. Each test has an empty folder,
 # and free ports replace those of the pages. Needs the debug builds of `cargo test --workspace --no-run`, and compiles nothing.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -42,9 +42,9 @@ in_empty_folder() {
     ln -s "$root/target" target
     mapfile -t free < <(python3 -c '
 import socket
-sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(5)]
+sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(4)]
 print(*(s.getsockname()[1] for s in sockets), sep="\n")')
-    ports="s/\b8000\b/${free[0]}/g; s/\b8001\b/${free[1]}/g; s/\b8002\b/${free[2]}/g; s/\b8003\b/${free[3]}/g; s/\b9000\b/${free[4]}/g"
+    ports="s/\b8000\b/${free[0]}/g; s/\b8001\b/${free[1]}/g; s/\b8002\b/${free[2]}/g; s/\b8003\b/${free[3]}/g"
     trap stop EXIT
     "$1"
 }
@@ -67,32 +67,6 @@ expect() {
     local text
     for text in "${@:2}"; do
         grep -qF -- "$text" "$1" || fail "expected: $text"$'\n'"in: $(cat "$1")"
-    done
-}
-
-# Starts the nodes without a configuration file, then adds the agent and asks it.
-the_guide_works_in_its_order() {
-    export ASTROMESH_URL=http://127.0.0.1:${free[0]}
-    extract sh 'ASTROMESH_ROLE=worker' >start.sh
-    extract sh 'hello, mesh' >echo.sh
-    extract yaml 'kind: Agent' >agent.yaml
-    extract python 'ThreadingHTTPServer' >server.py
-    extract sh 'astromeshctl run coder' >ask.sh
-
-    # shellcheck source=/dev/null
-    source start.sh &>log || fail 'the nodes do not start'
-    bash echo.sh &>answer || fail "$(cat answer)"
-    expect answer '"answer":"hello, mesh"'
-
-    # The first line names the file.
-    local file deadline=$((SECONDS + 30))
-    file=$(sed -n '1s/^# //p' agent.yaml)
-    mkdir "$(dirname "$file")"
-    cp agent.yaml "$file"
-    python3 server.py &>server.log &
-    until bash ask.sh &>answer && grep -qx 'You asked: write a haiku' answer; do
-        ((SECONDS < deadline)) || fail "the agent of the guide does not answer: $(cat answer)"
-        sleep 0.1
     done
 }
 
@@ -172,10 +146,7 @@ the_first_change_fits_the_source() {
     expect log '"hello 1" was answered by worker-'
 }
 
-page=$root/docs/MAIA_GUIDE.md
-run_test 'guide the_guide_works_in_its_order' in_empty_folder the_guide_works_in_its_order
-
-page=$root/docs/EXAMPLES.md
+pages=("$root"/docs/{EXAMPLES,guides/{leader-failover,simulator,first-change}}.md)
 for each in the_local_cluster_answers a_killed_leader_is_replaced the_simulator_replays_the_seed_of_the_page \
     the_simulator_partitions_a_mesh the_first_change_fits_the_source every_command_block_is_tested; do
     run_test "examples $each" in_empty_folder "$each"

@@ -53,7 +53,10 @@ const CONDITIONS: [(&str, &str); 22] = [
     ),
     ("request_duration_seconds", FIRST_RESPONSE),
     ("requests_total", FIRST_RESPONSE),
-    ("trace_spans_total", "with [traces](REFERENCE.md#traces)"),
+    (
+        "trace_spans_total",
+        "with [traces](reference/logs.md#traces)",
+    ),
     ("turned_away_total", "after the first rejection"),
 ];
 const FIRST_ANSWER: &str = "after the first answer of one of its models";

@@ -91,9 +91,9 @@ def install():
 
 
 def block(language):
-    """The lines in this language in the section about programs."""
-    guide = (ROOT / "docs/MAIA_GUIDE.md").read_text()
-    section = guide.split("\n## Programs\n")[1].split("\n## ")[0]
+    """The lines in this language in the section about the two programs."""
+    guide = (ROOT / "docs/guides/clients.md").read_text()
+    section = guide.split("\n## Codex and Claude Code\n")[1].split("\n## ")[0]
     return re.search(rf"^```{language}\n(.*?)^```$", section, re.M | re.S)[1]
 
 

@@ -77,10 +77,10 @@ class Home:
 
 @case
 def the_readme_is_enough(home):
-    """Types the commands of its row on sharing models, each on the machine that the row names. docs/HOME.md begins with the same."""
+    """Types the commands for sharing models, each on the machine that its comment names. docs/HOME.md begins with the same."""
     readme = (HERE.parent.parent / "README.md").read_text()
-    row = re.search(r"^\| \*\*share models\*\*.*", readme, re.MULTILINE)[0]
-    build, begin, join, ask = re.findall(r"`(.*?)`", row)
+    commands = re.search(r"\*\*Share the models.*?```sh\n(.*?)```", readme, re.DOTALL)[1]
+    build, begin, join, ask = [line.split(" #")[0].strip() for line in commands.splitlines()]
     page = (HERE.parent.parent / "docs" / "HOME.md").read_text()
     box = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]
     assert [line.split(" #")[0].strip() for line in box.splitlines()][:4] == [build, begin, join, ask], box

@@ -42,7 +42,9 @@ def render(*values, release="maia"):
 
 
 def values_of_manual():
-    blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/KUBERNETES.md").read_text(), re.DOTALL)
+    pages = ["KUBERNETES.md", "guides/kubernetes-workloads.md", "operations/kubernetes.md", "operations/kubernetes-access.md"]
+    manual = "".join((ROOT / "docs" / page).read_text() for page in pages)
+    blocks = re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL)
     return [values for values in map(yaml.safe_load, blocks) if "kind" not in values]
 
 

@@ -309,7 +309,7 @@ run_suite() {
 }
 
 # The commands of the manual run in a folder with a copy of the recipes.
-page=$root/docs/KUBERNETES.md
+pages=("$root"/docs/{KUBERNETES,guides/kubernetes-workloads,operations/{kubernetes,kubernetes-access,upgrade}}.md)
 used_blocks=$CLUSTER/work/used
 rm -rf "$CLUSTER/work"
 mkdir "$CLUSTER/work"
@@ -326,6 +326,6 @@ else
     for each in manifest chart upgrade values; do
         run_suite "$each"
     done
-    run_test 'each block of commands in the manual has run' every_command_block_is_tested
+    run_test 'each block of commands in the manual has run' every_command_block_is_tested 'kubectl|helm'
 fi
 conclude

@@ -30,7 +30,7 @@ eventually() {
     done
 }
 
-# from_manual TEXT: runs the block of commands in docs/KUBERNETES.md that contains this text, in the namespace of the check.
+# from_manual TEXT: runs the block of commands in the manual that contains this text, in the namespace of the check.
 from_manual() {
     local commands
     commands=$(block sh "$1" | sed "s/namespace maia/namespace $namespace/g")

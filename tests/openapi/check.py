@@ -39,11 +39,11 @@ def send_random_requests(url, token=None):
 
 
 def run_generated_client(url, token):
-    """Runs the program in docs/API.md."""
+    """Runs the program in docs/guides/clients.md."""
     generator = pathlib.Path(shutil.which("openapi-python-client"))
     command = [generator, "generate", "--url", f"{url}/openapi.json", "--meta", "none", "--output-path", "astromesh_client"]
     subprocess.run([*command, "--fail-on-warning"], cwd=HOME, check=True, timeout=600)
-    [program] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/API.md").read_text(), re.DOTALL)
+    [program] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/clients.md").read_text(), re.DOTALL)
     variables = {"ASTROMESH_URL": url, "ASTROMESH_TOKEN": token}
     output = subprocess.check_output([generator.with_name("python3"), "-c", program], cwd=HOME, env=variables, text=True, timeout=120)
     print(output, flush=True)

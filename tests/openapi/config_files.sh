@@ -10,7 +10,7 @@ csplit --quiet --suppress-matched --prefix "$folder/reference" --suffix-format %
 awk -v folder="$folder" '
     /^```yaml/ { path = folder "/manual" ++number ".yaml"; next }
     /^```/ { path = "" }
-    path { print > path }' README.md docs/*.md
+    path { print > path }' README.md docs/*.md docs/*/*.md
 
 # accepts KIND SCHEMA
 accepts() {

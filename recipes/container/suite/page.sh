@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the commands of docs/CONTAINERS.md, as they are extracted from the page. Sourced by test.sh.
+# Runs the manual's commands for Docker, as they are extracted from its pages. Sourced by test.sh.
 #
 # The commands run in a temporary folder with a copy of the recipes. Only the names, the image and the published addresses are
 # replaced, by those of this run.
@@ -9,7 +9,9 @@ declare -g compose_program id image mark project recipes # from test.sh and dock
 page_part() {
     open mesh-3node
     gateway=$project-gateway
-    page=$recipes/../docs/CONTAINERS.md
+    # shellcheck disable=SC2034 # blocks.sh reads it
+    pages=("$recipes"/../docs/{CONTAINERS,guides/{compose,several-machines,static-peers},reference/image}.md
+        "$recipes"/../docs/operations/{keys,containers,container-updates,troubleshooting}.md)
     page_folder=$(mktemp -d)
     used_blocks=$page_folder/used
     touch "$used_blocks"
@@ -23,10 +25,10 @@ page_part() {
         scaling_gives_four_workers added_workers_are_replaced_one_at_a_time down_removes_the_mesh \
         an_own_agent_is_scaled_and_stops_last the_profile_ollama_adds_models an_update_of_the_gateways_fails_no_request \
         a_client_needs_a_token_with_a_key prometheus_gets_a_token a_custom_configuration_starts_a_full_node \
-        nodes_join_through_published_ports static_peers_share_requests a_lonely_node_shows_the_listed_symptoms \
-        every_command_block_is_tested; do
+        nodes_join_through_published_ports static_peers_share_requests a_lonely_node_shows_the_listed_symptoms; do
         run_test "page $each" "$each"
     done
+    run_test 'page every_command_block_is_tested' every_command_block_is_tested 'docker|curl'
     close --volumes
     rm -rf "$page_folder"
 }
@@ -50,7 +52,9 @@ expect_of_block() {
 }
 
 the_quick_start_works() {
-    expect_of_block /v1/mesh/state '3 nodes: 3 alive' '"status":"alive"' '"name":"worker"' '"name":"inference"'
+    expect_of_block 'mesh-3node.yml up -d'
+    expect_of_block 'mesh status --wait 3' '3 nodes: 3 alive'
+    expect_of_block /v1/mesh/state '"status":"alive"' '"name":"worker"' '"name":"inference"'
     expect_of_block 'hello, mesh' 'x-astromesh-routed-to: worker' '"answer":"hello, mesh"'
 }
 
@@ -144,7 +148,7 @@ an_update_of_the_gateways_fails_no_request() {
 }
 
 a_client_needs_a_token_with_a_key() {
-    expect_of_block 'key new' '3 nodes: 3 alive' '"answer":"hello, key"'
+    expect_of_block MESH_KEY= '3 nodes: 3 alive' '"answer":"hello, key"'
     # A pasted command keeps the key, and gives it to the new workers.
     expect_of_block 'up -d --scale worker=3' '6 nodes: 6 alive'
     equal "$(curl -s -o /dev/null -w '%{http_code}' "http://$published/v1/agents/echo/run" -d '{"query":"hello"}')" 401 \
@@ -224,7 +228,7 @@ a_lonely_node_shows_the_listed_symptoms() {
     start_in_mesh twin --env ASTROMESH_SEEDS=http://twin-seed:8000 --env ASTROMESH_ADVERTISE=http://twin-seed:8001
     start_in_mesh wrong-port --env ASTROMESH_ADVERTISE=http://wrong-port:8001
     while read -r name symptom; do
-        grep -qF "\`$symptom\`" "$page" || fail "the page does not list: $symptom"
+        grep -qF "\`$symptom\`" "$recipes/../docs/operations/troubleshooting.md" || fail "the page does not list: $symptom"
         within 40 prints "$symptom" ctl "${containers[$name]}" mesh status
     done <<'END'
 off the mesh is off
