@@ -16,7 +16,8 @@ part_tests() {
     step 'container entrypoint' tests/entrypoint.sh
     step 'monitoring' tests/monitoring.sh
     step 'documents' tests/documents.sh
-    step 'the guide in its order' tests/guide.sh
+    step 'the commands of the examples' tests/guide.sh
+    step 'the outputs in the manual' optional 'the outputs in the manual: this needs namespaces and iproute2' tests/manual/run
     step 'random runs' cargo run --locked --release -q -p soak -- --runs 20 --events 100000
     step 'the steps in the background' wait_for_background_steps
 }

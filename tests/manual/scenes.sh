@@ -1,0 +1,207 @@
+# shellcheck shell=bash
+# The nodes and servers that the pages of the manual take for granted. Sourced by the shell of each page, in its own network.
+
+declare -g root # from tests/manual/run
+source "$root/recipes/container/suite/blocks.sh"
+used_blocks=/dev/null
+
+# set_scene PAGE
+set_scene() {
+    set -e
+    ip link set lo up
+    hostname desk
+    # A node that is installed on this machine must not lend its configuration or its key.
+    local folder
+    for folder in /etc/astromesh /var/lib/astromesh; do
+        [[ ! -d $folder ]] || mount -t tmpfs none "$folder"
+    done
+    ln -s "$root/target" target
+    case ${1#docs/} in
+        README.md | MAIA_GUIDE.md | operations/keys.md | reference/configuration.md) ;;
+        CONTAINERS.md) compose_recipe ;;
+        guides/compose.md) compose_recipe_with_ollama ;;
+        KUBERNETES.md) pods ;;
+        HOME.md) machine_at_home ;;
+        CHAT_SERVICES.md) node_with_a_channel ;;
+        MODELS.md | BATCHES.md | guides/clients.md | guides/agent-with-tools.md) model_mesh ;;
+        guides/sessions.md) model_mesh_with_an_agent ;;
+        guides/agent-server.md) tutorial_mesh_with_an_agent ;;
+        guides/several-machines.md) three_machines ;;
+        guides/static-peers.md) static_peers ;;
+        operations/tokens.md) tutorial_mesh_with_a_key ;;
+        operations/usage.md) used_model_mesh ;;
+        *) tutorial_mesh ;;
+    esac
+    set +e
+}
+
+# Stands in for `cargo run --example NAME`, with the program that is already built.
+cargo() {
+    "target/debug/examples/$3"
+}
+
+# node NAME ROLE ADDRESS:PORT [VARIABLE=VALUE]...: starts a member whose seed is the first node of the scene.
+node() {
+    : "${first_node:=$3}"
+    env ASTROMESH_NODE_NAME="$1" ASTROMESH_ROLE="$2" ASTROMESH_MESH_ENABLED=true ASTROMESH_SEEDS="$first_node" "${@:4}" \
+        astromeshd --host "${3%:*}" --port "${3#*:}" &>"$1.log" &
+}
+
+# eventually COMMAND...: repeats the command until it succeeds. The timeout of the terminal ends a scene that never gets there.
+eventually() {
+    until "$@" &>/dev/null; do sleep 0.2; done
+}
+
+# lists COUNT PATTERN URL: whether the response has the pattern at least so often.
+lists() {
+    (($(curl -s "$3" | grep -o "$2" | wc -l) >= $1))
+}
+
+wait_for_nodes() {
+    eventually astromeshctl mesh status --wait "$1" --check
+}
+
+# ollama PORT MODEL
+ollama() {
+    python3 "$root/tests/first_minute/model_server.py" ollama "$1" "$2" 'The capital of Portugal is Lisbon.' &>/dev/null &
+    eventually curl -sf "http://127.0.0.1:$1/api/tags"
+}
+
+# add_addresses ADDRESS...: gives this machine the addresses of several.
+add_addresses() {
+    local address
+    for address; do ip address add "$address/32" dev lo; done
+}
+
+tutorial_mesh() {
+    node gateway gateway 127.0.0.1:8000
+    eventually astromeshctl healthcheck
+    node worker-1 worker 127.0.0.1:8001
+    node worker-2 worker 127.0.0.1:8002
+    wait_for_nodes 3
+}
+
+tutorial_mesh_with_a_key() {
+    astromeshctl key new >mesh.key
+    chmod 600 mesh.key
+    export ASTROMESH_KEY_FILE=mesh.key
+    tutorial_mesh
+}
+
+tutorial_mesh_with_an_agent() {
+    pages=("$root/docs/MAIA_GUIDE.md")
+    mkdir agents
+    block yaml 'kind: Agent' >agents/coder.agent.yaml
+    block python ThreadingHTTPServer | python3 - &>/dev/null &
+    eventually curl -sf http://127.0.0.1:9000/healthz
+    tutorial_mesh
+    eventually astromeshctl run coder hello
+}
+
+model_mesh() {
+    ollama 11434 qwen3:8b
+    ollama 11435 qwen3:8b
+    node gateway gateway 127.0.0.1:8000
+    eventually astromeshctl healthcheck
+    node desk full 127.0.0.1:8001 OLLAMA_HOST=127.0.0.1:11434
+    node mini full 127.0.0.1:8002 OLLAMA_HOST=127.0.0.1:11435
+    wait_for_nodes 3
+    eventually lists 1 qwen3:8b http://127.0.0.1:8000/v1/models
+}
+
+model_mesh_with_an_agent() {
+    pages=("$root/docs/guides/agent-with-tools.md")
+    mkdir agents
+    block yaml 'kind: Agent' >agents/helper.agent.yaml
+    model_mesh
+    eventually lists 1 helper http://127.0.0.1:8000/v1/agents
+}
+
+used_model_mesh() {
+    astromeshctl key new >mesh.key
+    chmod 600 mesh.key
+    export ASTROMESH_KEY_FILE=mesh.key
+    ollama 11434 qwen3:8b
+    node desk full 127.0.0.1:8000 OLLAMA_HOST=127.0.0.1:11434
+    wait_for_nodes 1
+    local client
+    for client in ana ana ana ben; do
+        eventually curl -sf -H "Authorization: Bearer $(astromeshctl key client $client --can models)" \
+            http://127.0.0.1:8000/v1/chat/completions -d '{"model":"qwen3:8b","messages":[{"role":"user","content":"hello"}]}'
+    done
+}
+
+node_with_a_channel() {
+    export WEBHOOK_SECRET=an-invented-secret-for-the-manual
+    echo '{apiVersion: astromesh/v1, kind: RuntimeConfig, spec: {channels: {webhook: {agent: echo, secret_env: WEBHOOK_SECRET}}}}' \
+        >runtime.yaml
+    astromeshd &>node.log &
+    eventually curl -sf http://127.0.0.1:8000/readyz
+}
+
+machine_at_home() {
+    ip link add eth0 type veth peer name router
+    ip address add 192.168.1.20/24 dev eth0
+    ip link set eth0 up
+    ip link set router up
+    ip route add default via 192.168.1.1
+    ln -s target/debug/astromeshd .
+    ollama 11434 qwen3:8b
+}
+
+three_machines() {
+    pages=("$root/docs/guides/several-machines.md")
+    block yaml 'name: prod' >runtime.yaml
+    add_addresses 10.0.0.{1,2,3}
+    local number
+    for number in 1 2 3; do
+        ASTROMESH_NODE_NAME=host-$number astromeshd --host "10.0.0.$number" &>"$number.log" &
+    done
+    export ASTROMESH_URL=http://10.0.0.1:8000
+    wait_for_nodes 3
+}
+
+static_peers() {
+    add_addresses 10.0.0.{2,3}
+    printf '127.0.0.1 localhost\n10.0.0.2 worker-1\n10.0.0.3 worker-2\n' >hosts
+    mount --bind hosts /etc/hosts
+    local name
+    for name in worker-1:10.0.0.2 worker-2:10.0.0.3; do
+        ASTROMESH_NODE_NAME=${name%:*} ASTROMESH_ROLE=full astromeshd --host "${name#*:}" &>"$name.log" &
+        eventually curl -sf "http://${name#*:}:8000/readyz"
+    done
+}
+
+# The nodes of recipes/mesh-3node.yml, without containers. `.ci/run containers` runs the same commands with Docker.
+compose_recipe() {
+    node gateway gateway 127.0.0.1:8000
+    eventually astromeshctl healthcheck
+    node worker worker 127.0.0.1:8001
+    node inference inference 127.0.0.1:8002
+    wait_for_nodes 3
+}
+
+compose_recipe_with_ollama() {
+    compose_recipe
+    ollama 11434 qwen3:8b
+    node inference-ollama inference 127.0.0.1:8003 OLLAMA_HOST=127.0.0.1:11434
+}
+
+# Stands in for `docker exec astromesh-gateway COMMAND...`.
+docker() {
+    "${@:3}"
+}
+
+# The nodes of recipes/kubernetes/maia.yaml, without pods.
+pods() {
+    local number
+    for number in 0 1 2; do
+        node "maia-$number" full "127.0.0.1:800$number" ASTROMESH_MESH_NAME=maia
+    done
+    wait_for_nodes 3
+}
+
+# Stands in for `kubectl --namespace maia exec statefulset/maia -- COMMAND...`.
+kubectl() {
+    "${@:6}"
+}
