@@ -17,10 +17,11 @@ set_scene() {
     done
     ln -s "$root/target" target
     case ${1#docs/} in
-        README.md | MAIA_GUIDE.md | operations/keys.md | reference/configuration.md) ;;
+        README.md | INSTALL.md | MAIA_GUIDE.md | operations/keys.md | reference/configuration.md) ;;
         CONTAINERS.md) compose_recipe ;;
         guides/compose.md) compose_recipe_with_ollama ;;
         KUBERNETES.md) pods ;;
+        EXAMPLES.md) local_cluster ;;
         HOME.md) machine_at_home ;;
         CHAT_SERVICES.md) node_with_a_channel ;;
         MODELS.md | BATCHES.md | guides/clients.md | guides/agent-with-tools.md) model_mesh ;;
@@ -35,9 +36,12 @@ set_scene() {
     set +e
 }
 
-# Stands in for `cargo run --example NAME`, with the program that is already built.
+# Stands in for `cargo run --example NAME` and `cargo run -q --bin NAME -- ARGUMENT...`, with the programs that are already built.
 cargo() {
-    "target/debug/examples/$3"
+    case $2 in
+        --example) "target/debug/examples/$3" ;;
+        *) "target/debug/$4" "${@:6}" ;;
+    esac
 }
 
 # node NAME ROLE ADDRESS:PORT [VARIABLE=VALUE]...: starts a member whose seed is the first node of the scene.
@@ -71,6 +75,12 @@ ollama() {
 add_addresses() {
     local address
     for address; do ip address add "$address/32" dev lo; done
+}
+
+local_cluster() {
+    cargo run --example local_cluster &>cluster.log &
+    eventually grep -q 'Running until' cluster.log
+    wait_for_nodes 5
 }
 
 tutorial_mesh() {

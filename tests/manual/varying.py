@@ -19,7 +19,8 @@ PLACEHOLDERS = [
     # Of two equal nodes, either one may get a request.
     (r'(?<="node":")worker-\d|(?<=answered by )worker-\d|^(worker-\d|desk|mini)(?= ran it)', "NODE"),
     (r"worker-\d(?= +healthy +\d+$| was chosen)", "NODE"),
-    (r"(?<=-node: )(desk|mini)|(?<=-routed-to: )(desk|mini)|(?<= on )(desk|mini)\b|inference-\d(?=: )", "NODE"),
+    (r"(?<=-node: )(desk|mini)|(?<=-routed-to: )(desk|mini|worker-\d)|(?<= on )(desk|mini)\b", "NODE"),
+    (r"inference-\d(?=: |/ollama (broke off|went on))", "NODE"),
     # The widths of columns follow from all that.
     (r" +", " "),
     (r"^ | $", ""),
