@@ -329,3 +329,107 @@ fn the_number_of_tracked_replicas_is_limited() {
     assert_eq!(tracked_replicas(1, 1_100), 1_024);
     assert_eq!(tracked_replicas(64, 300), 16_384);
 }
+
+fn fail(request: &ReplicaRequest) {
+    request.failed("HTTP 500");
+}
+
+/// A key that belongs to ana.
+fn key_of_ana(gateway: &mut Gateway) -> String {
+    let mut keys = (0..).map(|number: u32| number.to_string());
+    keys.find(|key| gateway.succeed("faulty", Some(key)) == "ana")
+        .expect("there are many")
+}
+
+#[test]
+fn the_latency_of_one_conversation_is_no_sample_of_its_member() {
+    let mut gateway = Gateway::new(&["ana", "bob", "eve"]);
+    let key = key_of_ana(&mut gateway);
+    for second in 0..200 {
+        let (member, turn) = gateway.send("faulty", Some(&key));
+        assert_eq!(member, "ana", "{second}");
+        turn.answered(Outcome::Success(Duration::from_millis(200)));
+        gateway.succeed("faulty", None);
+        gateway.review(second);
+    }
+    assert!(gateway.loads.failing_replicas().is_empty());
+}
+
+#[test]
+fn the_failures_of_one_key_eject_its_member_only_for_that_key() {
+    let mut gateway = Gateway::new(&["ana", "bob"]);
+    let key = key_of_ana(&mut gateway);
+    (0..5).for_each(|_| gateway.with_fault(Some(&key), fail));
+    assert_eq!(gateway.health_of_ana("faulty"), Health::Healthy);
+    let at_ana = (0..200).filter(|_| gateway.succeed("faulty", None) == "ana");
+    assert!((80..120).contains(&at_ana.count()));
+    gateway.review(0);
+    assert_eq!(gateway.succeed("faulty", Some(&key)), "bob");
+    gateway.review(30);
+    assert_eq!(gateway.succeed("faulty", Some(&key)), "ana");
+}
+
+#[test]
+fn a_replica_that_fails_all_sessions_is_ejected() {
+    let mut gateway = Gateway::new(&["ana", "bob", "eve"]);
+    (0..100).for_each(|key| gateway.with_fault(Some(&key.to_string()), fail));
+    assert_eq!(gateway.health_of_ana("faulty"), Health::Ejected);
+}
+
+#[test]
+fn rare_failures_of_sessions_do_not_add_up() {
+    let mut gateway = Gateway::new(&["ana", "bob"]);
+    for number in 0..4_000 {
+        let key = number.to_string();
+        if number % 20 == 0 {
+            gateway.with_fault(Some(&key), fail);
+        } else {
+            gateway.succeed("faulty", Some(&key));
+        }
+        gateway.review(number);
+        assert_eq!(gateway.health_of_ana("faulty"), Health::Healthy);
+    }
+}
+
+#[test]
+fn a_probe_without_an_outcome_gives_way_to_others_at_growing_intervals() {
+    let mut gateway = with_ejected_replica();
+    gateway.review(0);
+    let (mut probes, mut times) = (Vec::new(), Vec::new());
+    for second in 30..140 {
+        gateway.review(second);
+        if gateway.health_of_ana("faulty") == Health::HalfOpen {
+            probes.push(gateway.send("faulty", None).1);
+            times.push(second);
+            gateway.review(second);
+        }
+    }
+    assert_eq!(times, [30, 35, 45, 65, 95, 125]);
+}
+
+#[test]
+fn a_long_probe_readmits_its_replica_if_no_other_request_has_come() {
+    let mut gateway = with_ejected_replica();
+    gateway.review(0);
+    gateway.review(30);
+    let (_, probe) = gateway.send("faulty", None);
+    gateway.review(30);
+    gateway.review(90);
+    assert_eq!(gateway.health_of_ana("faulty"), Health::HalfOpen);
+    probe.answered(SUCCESS);
+    assert_eq!(gateway.health_of_ana("faulty"), Health::Healthy);
+}
+
+#[test]
+fn a_member_is_reachable_again_when_an_answer_begins() {
+    let gateway = Gateway::new(&["ana", "bob"]);
+    let (candidates, request) = (gateway.candidates("good"), RequestInfo::default());
+    let ana = candidates.iter().next().expect("ana is the first");
+    ana.load.connection_failed();
+    ana.load.connection_succeeded();
+    let _in_flight = ana.load.begin();
+    let selection = Selection::new(LeastConnections, Rng::from_seed(1));
+    let stream = selection.begin(&candidates, &request, &ana);
+    stream.responded();
+    assert_eq!(gateway.health_of_ana("good"), Health::Healthy);
+}

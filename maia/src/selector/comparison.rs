@@ -8,7 +8,6 @@
 //! load is, so that the replica gets the same mix of good and bad requests as the others. If it then refuses a series of requests that
 //! chance does not explain, the replica is at fault (Fisher's exact test).
 
-use std::collections::VecDeque;
 use std::ops::Sub;
 
 /// A shorter series of refusals ejects no replica.
@@ -25,9 +24,6 @@ const ENOUGH_SUCCESSES: u64 = 8;
 
 /// After so many misses in a row, a replica waits for its turn even if the others must warm up.
 const PERSISTENT_MISSES: u64 = 3;
-
-/// How many refused affinity keys are remembered for each replica.
-const MAX_KEYS: usize = 16;
 
 /// Whether a member should get the next request that no affinity key assigns to a member. The best comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,11 +71,6 @@ pub(super) struct Comparison {
     /// Its next turn comes when so many requests have been sent to all replicas.
     pub(super) next_turn: u64,
 }
-
-/// The hashes of the affinity keys whose last requests a replica has refused. Requests with one key all come to the same replica, so more
-/// refusals of them say nothing about it.
-#[derive(Debug, Default)]
-pub(super) struct RefusedKeys(VecDeque<u64>);
 
 impl Tally {
     pub(super) fn total(self) -> u64 {
@@ -207,23 +198,5 @@ impl Comparison {
         if self.window.own.total() >= WINDOW {
             self.window = Period::new(all);
         }
-    }
-}
-
-impl RefusedKeys {
-    /// Adds a key. Returns whether it is new.
-    pub(super) fn insert(&mut self, key: u64) -> bool {
-        if self.0.contains(&key) {
-            return false;
-        }
-        if self.0.len() >= MAX_KEYS {
-            self.0.pop_front();
-        }
-        self.0.push_back(key);
-        true
-    }
-
-    pub(super) fn remove(&mut self, key: u64) {
-        self.0.retain(|other| *other != key);
     }
 }

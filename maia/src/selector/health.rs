@@ -6,7 +6,8 @@
 //! not make its nodes look slow. A failure counts as a very slow answer; otherwise the node that fails fastest would
 //! look best. A few failures in a row eject a member even if it has answered few requests.
 //!
-//! After a pause the member is half-open: the outcome of one request decides whether it is healthy again.
+//! After a pause the member is half-open: the outcome of one request decides whether it is healthy again. If that probe takes long,
+//! the member gets another one, and the first outcome decides.
 
 use crate::selector::failures::Failures;
 use crate::time::Instant;
@@ -20,7 +21,7 @@ const WINDOW: f32 = 32.0;
 const ENOUGH_ANSWERS: u32 = 16;
 
 /// After so many failures in a row, a member is ejected without a comparison.
-const ENOUGH_FAILURES: u32 = 5;
+pub(super) const ENOUGH_FAILURES: u32 = 5;
 
 /// The latency that a failure counts as, as a multiple of the baseline. No answer counts as more.
 const FAILURE: f32 = 10.0;
@@ -42,7 +43,11 @@ const SLOW_PAUSE: Duration = Duration::from_millis(500);
 const UNREACHABLE_PAUSE: Duration = Duration::from_secs(5);
 
 /// The longest pause.
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// After this time without an outcome of its probe, a member gets another one. The time doubles with each, because a member that never
+/// answers costs a request each time.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Between two probes of a slow member, all members together must give this many answers, so that only few requests are
 /// slow.
@@ -147,9 +152,11 @@ pub(super) struct HealthMonitor {
     /// The member is slow if its average is above this; 0 while there is nothing to compare with.
     limit: f32,
     was_unreachable: bool,
-    /// The time of the first review during the pause, and the number of answers that all members had given by then.
+    /// The time of the first review during the pause or the probe, and the number of answers that all members had given by then.
     paused: Option<(Instant, u64)>,
     failed_probes: u32,
+    /// The probes since the last pause that had no outcome in time. They may still be in flight.
+    overdue_probes: u32,
     /// What people are told. Most members never fail.
     pub(super) log: Option<Box<Failures>>,
 }
@@ -169,6 +176,11 @@ impl HealthMonitor {
         self.health == Health::Healthy && (is_slow || self.failures >= ENOUGH_FAILURES)
     }
 
+    /// Whether the next outcome decides about the health.
+    fn is_probed(&self) -> bool {
+        self.health == Health::Probing || self.health == Health::HalfOpen && self.overdue_probes > 0
+    }
+
     /// The member accepts connections.
     pub(super) fn connection_succeeded(&mut self) {
         if self.health == Health::Unreachable {
@@ -180,7 +192,7 @@ impl HealthMonitor {
     pub(super) fn begin(&mut self) -> bool {
         let is_probe = self.health == Health::HalfOpen;
         if is_probe {
-            self.health = Health::Probing;
+            (self.health, self.paused) = (Health::Probing, None);
         }
         is_probe
     }
@@ -194,7 +206,7 @@ impl HealthMonitor {
 
     /// The member refused the probe. If that `is_inconclusive`, the next pause is no longer than the last one.
     pub(super) fn probe_refused(&mut self, is_inconclusive: bool) {
-        if self.health == Health::Probing {
+        if self.is_probed() {
             self.pause(Health::Ejected);
             self.failed_probes -= u32::from(is_inconclusive);
         }
@@ -210,7 +222,7 @@ impl HealthMonitor {
 
     /// A replica on the member got a request, so the connection works.
     pub(super) fn replica_answered(&mut self, is_success: bool) {
-        if self.health == Health::Probing {
+        if self.is_probed() {
             self.recover();
         } else if let (true, Some(log)) = (is_success, &mut self.log) {
             log.add_success();
@@ -219,7 +231,7 @@ impl HealthMonitor {
 
     /// A request to the member has ended.
     pub(super) fn answered(&mut self, outcome: Outcome, baseline: &LatencyBaseline) {
-        let is_probe = self.health == Health::Probing;
+        let is_probe = self.is_probed();
         let (ratio, is_success) = match outcome {
             Outcome::Success(latency) => (baseline.add(latency), true),
             Outcome::Abandoned(latency) if baseline.ratio(latency) > 1.0 => {
@@ -237,6 +249,17 @@ impl HealthMonitor {
                 return;
             }
         };
+        self.add_answer(ratio, is_success);
+    }
+
+    /// A request has succeeded whose latency says nothing about the member.
+    pub(super) fn succeeded_without_latency(&mut self) {
+        self.add_answer(1.0, true);
+    }
+
+    /// Adds an answer whose latency has this `ratio` to the baseline.
+    fn add_answer(&mut self, ratio: f32, is_success: bool) {
+        let is_probe = self.is_probed();
         if let (true, Some(log)) = (is_success, &mut self.log) {
             log.add_success();
         }
@@ -276,6 +299,13 @@ impl HealthMonitor {
             if may_probe && self.is_over(now.since(since), answers.saturating_sub(before)) {
                 self.health = Health::HalfOpen;
             }
+        } else if self.health == Health::Probing {
+            let (since, _) = *self.paused.get_or_insert((now, answers));
+            let timeout = PROBE_TIMEOUT * (1 << self.overdue_probes.min(3));
+            if now.since(since) >= timeout.min(LONGEST_PAUSE) {
+                self.health = Health::HalfOpen;
+                self.overdue_probes = self.overdue_probes.saturating_add(1);
+            }
         }
     }
 
@@ -295,7 +325,8 @@ impl HealthMonitor {
             let is_unreachable = health == Health::Unreachable;
             self.log.get_or_insert_default().eject(is_unreachable);
         }
-        self.failed_probes += u32::from(self.health == Health::Probing);
+        self.failed_probes += u32::from(self.is_probed());
+        self.overdue_probes = 0;
         self.was_unreachable = health == Health::Unreachable;
         (self.health, self.paused) = (health, None);
     }

@@ -1,7 +1,7 @@
 //! Reports the outcome of a request to the replica that it was sent to.
 
 use crate::id::NodeId;
-use crate::selector::health::Outcome;
+use crate::selector::health::{Health, Outcome};
 use crate::selector::load::MemberLoad;
 use crate::selector::replicas::{Ending, Placement, Replicas, Sent};
 use std::sync::Arc;
@@ -36,6 +36,14 @@ impl ReplicaRequest {
             member: member.clone(),
             load: Arc::clone(load),
             has_ended: AtomicBool::new(false),
+        }
+    }
+
+    /// The answer has begun, so the member is reachable. Call this if you report the outcome only when a long answer has ended: until
+    /// then, a member that was unreachable would get no other request.
+    pub fn responded(&self) {
+        if self.load.is_delayed() || self.load.health() != Health::Healthy {
+            self.load.replica_answered(Outcome::Ignored, None);
         }
     }
 

@@ -5,9 +5,10 @@
 
 use crate::id::NodeId;
 use crate::rng::Rng;
-use crate::selector::comparison::{Comparison, RefusedKeys, Tally, Turn};
+use crate::selector::comparison::{Comparison, Tally, Turn};
 use crate::selector::failures::{Failures, RECENT};
 use crate::selector::health::{Health, HealthMonitor, LatencyBaseline, Outcome, locked, median};
+use crate::selector::missed_keys::MissedKeys;
 use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -24,7 +25,7 @@ pub struct Replicas {
     baseline: Arc<LatencyBaseline>,
     /// How many requests were sent that could have gone to another member, and that no affinity key assigned. Turns are counted in these.
     sent: AtomicU64,
-    /// How many replicas are not healthy, or take turns. While there is none, a selection needs no lock.
+    /// How many replicas are ejected, also for one key, or take turns. While there is none, a selection needs no lock.
     impaired: AtomicUsize,
     state: Mutex<State>,
 }
@@ -59,7 +60,7 @@ struct State {
 struct Replica {
     monitor: HealthMonitor,
     comparison: Option<Box<Comparison>>,
-    refused_keys: RefusedKeys,
+    missed_keys: MissedKeys,
     /// The outcomes at all replicas after the last one at this replica.
     last: Tally,
     /// How many other members could have taken its last request.
@@ -135,6 +136,14 @@ impl Replicas {
             .collect()
     }
 
+    /// The members whose replicas are ejected for the affinity key with this hash.
+    pub(super) fn ejected_for(&self, key: u64) -> Vec<NodeId> {
+        let state = locked(&self.state);
+        let replicas = state.replicas.iter();
+        let ejected = replicas.filter(|(_, replica)| replica.missed_keys.is_ejected_for(key));
+        ejected.map(|(id, _)| id.clone()).collect()
+    }
+
     /// A request is sent to the replica on the member `id`.
     pub(super) fn begin(&self, id: &NodeId, placement: Placement) -> Sent {
         let takes_turn = placement.key.is_none() && placement.alternatives > 0;
@@ -190,6 +199,7 @@ impl Replicas {
             // If requests are rare, a pause is over before each of them. They must not all be probes.
             let may_probe = (all - replica.last).total() >= 2 * u64::from(replica.alternatives);
             replica.monitor.review(now, all.total(), median, may_probe);
+            replica.missed_keys.review(now);
         }
         self.count_impaired(state);
         state.replicas.len()
@@ -234,7 +244,9 @@ impl Replicas {
 
 impl Replica {
     fn is_impaired(&self) -> bool {
-        self.monitor.health != Health::Healthy || self.comparison.is_some()
+        self.monitor.health != Health::Healthy
+            || self.comparison.is_some()
+            || self.missed_keys.is_ejected_for_any()
     }
 
     fn standing(&self, all: Tally, sent: u64) -> Standing {
@@ -250,23 +262,33 @@ impl Replica {
         let Placement {
             key, alternatives, ..
         } = sent.placement;
+        if let Ending::Outcome(_, Some(reason)) = ending {
+            self.monitor.log.get_or_insert_default().add(reason);
+        }
         match ending {
-            Ending::Outcome(outcome, reason) => {
-                if let Some(reason) = reason {
-                    self.monitor.log.get_or_insert_default().add(reason);
+            Ending::Outcome(outcome @ Outcome::Success(_), _) => {
+                match key {
+                    // The requests of one key are no sample of all requests: a long conversation is slow on every member.
+                    Some(_) => self.monitor.succeeded_without_latency(),
+                    None => self.monitor.answered(outcome, usual),
                 }
-                self.monitor.answered(outcome, usual);
-                match outcome {
-                    Outcome::Success(_) => self.succeeded(key, all),
-                    // The caller may only have skipped this member.
-                    Outcome::Abandoned(waited) if !usual.is_overdue(waited) => {}
-                    Outcome::Abandoned(_) => drop(self.missed(sent, all, false)),
-                    Outcome::Failure => drop(self.missed(sent, all, true)),
-                    Outcome::Ignored => {}
+                self.succeeded(key, all);
+            }
+            Ending::Outcome(Outcome::Ignored, _) => {}
+            // The caller may only have skipped this member.
+            Ending::Outcome(Outcome::Abandoned(waited), _) if !usual.is_overdue(waited) => {}
+            Ending::Outcome(outcome @ (Outcome::Failure | Outcome::Abandoned(_)), _) => {
+                if self.is_new_miss(sent, true) {
+                    self.monitor.answered(outcome, usual);
+                    self.missed(sent, all, outcome == Outcome::Failure);
                 }
             }
             Ending::Refused(reason) => self.refused(sent, reason, all),
-            Ending::Unanswered => drop(self.missed(sent, all, false)),
+            Ending::Unanswered => {
+                if self.is_new_miss(sent, false) {
+                    self.missed(sent, all, false);
+                }
+            }
         }
         if sent.is_probe {
             self.monitor.abandon_probe();
@@ -281,10 +303,16 @@ impl Replica {
 
     fn succeeded(&mut self, key: Option<u64>, all: &mut Tally) {
         if let Some(key) = key {
-            self.refused_keys.remove(key);
+            self.missed_keys.remove(key);
         }
         self.comparison.take_if(|it| it.add_success(*all));
         all.accepted += 1;
+    }
+
+    /// Whether a miss says something about the replica: it is a probe, or no earlier request with its key has missed.
+    fn is_new_miss(&mut self, sent: &Sent, is_failure: bool) -> bool {
+        let key = sent.placement.key;
+        key.is_none_or(|key| self.missed_keys.insert(key, is_failure)) || sent.is_probe
     }
 
     fn missed(&mut self, sent: &Sent, all: &mut Tally, is_failure: bool) -> &mut Comparison {
@@ -304,7 +332,7 @@ impl Replica {
             self.monitor.probe_refused(is_inconclusive);
         }
         let is_sample = match key {
-            Some(key) if !self.refused_keys.insert(key) => return,
+            Some(key) if !self.missed_keys.insert(key, false) => return,
             Some(_) => turn != Turn::Free,
             // No other member would have got this request, so it is no basis for a comparison.
             None if sent.placement.alternatives == 0 => return,

@@ -304,6 +304,11 @@ impl<'a> Candidate<'a> {
         }
     }
 
+    /// Its replica counts as ejected for this request.
+    pub(super) fn eject(&mut self) {
+        self.standing.health = Health::Ejected;
+    }
+
     /// Whether its replica has missed several requests in a row.
     pub(super) fn keeps_missing(&self) -> bool {
         self.standing.is_persistent

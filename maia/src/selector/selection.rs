@@ -95,8 +95,7 @@ impl<S: Selector> Selection<S> {
         request: &RequestInfo<'_>,
         suits: impl Fn(&mut Candidate<'a>) -> bool,
     ) -> Option<Candidate<'a>> {
-        let tried = &self.tried;
-        let suitable = candidates.suitable(|member| !tried.contains(member.id()) && suits(member));
+        let suitable = self.suitable(candidates, request, suits);
         let granted = match &self.binding {
             Binding::Granted(id) => suitable.iter().copied().find(|member| member.id() == id),
             _ => None,
@@ -128,14 +127,8 @@ impl<S: Selector> Selection<S> {
         request: &RequestInfo<'_>,
         chosen: &Candidate<'_>,
     ) -> ReplicaRequest {
-        let key = request.affinity_key.filter(|_| self.selector.follows_key());
-        let hash = |key| {
-            let mut hash = Fingerprint::default();
-            hash.text(key);
-            hash.finish()
-        };
         let placement = Placement {
-            key: key.map(hash),
+            key: self.key(request),
             turn: chosen.turn(),
             alternatives: chosen.alternatives,
         };
@@ -193,6 +186,34 @@ impl<S: Selector> Selection<S> {
         self.tried.last()
     }
 
+    /// The hash of the affinity key, if that assigns the request to a member.
+    fn key(&self, request: &RequestInfo<'_>) -> Option<u64> {
+        let key = request
+            .affinity_key
+            .filter(|_| self.selector.follows_key())?;
+        let mut hash = Fingerprint::default();
+        hash.text(key);
+        Some(hash.finish())
+    }
+
+    /// The best members that have not been tried.
+    fn suitable<'a>(
+        &self,
+        candidates: &'a Candidates,
+        request: &RequestInfo<'_>,
+        suits: impl Fn(&mut Candidate<'a>) -> bool,
+    ) -> Vec<Candidate<'a>> {
+        let replicas = candidates.replicas();
+        let key = replicas.is_any_impaired().then(|| self.key(request));
+        let ejected = (key.flatten()).map_or_else(Vec::new, |key| replicas.ejected_for(key));
+        candidates.suitable(|member| {
+            if ejected.contains(member.id()) {
+                member.eject();
+            }
+            !self.has_tried(member.id()) && suits(member)
+        })
+    }
+
     fn has_declined(&self, member: &Candidate<'_>) -> bool {
         matches!(&self.binding, Binding::Declined(id) if id == member.id())
     }
@@ -205,7 +226,7 @@ impl<S: Selector> Selection<S> {
         suits: impl Fn(&mut Candidate<'_>) -> bool,
         refusals: &[NodeId],
     ) -> Vec<Offer> {
-        let mut members = candidates.suitable(|it| !self.has_tried(it.id()) && suits(it));
+        let mut members = self.suitable(candidates, request, |member| suits(member));
         members.retain(|member| {
             // The chosen member may be warming up for an earlier request.
             let warm_up = if self.has_declined(member) {
