@@ -96,6 +96,13 @@ pub struct ChoiceReason {
     pub reason: String,
     /// The nodes that can run the request, the chosen one first.
     pub candidates: Vec<CandidateStatus>,
+    /// How the attempt ended, such as `not_sent` or `unavailable`: the label `result` of the metric `astromesh_attempts_total`. Absent
+    /// if its answer has begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<String>,
+    /// The same for people, with what the node has said.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
 }
 
 /// A node that can run a request, at the moment of the choice.

@@ -54,6 +54,7 @@ mod neighbours;
 mod offer;
 mod older;
 mod older_node;
+mod outcomes;
 mod own_mesh;
 #[cfg(unix)]
 mod page;

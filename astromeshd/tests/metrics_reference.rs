@@ -20,10 +20,14 @@ use tokio::io::AsyncWriteExt;
 const PREFIX: &str = "astromesh_";
 
 /// The metrics that may be missing on a node, and when it exports them. `export_all` brings each of these conditions about.
-const CONDITIONS: [(&str, &str); 22] = [
+const CONDITIONS: [(&str, &str); 23] = [
     ("agent_slots", HAS_AGENTS),
     ("agent_slots_used", HAS_AGENTS),
     ("asleep", "while another member's machine is asleep"),
+    (
+        "attempts_total",
+        "after the first request to an agent or a model",
+    ),
     ("certificate_end_seconds", "with `spec.api.tls`"),
     ("client_tokens_total", FIRST_ANSWER),
     ("gossip_bytes_total", FIRST_GOSSIP),
@@ -66,10 +70,11 @@ const HAS_AGENTS: &str = "if it hosts agents";
 const HAS_MODELS: &str = "if it serves models";
 
 /// Labels with a fixed set of values, all of which the page lists.
-const ENUMERATED: [&str; 11] = [
+const ENUMERATED: [&str; 12] = [
     "at",
     "bound",
     "call",
+    "cause",
     "direction",
     "event",
     "for",

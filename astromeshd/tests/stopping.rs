@@ -1,9 +1,10 @@
 //! Tests graceful shutdown: the node still answers requests, and closes each connection after the response.
 
+use crate::support::agent_nodes::{Worker, wait_for_replicas};
 use crate::support::backend::message;
 use crate::support::{
     PATIENCE, client, eventually, folder_with_agent, get, member, post, run, settings_in,
-    start_node, wait_for_members,
+    start_node, steady_member, wait_for_members,
 };
 use astromeshd::Daemon;
 use hyper::Method;
@@ -260,9 +261,28 @@ async fn a_node_stops_although_another_one_always_has_a_request_for_it() {
         let settings = settings_in(&folder, name, "");
         peers.push((Daemon::start(settings).await.unwrap(), folder));
     }
+    let (peers, _folders): (Vec<_>, Vec<_>) = peers.into_iter().unzip();
+    stop_first_peer_under_load(peers).await;
+}
+
+/// The node in front is no member, so the gateways take it for a client.
+#[tokio::test(start_paused = true)]
+async fn a_gateway_stops_although_a_node_without_a_mesh_always_has_a_request_for_it() {
+    let spec = format!("http: {{url: \"http://{}/\"}}", slow_server().await);
+    let one = steady_member("one", &[], "agents: false").await;
+    let two = steady_member("two", &[&one], "agents: false").await;
+    let _worker = Worker::start("worker", Some(&one), &[("served", spec)]).await;
+    for gateway in [&one, &two] {
+        wait_for_replicas(gateway, "served", 1).await;
+    }
+    stop_first_peer_under_load(vec![one, two]).await;
+}
+
+/// Keeps these static peers busy with the agent `served`. The first one stops soon, and no run fails.
+async fn stop_first_peer_under_load(mut peers: Vec<Daemon>) {
     let urls = peers
         .iter()
-        .map(|(peer, _)| format!("{{name: {}, url: \"{}\"}}", peer.name(), peer.url()));
+        .map(|peer| format!("{{name: {}, url: \"{}\"}}", peer.name(), peer.url()));
     let urls = urls.collect::<Vec<_>>().join(", ");
     let gateway = start_node(
         "gateway",
@@ -282,7 +302,7 @@ async fn a_node_stops_although_another_one_always_has_a_request_for_it() {
             }
         });
     }
-    let (first, _folder) = peers.remove(0);
+    let first = peers.remove(0);
     eventually("the peer is busy", || first.in_flight() > 2).await;
     let stopped = timeout(Duration::from_secs(20), first.stop()).await;
     assert!(

@@ -16,7 +16,7 @@ use astromesh_core::session_id;
 use astromesh_core::session_owner::SessionOwner;
 use astromesh_core::settings::{Origin, Settings};
 use astromesh_models::Models;
-use astromesh_router::Router;
+use astromesh_router::{RecentSessions, Router};
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
 use hyper::body::Bytes;
 use hyper::{HeaderMap, Request, StatusCode};
@@ -30,6 +30,8 @@ use tokio::sync::Notify;
 pub struct HostedAgents {
     registry: ArcSwap<AgentRegistry>,
     pub(crate) memory: Arc<AgentMemory>,
+    /// The sessions that clients have named, and that had a successful run here. The server of an agent may keep their history.
+    ran_here: RecentSessions,
     /// For agents with a server of their own.
     client: Pool,
     /// Notified when a check or a run finds that an agent has become available or unavailable.
@@ -45,6 +47,7 @@ impl HostedAgents {
         let agents = Self {
             registry: ArcSwap::default(),
             memory: Arc::new(AgentMemory::new(settings)?),
+            ran_here: RecentSessions::default(),
             client: Pool::new(PoolSettings::new(Reach::Anywhere)),
             availability_changed: Notify::new(),
         };
@@ -105,7 +108,14 @@ impl HostedAgents {
         let result = match prepare_run(name, head.headers, &body, router, models) {
             Ok(run) => {
                 span.set_text("gen_ai.conversation.id", &run.session.public_id());
-                agent.run(run, body).await
+                let is_named = run.body.request.session_id.is_some();
+                let session = is_named.then(|| run.session.clone());
+                let result = agent.run(run, body).await;
+                let is_success = result.as_ref().is_ok_and(|it| it.status().is_success());
+                if let Some(session) = session.filter(|_| is_success) {
+                    self.ran_here.insert(&session, router.node.id.clone());
+                }
+                result
             }
             Err(reason) => Ok(error_response(StatusCode::BAD_REQUEST, reason)),
         };
@@ -115,6 +125,12 @@ impl HostedAgents {
         let (Ok(response) | Err(response)) = &result;
         span.set_status(response.status());
         result.map(|response| span.end_with(response))
+    }
+
+    /// Whether this node has turns of the session, or has run it since its start.
+    pub(crate) fn has_history(&self, session: &SessionKey) -> bool {
+        self.ran_here.get(session).is_some()
+            || self.memory.sessions.turns(session).ids().next().is_some()
     }
 
     /// An agent of this node, available or not.

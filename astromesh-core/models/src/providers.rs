@@ -233,6 +233,7 @@ impl Providers {
             }
             let mut response = with_provider(name, response);
             add_queue_time(response.headers_mut(), queued);
+            obstacles.add_causes(&mut response);
             return Ok(response);
         }
         if self.has_echo(&wanted) {

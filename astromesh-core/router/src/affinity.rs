@@ -6,7 +6,8 @@
 use crate::Router;
 use astromesh_core::session_id;
 use maia::NodeId;
-use maia::selector::{Candidate, Candidates, Trust};
+use maia::selector::{Candidate, Candidates, Health, Trust};
+use maia::view::Member;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -53,15 +54,29 @@ impl RecentSessions {
 }
 
 impl Router {
-    /// Returns the session with this key, and the node among `candidates` that should run it.
-    pub fn session(&self, key: String, name: &str, candidates: &Candidates) -> Session {
-        let nodes: Vec<Candidate<'_>> = candidates.iter().filter(can_have_sessions).collect();
+    /// Returns the session with this key, and the node among `candidates` that should run it. An ejected node keeps only the sessions that
+    /// it has run before. If this node does not know that, `has_history` asks the ejected one.
+    pub async fn session<F: Future<Output = bool>>(
+        &self,
+        key: String,
+        name: &str,
+        candidates: &Candidates,
+        has_history: impl Fn(Member) -> F,
+    ) -> Session {
+        let mut nodes: Vec<Candidate<'_>> = candidates.iter().filter(can_have_sessions).collect();
         let is_candidate = |id: &NodeId| nodes.iter().any(|node| node.id() == id);
-        let recent = self.recent_sessions.get(&key).filter(is_candidate);
-        let node = recent.or_else(|| {
-            let index = session_id::holder(name, nodes.iter().map(|node| node.id()))?;
-            Some(nodes[index].id().clone())
-        });
+        let mut node = self.recent_sessions.get(&key).filter(is_candidate);
+        while node.is_none() {
+            let Some(index) = session_id::holder(name, nodes.iter().map(|node| node.id())) else {
+                break;
+            };
+            let holder = nodes.swap_remove(index);
+            let stays = !is_ejected(&holder)
+                || session_id::is_minted(name)
+                || nodes.iter().all(is_ejected)
+                || has_history(holder.member.clone()).await;
+            node = stays.then(|| holder.id().clone());
+        }
         Session {
             key: key.into(),
             node,
@@ -77,6 +92,11 @@ impl Router {
 /// Whether sessions can begin on that node. Nodes that are unreachable or about to leave get none.
 pub fn can_have_sessions(node: &Candidate<'_>) -> bool {
     node.trust == Trust::Alive
+}
+
+/// A half-open node is not ejected: a new session may be its probe.
+fn is_ejected(node: &Candidate<'_>) -> bool {
+    matches!(node.health(), Health::Ejected | Health::Probing)
 }
 
 #[cfg(test)]

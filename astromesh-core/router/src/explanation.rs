@@ -1,5 +1,6 @@
 //! Tells a client that asks for it which nodes could run its request, and why one of them was chosen.
 
+use crate::outcome::Outcome;
 use astromesh_core::api::{CandidateStatus, ChoiceReason};
 use astromesh_core::http::response::header_text;
 use hyper::header::HeaderValue;
@@ -47,14 +48,26 @@ impl Explanation {
             node: chosen.name().to_string(),
             reason: reason.to_owned(),
             candidates,
+            outcome: None,
+            detail: None,
         });
     }
 
-    /// Records that the node with this name had no free slot.
-    pub(crate) fn declined(&mut self, node: &str) {
-        if let Some(choice) = self.0.last_mut().filter(|choice| choice.node == node) {
-            choice.reason += "; but it had no free slot";
+    /// Records how the last attempt at the node with this name has ended.
+    pub(crate) fn ended(&mut self, node: &str, outcome: &Outcome) {
+        let mut choices = self.0.iter_mut().rev();
+        let Some(choice) = choices.find(|choice| choice.node == node) else {
+            return;
+        };
+        // Later attempts at the node may not fit into the header.
+        if choice.outcome.as_deref() == Some(Outcome::Declined.name()) {
+            return;
         }
+        if *outcome == Outcome::Declined {
+            choice.reason += &format!("; but {outcome}");
+        }
+        choice.outcome = Some(outcome.name().to_owned());
+        choice.detail = Some(outcome.to_string());
     }
 
     /// Returns the choices as a header value: JSON, percent-encoded outside visible ASCII.

@@ -48,8 +48,8 @@ pub struct Metrics {
     requests: BoundedFamily<RequestLabels, Counter>,
     durations: BoundedFamily<DurationLabels, Histogram, fn() -> Histogram>,
     queue_times: Histograms<SingleLabel<&'static str>>,
-    /// Attempts at another node after a failed attempt.
-    pub retries: Counter,
+    attempts: Family<SingleLabel<&'static str>, Counter>,
+    retries: Family<SingleLabel<&'static str>, Counter>,
     /// Nodes that were ejected because they failed or were too slow.
     pub ejections: Counter,
     /// Tokens and latency of models.
@@ -77,7 +77,8 @@ impl Default for Metrics {
                 DurationLabels::other(),
             ),
             queue_times: histograms(),
-            retries: Counter::default(),
+            attempts: Family::default(),
+            retries: Family::default(),
             ejections: Counter::default(),
             models: ModelMetrics::default(),
             mesh_events: Family::default(),
@@ -127,6 +128,16 @@ impl Metrics {
     pub fn observe_queue_time(&self, kind: &'static str, queued: Duration) {
         let times = self.queue_times.get_or_create(&[("for", kind)]);
         times.observe(queued.as_secs_f64());
+    }
+
+    /// Counts an attempt at a request by the name of its outcome.
+    pub fn count_attempt(&self, outcome: &'static str) {
+        self.attempts.get_or_create(&[("result", outcome)]).inc();
+    }
+
+    /// The retries after attempts whose outcome has this name. The series exists from the first call on.
+    pub fn retries(&self, cause: &'static str) -> Counter {
+        self.retries.get_or_create(&[("cause", cause)]).clone()
     }
 
     /// Removes the series of nodes that no longer exist.
@@ -190,8 +201,13 @@ impl Metrics {
             self.queue_times.clone(),
         );
         registry.register(
+            "attempts",
+            "Attempts at requests to agents and models, on this node and on others, by how they ended",
+            self.attempts.clone(),
+        );
+        registry.register(
             "retries",
-            "Attempts at another node after a failed attempt",
+            "Attempts at another node after a failed attempt, by the outcome of that attempt",
             self.retries.clone(),
         );
         registry.register(

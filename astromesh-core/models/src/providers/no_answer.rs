@@ -8,6 +8,7 @@ use crate::request::Wanted;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::{Response, forbid_retry, header_text};
+use astromesh_core::text::excerpt;
 use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue};
 use std::collections::BTreeSet;
@@ -21,10 +22,16 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// How many servers one request may break, before it counts as the reason.
 const MAX_BROKEN: u32 = 2;
 
+/// An extension of a response: why the providers before the one that gave it have not answered.
+#[derive(Clone, Debug)]
+pub(crate) struct RetryCauses(pub(crate) Vec<String>);
+
 /// Why no provider answered.
 #[derive(Default)]
 pub(crate) struct Obstacles {
     failures: Vec<String>,
+    /// Why providers refused the request, for the log.
+    refusals: Vec<String>,
     /// The first response of a provider that refused the request. One whose rate limit is reached is preferred.
     refusal: Option<Response>,
     /// The providers whose model may lack an ability that the request needs.
@@ -76,6 +83,9 @@ impl Obstacles {
             }
             Now::Deliver | Now::NextOrDeliver => {
                 let response = answer.response;
+                // The words of the error may quote the request.
+                self.refusals
+                    .push(format!("{name} answered {}", response.status()));
                 if may_lack_ability(request, response.status()) {
                     self.unable.push(Arc::clone(provider));
                 }
@@ -117,6 +127,17 @@ impl Obstacles {
     /// Another provider has answered: those that refused the request get no such ones for a while.
     pub(crate) fn remember_abilities(&self, wanted: &Wanted) {
         self.unable.iter().for_each(|it| it.lacks_ability(wanted));
+    }
+
+    /// Adds to the response of a provider why the earlier ones did not answer.
+    pub(crate) fn add_causes(&self, response: &mut Response) {
+        let causes = self.failures.iter().chain(&self.refusals);
+        let causes: Vec<_> = causes
+            .map(|cause| format!("provider {}", excerpt(cause)))
+            .collect();
+        if !causes.is_empty() {
+            response.extensions_mut().insert(RetryCauses(causes));
+        }
     }
 
     fn is_rate_limited(&self) -> bool {

@@ -45,5 +45,10 @@ fn choice(choice: &ChoiceReason) -> String {
     let (node, reason) = (one_line(&choice.node), one_line(&choice.reason));
     // What goes to stderr has no colours.
     let table = strip_str(&table::render(&COLUMNS, &rows)).to_string();
-    format!("{table}\n{node} was chosen: {reason}")
+    let ending = match (choice.outcome.as_deref(), &choice.detail) {
+        // The reason says that already.
+        (Some("declined"), _) | (_, None) => String::new(),
+        (_, Some(detail)) => format!("\n{node} gave no answer: {}", one_line(detail)),
+    };
+    format!("{table}\n{node} was chosen: {reason}{ending}")
 }

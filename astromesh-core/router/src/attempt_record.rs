@@ -1,0 +1,270 @@
+//! Records the [`Outcome`] of each attempt exactly once: for the health of its replica, in its span, and in the metrics.
+
+use crate::forward::CutOff;
+use crate::outcome::Outcome;
+use crate::stream_end::StreamEnd;
+use crate::{Router, headers};
+use astromesh_core::api::BROKEN_HEADER;
+use astromesh_core::http::response::Response;
+use astromesh_core::http::{Body, BoxError, ConnectError, chain};
+use astromesh_core::settings::Service;
+use astromesh_telemetry::traces::Span;
+use hyper::body::{Body as _, Bytes, Frame, SizeHint};
+use maia::NodeId;
+use maia::selector::{self, MemberLoad, ReplicaRequest};
+use std::mem::{replace, take};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+/// An attempt that has ended, as [`Router::record_attempt`] gets it.
+#[derive(Clone, Copy, Debug)]
+pub struct EndedAttempt<'a> {
+    /// The node that was to run the request.
+    pub node: &'a NodeId,
+    /// Whether that is this node, whichever node the client has called.
+    pub is_local: bool,
+    /// Whether the request is for an agent or for a model.
+    pub service: Service,
+    /// The name of the agent or the model, as the client wrote it.
+    pub target: &'a str,
+    /// How it ended.
+    pub outcome: &'a Outcome,
+    /// The time until the response began, without the time in queues. `None` if the node ran nothing, or did not respond.
+    pub latency: Option<Duration>,
+}
+
+impl Router {
+    /// Counts an attempt. The gateway and the node that runs the request each do so once, when the body of the response has ended.
+    fn record_attempt(&self, attempt: &EndedAttempt<'_>) {
+        self.metrics.count_attempt(attempt.outcome.name());
+    }
+}
+
+/// An attempt in progress. If it is dropped without an outcome, its client has left.
+pub(crate) struct AttemptRecord {
+    router: Arc<Router>,
+    node: NodeId,
+    service: Service,
+    target: String,
+    /// `None` if the node was not chosen among others, or the outcome says nothing about its health.
+    replica: Option<ReplicaRequest>,
+    /// Only an attempt at another node has one that records anything.
+    pub(crate) span: Span,
+    latency: Option<Duration>,
+    has_ended: bool,
+}
+
+impl AttemptRecord {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        node: &NodeId,
+        service: Service,
+        target: &str,
+        replica: Option<ReplicaRequest>,
+    ) -> Self {
+        Self {
+            router: Arc::clone(router),
+            node: node.clone(),
+            service,
+            target: target.to_owned(),
+            replica,
+            span: Span::default(),
+            latency: None,
+            has_ended: false,
+        }
+    }
+
+    /// The outcome will not count against the replica, because something else deals with its cause.
+    pub(crate) fn exempt_replica(&mut self) {
+        if let Some(replica) = self.replica.take() {
+            replica.answered(selector::Outcome::Ignored);
+        }
+    }
+
+    /// The node has run the request, and its response began after the time `waited`.
+    pub(crate) fn responded(&mut self, response: &Response, waited: Duration) {
+        self.latency = Some(waited.saturating_sub(headers::queue_time(response.headers())));
+        if response.headers().contains_key(BROKEN_HEADER) {
+            // The request itself may be the reason.
+            self.exempt_replica();
+        }
+        self.replica.iter().for_each(ReplicaRequest::responded);
+    }
+
+    /// Records the outcome when the body of `response` has ended, unless there is one already. The span ends with the body.
+    pub(crate) fn end_with(mut self, response: Response) -> Response {
+        if response.body().is_end_stream() {
+            self.end(&Outcome::Success);
+        }
+        if self.has_ended {
+            return take(&mut self.span).end_with(response);
+        }
+        let stream_end = StreamEnd::new(response.headers());
+        response.map(|body| {
+            Body::new(RecordedBody {
+                body,
+                record: self,
+                stream_end,
+            })
+        })
+    }
+
+    /// Records the outcome. Only the first one counts.
+    pub(crate) fn end(&mut self, outcome: &Outcome) {
+        if replace(&mut self.has_ended, true) {
+            return;
+        }
+        self.update_health(outcome);
+        self.update_span(outcome);
+        self.router.record_attempt(&EndedAttempt {
+            node: &self.node,
+            is_local: self.is_local(),
+            service: self.service,
+            target: &self.target,
+            outcome,
+            latency: self.latency,
+        });
+    }
+
+    fn is_local(&self) -> bool {
+        self.node == self.router.node.id
+    }
+
+    fn update_health(&mut self, outcome: &Outcome) {
+        let Some(replica) = self.replica.take() else {
+            return;
+        };
+        match outcome {
+            // An answer that the client does not read to its end was in order until then.
+            Outcome::Success | Outcome::Abandoned => match self.latency {
+                Some(latency) => replica.answered(selector::Outcome::Success(latency)),
+                None => drop(replica),
+            },
+            // An error event has no status that says who is at fault.
+            Outcome::Refused(_) | Outcome::ErrorEvent => replica.refused(&outcome.to_string()),
+            Outcome::Unavailable { .. }
+            | Outcome::ServerError(_)
+            | Outcome::BrokeOff(_)
+            | Outcome::Timeout(_) => replica.failed(&outcome.to_string()),
+            // The next node gets the request, so the client loses nothing.
+            Outcome::Declined | Outcome::Rejected { .. } => {
+                replica.answered(selector::Outcome::Ignored);
+            }
+            Outcome::ConnectionLost => {
+                let load = self.router.loads.member(&self.node);
+                load.failed(&outcome.to_string());
+                load.connection_failed();
+                replica.cancel();
+            }
+            // A connection may outlive its attempt, so `record_connect_error` judges it.
+            Outcome::NotSent(_)
+            | Outcome::SlowConnection
+            | Outcome::RequestTooLong
+            | Outcome::RequestBrokeOff => replica.cancel(),
+        }
+    }
+
+    fn update_span(&mut self, outcome: &Outcome) {
+        self.span.set_text("astromesh.outcome", outcome.name());
+        match outcome {
+            Outcome::Success | Outcome::Declined => self.span.succeed(),
+            // The status is the type of the error.
+            Outcome::Rejected { .. }
+            | Outcome::Unavailable { .. }
+            | Outcome::Refused(_)
+            | Outcome::ServerError(_) => {}
+            Outcome::SlowConnection => self.span.fail("not_sent"),
+            _ => self.span.fail(outcome.name()),
+        }
+    }
+}
+
+impl Drop for AttemptRecord {
+    fn drop(&mut self) {
+        self.end(&Outcome::Abandoned);
+    }
+}
+
+/// Records that a connection to a node could not be opened.
+pub(crate) fn record_connect_error(load: &MemberLoad, cause: &ConnectError) {
+    // This node may be short of ports or files: that is no fault of the other one.
+    if !cause.is_shortage() {
+        load.failed(&chain(cause));
+        load.connection_failed();
+    }
+}
+
+/// The body of an answer, whose end is the outcome of its attempt.
+struct RecordedBody {
+    body: Body,
+    record: AttemptRecord,
+    stream_end: StreamEnd,
+}
+
+impl RecordedBody {
+    /// Records `outcome`, unless the last event says that the answer has failed.
+    fn end(&mut self, outcome: &Outcome) {
+        if !self.record.has_ended && self.stream_end.is_error() {
+            self.record.end(&Outcome::ErrorEvent);
+        }
+        self.record.end(outcome);
+    }
+
+    fn broke_off(&mut self, error: &BoxError) {
+        let reason = if self.record.is_local() {
+            format!("its answer broke off: {}", chain(&**error))
+        } else if error.is::<CutOff>() {
+            error.to_string()
+        } else {
+            "it closed the connection during a response".to_owned()
+        };
+        self.record.end(&Outcome::BrokeOff(reason));
+    }
+}
+
+impl Drop for RecordedBody {
+    fn drop(&mut self) {
+        self.end(&Outcome::Abandoned);
+    }
+}
+
+impl hyper::body::Body for RecordedBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let this = self.get_mut();
+        let mut poll = || Pin::new(&mut this.body).poll_frame(context);
+        let span = &this.record.span;
+        let frame = ready!(if span.is_recording() {
+            span.in_scope(poll)
+        } else {
+            poll()
+        });
+        match &frame {
+            Some(Ok(frame)) => {
+                this.stream_end.add(frame);
+                // Nobody polls a body again that says that it has ended.
+                if this.body.is_end_stream() {
+                    this.end(&Outcome::Success);
+                }
+            }
+            Some(Err(error)) => this.broke_off(error),
+            None => this.end(&Outcome::Success),
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
