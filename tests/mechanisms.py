@@ -90,13 +90,29 @@ MECHANISMS = [
     ("leases need a majority", "election/voting.rs", "quorum", "return None;",
      "leases", "another_rule_and_another_detector_give_no_second_leader"),
     ("leases: one vote at a time", "election/voter.rs", "is_free_for", "return true;",
-     "leases", "a_member_votes_for_one_candidate_at_a_time"),
+     "leases", "a_member_refuses_its_vote_while_another_candidate_has_it"),
     ("leases: no vote after a start", "election/voter.rs", "new", "return Self { promise: None, abstains_until: now };",
      "leases", "voters_that_restart_elect_no_second_leader"),
     ("leases: returned votes", "election/voter.rs", "release_if_withdrawn", "return;",
      "leases", "a_leader_that_leaves_returns_its_votes"),
     ("leases: time of a suspension", "election/campaign.rs", "was_suspended", "return;",
      "leases", "a_short_suspension_counts_against_the_lease"),
+    ("leases: turns in a vacancy", "election/succession.rs", "take_turns", "return;",
+     "failover", "a_partition_that_takes_the_next_candidates_too_costs_a_step_for_each"),
+    ("leases: polls", "election/succession.rs", "has_won_poll", "return true;",
+     "failover", "a_member_without_a_link_to_the_leader_disturbs_nothing"),
+    ("leases: a leader without votes gives up", "election/succession.rs", "give_up", "return;",
+     "failover", "a_leader_with_a_link_to_only_one_member_is_replaced"),
+    ("leases: takeover", "election/succession.rs", "yields_to", "return false;",
+     "failover", "a_greater_id_takes_over_with_a_short_gap"),
+    ("leases: earlier releases", "election/leader.rs", "mode", "if self.local.record.candidacy().is_some() { return Mode::ByVotes; }",
+     "failover", "beside_an_earlier_release_the_leader_is_replaced_when_it_is_dead"),
+    ("leases: members with the task", "record.rs", "has_leader_task", "return false;",
+     "candidates", "a_member_without_the_task_does_not_take_it_away"),
+    ("leases: young claims", "record.rs", "is_young", "return false;",
+     "candidates", "the_starts_of_a_node_without_seeds_do_not_disturb_the_leader"),
+    ("leases: crashed members are not too many", "election/quorum.rs", "run_together", "return true;",
+     "expected_nodes", "the_replacement_of_a_crashed_member_is_not_one_too_many"),
     ("terms of other members", "election/term.rs", "observe", "return false;",
      "leases", "a_term_rises_after_a_leader_whose_clock_was_ahead"),
     ("stale records", "merge/staleness.rs", "is_stale", "return false;",
@@ -174,8 +190,9 @@ def copy_tracked_files(root: Path, copy: Path) -> None:
 def insert_switch(source: Path, mechanism: str, file: str, function: str, statement: str) -> None:
     path = source / file
     switch = f'if crate::is_off("{mechanism}") {{ {statement} }}'
-    # The signature ends at the first brace. A declaration in a trait has a semicolon before it.
-    text, count = re.subn(rf"\bfn {function}\b[^;{{]*\{{\n", lambda found: f"{found[0]}{switch}\n", path.read_text())
+    # The signature ends at the first brace. A declaration in a trait has a semicolon before it, and an example a slash.
+    signature = rf"(?m)^[^/\n]*\bfn {function}\b[^;{{]*\{{\n"
+    text, count = re.subn(signature, lambda found: f"{found[0]}{switch}\n", path.read_text())
     if count != 1:
         sys.exit(f"{mechanism}: expected one function {function} in maia/src/{file}, found {count}")
     path.write_text(text)

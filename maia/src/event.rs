@@ -1,6 +1,7 @@
 //! Events: changes in the mesh, as this node sees them.
 
 use crate::address::Url;
+use crate::election::quorum::QuorumProblem;
 use crate::error::Invalid;
 use crate::id::{MeshNames, Name, NodeId};
 use std::fmt;
@@ -90,6 +91,17 @@ pub enum Event {
     /// This node no longer calls this address: the member there has left for good or was forgotten, or another mesh uses the address.
     /// If you store [former members](crate::FormerMember), remove it from them.
     AddressForgotten(Url),
+    /// The task of `Mesh::lead` has panicked on this node. It starts again, here or on another member.
+    LeaderTaskPanicked {
+        /// The message of the panic.
+        message: String,
+        /// For how long this node does not start the task.
+        pause: Duration,
+    },
+    /// [`Config::expected_nodes`](crate::Config::expected_nodes) does not fit the mesh.
+    QuorumProblem(QuorumProblem),
+    /// A problem that [`Event::QuorumProblem`] has reported is over.
+    QuorumProblemEnded(QuorumProblem),
 }
 
 /// What happened to a member.
@@ -196,6 +208,11 @@ impl Event {
             Self::CommandRejected(reason) => format!("a command was rejected: {reason}"),
             Self::SelfAddress(url) => format!("{url} is an address of this node itself"),
             Self::AddressForgotten(url) => format!("{url} is no longer an address of this mesh"),
+            Self::LeaderTaskPanicked { message, pause } => format!(
+                "the leader's task has panicked with {message:?}; this node can start it again in {:.1} s", pause.as_secs_f64()
+            ),
+            Self::QuorumProblem(problem) => problem.to_string(),
+            Self::QuorumProblemEnded(problem) => format!("no longer a problem: {}", problem.finding()),
         }
     }
 }

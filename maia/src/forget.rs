@@ -84,8 +84,8 @@ impl Node {
         let texts: Vec<String> = hashes.iter().map(|hash| format!("{hash:08x}")).collect();
         let pair = Metadata::new([(METADATA, &*texts.join(" "))]);
         let metadata = pair.and_then(|pair| self.local.record.metadata().updated(&pair));
-        let (info, record_bytes) = (self.local.info().clone(), self.config.limits.record_bytes);
-        let set = metadata.and_then(|metadata| self.local.set_info(info, metadata, record_bytes));
+        let info = self.local.info().clone();
+        let set = metadata.and_then(|metadata| self.local.set_info(info, metadata));
         set.is_ok()
     }
 

@@ -62,6 +62,7 @@ impl Node {
         self.find_lost();
         self.probe_unverified();
         self.check_silence();
+        self.check_quorum();
     }
 
     /// Continues `behind` rounds before the highest round number in the mesh. If all numbers are close together, digests are

@@ -5,6 +5,7 @@ use crate::error::{Invalid, excerpt};
 use crate::id::{Label, Name, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The name and address of a node, and what it offers.
 /// ```
@@ -82,6 +83,19 @@ pub enum Command {
     /// This node is about to leave for good, and its address may then belong to another mesh. Once it is gone, no member calls that
     /// address. Send this before you leave, but not before a restart.
     Decommission,
+    /// This node can run the leader's task. While some members can, no other member is elected. `Mesh::lead` sends this itself: send
+    /// it if your program follows [`View::lease`](crate::View::lease) on its own. Sent to other nodes at once.
+    AddLeaderTask,
+    /// Takes back one [`Command::AddLeaderTask`]. When none is left, another member that can run the task becomes the leader.
+    RemoveLeaderTask,
+    /// Makes the node report [`Event::LeaderTaskPanicked`](crate::Event::LeaderTaskPanicked). Only `Mesh::lead` sends this.
+    #[doc(hidden)]
+    LeaderTaskPanicked {
+        /// The message of the panic.
+        message: String,
+        /// The time until the next start.
+        pause: Duration,
+    },
 }
 
 /// The load of a node. Percentages have three decimals, and 0 % of the memory means that the machine was not measured.

@@ -4,6 +4,7 @@
 //! The request to leave is answered when those members have answered. A node that rejoins begins a new incarnation.
 
 use crate::address::Url;
+use crate::election::quorum::QuorumCheck;
 use crate::event::Reason;
 use crate::gossip;
 use crate::id::NodeId;
@@ -22,6 +23,8 @@ impl Node {
         if !self.local.has_left() {
             self.local.leave();
             self.left_at = self.now;
+            self.end_campaign();
+            self.quorum_check = QuorumCheck::default();
             self.elect_leader();
             self.publication.changed();
             for exchange in self.pending.clear() {

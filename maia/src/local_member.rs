@@ -5,6 +5,8 @@
 //! time of day, which 0.40 nodes need. If the two differ by more than [`MAX_DRIFT`], the wall clock was set or the
 //! machine was suspended, and a new incarnation begins.
 
+use crate::config::Config;
+use crate::election::candidacy::Candidacy;
 use crate::error::Invalid;
 use crate::id::NodeId;
 use crate::identity::{Identity, Load, Metadata};
@@ -32,7 +34,14 @@ pub(crate) struct LocalMember {
     /// The name, address, services and agents of this node while it is not draining.
     info: NodeInfo,
     load: Load,
+    /// The extension without `candidacy`.
     ext: Extension,
+    /// `None` only in a simulated node of an earlier release.
+    candidacy: Option<Candidacy>,
+    /// The size of the largest record that other nodes accept.
+    record_bytes: usize,
+    /// How many leader's tasks the program has added.
+    leader_tasks: usize,
     schedule: HeartbeatSchedule,
     /// The number of the current gossip round, and when the next one is due.
     round: u64,
@@ -52,19 +61,25 @@ impl LocalMember {
     /// `None` if `wall` is past the year 2099.
     pub(crate) fn new(
         me: Identity,
-        interval: Duration,
+        config: &Config,
         now: Instant,
         wall: UnixTime,
         next_round: Instant,
     ) -> Option<Self> {
         Timestamp::default().next(wall)?;
-        let millis = u32::try_from(interval.as_millis()).unwrap_or(u32::MAX);
+        let millis = u32::try_from(config.gossip_interval.as_millis()).unwrap_or(u32::MAX);
         let record = Record::new(me);
         let mut local = Self {
             fingerprint: record.fingerprint(),
             info: NodeInfo::clone(&record.info),
             load: Load::default(),
             ext: record.ext.as_deref().cloned().unwrap_or_default(),
+            candidacy: Some(Candidacy {
+                expected_nodes: config.expected_nodes,
+                ..Candidacy::default()
+            }),
+            record_bytes: config.limits.record_bytes,
+            leader_tasks: 0,
             record: Arc::new(record),
             schedule: HeartbeatSchedule {
                 origin_millis: 0,
@@ -218,12 +233,7 @@ impl LocalMember {
     }
 
     /// Changes what this node publishes, unless other nodes would reject the record.
-    pub(crate) fn set_info(
-        &mut self,
-        info: NodeInfo,
-        metadata: Metadata,
-        record_bytes: usize,
-    ) -> Result<(), Invalid> {
+    pub(crate) fn set_info(&mut self, info: NodeInfo, metadata: Metadata) -> Result<(), Invalid> {
         let ext = Extension {
             more: metadata.to_json(),
             metadata,
@@ -234,7 +244,7 @@ impl LocalMember {
             ext: Some(Arc::new(ext.clone())),
             ..Record::clone(&self.record)
         };
-        record.check_own(record_bytes)?;
+        record.check_own(self.record_bytes)?;
         (self.info, self.ext) = (info, ext);
         self.write_info();
         Ok(())
@@ -264,14 +274,45 @@ impl LocalMember {
         self.begin_incarnation(now, Timestamp::default(), None);
     }
 
-    /// Sets whether this node claims to be the leader. True if that is a change.
-    pub(crate) fn claim_leadership(&mut self, leads: bool) -> bool {
-        let is_change = self.ext.leads != leads;
+    /// Sets whether this node claims to be the leader, and whether it does so as a young node. True if that is a change.
+    pub(crate) fn claim_leadership(&mut self, leads: bool, is_young: bool) -> bool {
+        let before = (self.ext.leads, self.candidacy);
+        self.ext.leads = leads;
+        if let Some(candidacy) = &mut self.candidacy {
+            candidacy.young = leads && is_young;
+        }
+        let is_change = before != (self.ext.leads, self.candidacy);
         if is_change {
-            self.ext.leads = leads;
             self.write_ext();
         }
         is_change
+    }
+
+    /// Counts one leader's task more or less. True if that changes whether this node can run one.
+    pub(crate) fn count_leader_task(&mut self, change: isize) -> bool {
+        self.leader_tasks = self.leader_tasks.saturating_add_signed(change);
+        let has_task = self.leader_tasks > 0;
+        self.update_candidacy(|candidacy| candidacy.task = has_task)
+    }
+
+    /// Changes what this node publishes for the election. True if that is a change.
+    pub(crate) fn update_candidacy(&mut self, change: impl FnOnce(&mut Candidacy)) -> bool {
+        let before = self.candidacy;
+        if let Some(candidacy) = &mut self.candidacy {
+            change(candidacy);
+        }
+        let is_change = before != self.candidacy;
+        if is_change {
+            self.write_ext();
+        }
+        is_change
+    }
+
+    /// Publishes nothing for the election from now on, as a node of an earlier release.
+    #[cfg(feature = "sim")]
+    pub(crate) fn hide_candidacy(&mut self) {
+        self.candidacy = None;
+        self.write_ext();
     }
 
     /// Whether `record`, which has the id of this node, contains anything that this node did not write.
@@ -366,6 +407,15 @@ impl LocalMember {
         self.ext.rounds = Some(self.schedule);
         let mut record = Record::clone(&self.record);
         record.ext = Some(Arc::new(self.ext.clone()));
+        // A record that has no room for the field goes without it. The node then takes part as one of an earlier release.
+        let has_room = record.size_bytes() + Candidacy::MAX_BYTES <= self.record_bytes;
+        if let Some(candidacy) = self.candidacy.filter(|_| has_room) {
+            record.ext = Some(Arc::new(Extension {
+                more: Some(candidacy.to_json(self.ext.more.as_deref()).into()),
+                candidacy: Some(candidacy),
+                ..self.ext.clone()
+            }));
+        }
         self.replace_record(record);
     }
 

@@ -170,7 +170,7 @@ pub enum MeshRequest {
     /// `POST /election`: asks for the leader. The ids in the body have no effect.
     Election,
     /// `POST /election` with the field `vote`: the leader asks for the vote of the recipient. Releases that do not know the
-    /// field answer as to `Election`.
+    /// field answer as to `Election`. If the record does not claim to lead, this is a poll: the recipient only says whom it supports.
     Vote {
         /// The record of the sender.
         candidate: MemberUpdate,
@@ -201,7 +201,7 @@ pub enum Reply {
     Election(Option<NodeId>),
     /// To `Vote`.
     Vote {
-        /// The leader that the answering node recognizes.
+        /// The candidate that the answering node supports.
         leader: Option<NodeId>,
         /// Its vote.
         vote: Vote,

@@ -7,6 +7,7 @@
 
 use crate::address::Url;
 use crate::config::Config;
+use crate::election::candidacy::Candidacy;
 use crate::error::Invalid;
 use crate::id::{Label, Name, NodeId};
 use crate::identity::{Identity, Load, Metadata};
@@ -118,6 +119,9 @@ pub struct Extension {
     /// The application metadata, as read from `more`.
     #[cfg_attr(feature = "wire", serde(skip))]
     pub metadata: Metadata,
+    /// What the node publishes for the election, as read from `more`. `None` for a node of an earlier release.
+    #[cfg_attr(feature = "wire", serde(skip))]
+    pub candidacy: Option<Candidacy>,
 }
 
 /// How a node's heartbeats count its gossip rounds: the heartbeat of round `n` is the origin plus `n` intervals. The
@@ -297,6 +301,25 @@ impl Record {
         self.ext.as_ref().is_some_and(|ext| ext.leads)
     }
 
+    pub(crate) fn candidacy(&self) -> Option<Candidacy> {
+        self.ext.as_ref()?.candidacy
+    }
+
+    /// Whether the owner can run the leader's task.
+    pub(crate) fn has_leader_task(&self) -> bool {
+        self.candidacy().is_some_and(|it| it.task)
+    }
+
+    /// Whether the owner claims to be the leader, but has been up for less than `stable_after`.
+    pub(crate) fn is_young(&self) -> bool {
+        self.candidacy().is_some_and(|it| it.young)
+    }
+
+    /// Whether the owner has a claim that keeps the owner of `leader` from acting. That of a young node yields to an older leader.
+    pub(crate) fn is_rival_of(&self, leader: &Self) -> bool {
+        self.claims_leadership() && (!self.is_young() || leader.is_young())
+    }
+
     /// The gossip round of the heartbeat; `None` for a 0.40 node.
     pub fn round(&self) -> Option<u64> {
         Some(self.rounds()?.round(self.version.heartbeat))
@@ -426,7 +449,9 @@ impl Fingerprint {
             rounds,
             version,
             more,
-            metadata: _, // a part of `more`
+            // These are parts of `more`.
+            metadata: _,
+            candidacy: _,
         } = ext;
         self.number(n.saturating_add(1));
         self.bytes(&[u8::from(*left), u8::from(*draining), u8::from(*leads)]);

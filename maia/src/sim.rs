@@ -28,6 +28,7 @@ mod history;
 mod inspect;
 mod liar;
 mod lies;
+mod liveness;
 mod message_size;
 mod network;
 mod older;
@@ -182,6 +183,16 @@ impl Sim {
         let machine = self.world.machine(name);
         self.world.machines[machine].called = called.to_owned();
         self.start(name, seeds);
+    }
+
+    /// Starts a node that elects as those of earlier releases do: it publishes nothing for the election, chooses the duration of its
+    /// votes itself, and votes only for the leader that its own rule names.
+    pub fn start_earlier_release(&mut self, name: &str, seeds: &[&str]) {
+        let machine = self.world.machine(name);
+        self.world.set_seeds(machine, seeds);
+        let mut node = self.world.fresh_node(machine, None);
+        node.local.hide_candidacy();
+        self.world.put(machine, Box::new(node));
     }
 
     /// Creates a machine without a process, so that its address is known.

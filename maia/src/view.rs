@@ -5,6 +5,7 @@
 
 use crate::address::Url;
 use crate::election::lease::Lease;
+use crate::election::quorum::QuorumProblem;
 use crate::event::{Event, Reason};
 use crate::id::{Label, Name, NodeId};
 use crate::identity::{Identity, Load, Metadata};
@@ -84,6 +85,8 @@ pub struct Member {
     /// The lease of this node, and whether a lease needs the votes of a majority. Not known of other members.
     pub(crate) lease: Option<Lease>,
     pub(crate) needs_votes: bool,
+    /// The problems that this node has with `expected_nodes`, if any.
+    pub(crate) quorum_problems: Option<Arc<Vec<QuorumProblem>>>,
     /// Why it is suspect or dead.
     pub reason: Option<Reason>,
 }
@@ -155,6 +158,7 @@ impl Member {
             is_local: false,
             lease: None,
             needs_votes: false,
+            quorum_problems: None,
             reason: None,
         }
     }
@@ -255,18 +259,27 @@ impl View {
         self.me()?.lease
     }
 
+    /// Where [`Config::expected_nodes`](crate::Config::expected_nodes) does not fit the mesh. The list is updated in each gossip round.
+    pub fn quorum_problems(&self) -> &[QuorumProblem] {
+        let problems = self.me().and_then(|me| me.quorum_problems.as_deref());
+        problems.map_or(&[], Vec::as_slice)
+    }
+
     /// How long this node has led alone; `None` if it does not lead, if another member that may be alive claims to, or if it lacks the
     /// majority of votes that `expected_nodes` requires. To decide whether this node may act, use [`View::lease`].
     pub fn leads_for(&self) -> Option<Duration> {
-        let claims = |member: &Member| {
+        let me = self.me()?;
+        let is_rival = |member: &Member| {
             !member.is_local
                 && matches!(member.status, Status::Alive | Status::Suspect)
-                && member.record.claims_leadership()
+                && member.record.is_rival_of(&me.record)
         };
-        let me = self.me()?;
-        let is_leader = self.leader.as_ref() == Some(me.id()) && !self.left;
-        let has_votes = !me.needs_votes || me.lease.is_some();
-        let leads = is_leader && has_votes && !self.members.iter().any(claims);
+        let is_alone = if me.needs_votes {
+            me.lease.is_some()
+        } else {
+            !self.members.iter().any(is_rival)
+        };
+        let leads = self.leader.as_ref() == Some(me.id()) && !self.left && is_alone;
         leads.then(|| self.published.since(self.leader_since))
     }
 

@@ -290,10 +290,10 @@ fn a_node_whose_own_record_is_one_byte_too_long_does_not_start() {
         let wall = UnixTime::from_unix_millis(1_800_000_000_000);
         Node::new(config, me, Instant::START, wall, Rng::from_seed(1))
     };
-    let bare = start(10_000, 0).expect("a short record").view().members[0]
-        .record()
-        .size_bytes();
-    assert!(start(8_192, 8_192 - bare).is_ok());
+    let size = |node: Node| node.view().members[0].record().size_bytes();
+    // Neither limit leaves room for the optional field of the election.
+    let bare = size(start(500, 0).expect("a short record"));
+    assert_eq!(start(8_192, 8_192 - bare).map(size), Ok(8_192));
     let error = start(8_192, 8_193 - bare).expect_err("a record of 8193 bytes");
     assert_eq!(error.field(), "agents");
     assert!(error.reason().contains("8193 bytes"), "{error}");

@@ -1,7 +1,7 @@
 //! A job that one member does, over TCP connections on loopback. `election.rs` simulates partitions.
 
 use maia::tokio::{Mesh, identity};
-use maia::{Config, Url};
+use maia::{Config, Event, Url};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -23,7 +23,8 @@ impl Drop for Running {
     }
 }
 
-async fn start(name: &'static str, seed: Option<&Url>, said: &mpsc::UnboundedSender<Said>) -> Mesh {
+/// A member that does not call `lead`. Its name is its id.
+async fn join(name: &str, seed: Option<&Url>) -> Mesh {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
     let listener = listener.expect("a free port");
     let address = listener.local_addr().expect("it has an address");
@@ -35,9 +36,15 @@ async fn start(name: &'static str, seed: Option<&Url>, said: &mpsc::UnboundedSen
         stable_after: Duration::from_secs(60),
         ..Config::default()
     };
-    let me = identity(name, address).expect("a valid name");
+    let mut me = identity(name, address).expect("a valid name");
+    me.id = name.parse().expect("a valid id");
     let mesh = Mesh::join(config, me).await.expect("a valid configuration");
     tokio::spawn(mesh.serve(listener));
+    mesh
+}
+
+async fn start(name: &'static str, seed: Option<&Url>, said: &mpsc::UnboundedSender<Said>) -> Mesh {
+    let mesh = join(name, seed).await;
     let said = said.clone();
     tokio::spawn(mesh.lead(move |term| {
         let said = said.clone();
@@ -89,4 +96,64 @@ async fn another_member_goes_on_with_the_job() {
         runs && term > last && next_leader != leader,
         "{next_leader} {term} {runs} after {leader} {last}"
     );
+}
+
+async fn next_panic(events: &mut maia::Events) -> (String, Duration) {
+    loop {
+        let event = timeout(TIMEOUT, events.next()).await.expect("it panics");
+        if let Event::LeaderTaskPanicked { message, pause } = event.expect("the node runs") {
+            return (message, pause);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_task_starts_again_after_a_panic() {
+    let mesh = join("only", None).await;
+    let (started, mut starts) = mpsc::unbounded_channel();
+    let mut is_first = true;
+    tokio::spawn(mesh.lead(move |term| {
+        let (started, panics) = (started.clone(), std::mem::take(&mut is_first));
+        async move {
+            assert!(!panics, "the database has closed the connection");
+            started.send(term).expect("the test waits");
+        }
+    }));
+    let message = "the database has closed the connection".to_owned();
+    let panic = next_panic(&mut mesh.events()).await;
+    assert_eq!(panic, (message, Duration::from_millis(500)));
+    let term = timeout(TIMEOUT, starts.recv()).await;
+    assert!(term.expect("it starts again").is_some());
+}
+
+#[tokio::test]
+async fn a_task_that_keeps_panicking_moves_to_another_member() {
+    let broken = join("z-broken", None).await;
+    let mut events = broken.events();
+    let job = |term: u64| -> std::future::Ready<()> { panic!("no disk in term {term}") };
+    tokio::spawn(broken.lead(job));
+    assert!(
+        next_panic(&mut events)
+            .await
+            .0
+            .starts_with("no disk in term")
+    );
+    let (said, mut says) = mpsc::unbounded_channel();
+    let _healthy = start("healthy", Some(broken.me().url()), &said).await;
+    next_panic(&mut events).await;
+    assert_eq!(next_panic(&mut events).await.1, Duration::from_secs(30));
+    let started = timeout(TIMEOUT, says.recv()).await.expect("it moves");
+    assert!(matches!(started, Some((name, _, true)) if name == "healthy"));
+}
+
+#[tokio::test]
+async fn the_task_runs_on_a_member_that_has_it() {
+    let web = join("z-web", None).await;
+    let has_lease = |view: &maia::View| view.lease().is_some();
+    let first = timeout(TIMEOUT, web.views().wait_for(has_lease)).await;
+    assert!(first.expect("it leads alone").is_some());
+    let (said, mut says) = mpsc::unbounded_channel();
+    let _worker = start("worker", Some(web.me().url()), &said).await;
+    let started = timeout(TIMEOUT, says.recv()).await.expect("the task runs");
+    assert!(matches!(started, Some((name, _, true)) if name == "worker"));
 }

@@ -1,7 +1,7 @@
 //! Leader leases: with `expected_nodes`, one node at a time may act as the leader, and terms rise.
 
 use maia::election::{Election, LeaderCandidate};
-use maia::message::{MeshRequest, Reply, Sender, Status, Vote};
+use maia::message::{MemberUpdate, MeshRequest, Reply, Sender, Status, Vote};
 use maia::node::{Input, Node, Output};
 use maia::sim::{Process, Sim, WALL_AT_START};
 use maia::wire::{Endpoint, codec};
@@ -195,9 +195,10 @@ fn another_rule_and_another_detector_give_no_second_leader() {
     assert_eq!(leader(&mesh).0, "ana");
     mesh.isolate("ana");
     run_with_one_leader(&mut mesh, secs(60));
+    assert_eq!(mesh.belief("ana", "eve"), Some(Status::Alive));
     assert_eq!(
         (mesh.leader("ana"), leader(&mesh).0.as_str()),
-        (Some("ana"), "eve")
+        (None, "eve")
     );
 }
 
@@ -239,6 +240,29 @@ fn a_member_votes_for_one_candidate_at_a_time() {
     has_changed.store(true, Ordering::Relaxed);
     run_with_one_leader(&mut mesh, secs(20));
     assert_eq!(leader(&mesh).0, "bob");
+}
+
+/// The request comes without a poll, as that of an earlier release does.
+#[test]
+fn a_member_refuses_its_vote_while_another_candidate_has_it() {
+    let mut mesh = start(1, expecting(3));
+    let view = mesh.node("bob").expect("it runs").view();
+    let mut record = view.me().expect("a member").newest_record();
+    let ext = Arc::make_mut(record.ext.as_mut().expect("a current node"));
+    (ext.n, ext.leads) = (ext.n + 1, true);
+    let (id, term) = (record.id.clone(), leader(&mesh).1 + 1);
+    let candidate = MemberUpdate {
+        record: Arc::new(record),
+        status: Status::Alive,
+        leader: true,
+    };
+    let ticket = mesh.inject("ana", Some(&id), MeshRequest::Vote { candidate, term });
+    mesh.run_for(Duration::ZERO);
+    let Some(Reply::Vote { leader, vote }) = mesh.reply(ticket) else {
+        panic!("{:?}", mesh.reply(ticket))
+    };
+    assert_eq!(leader.as_ref(), mesh.id("eve"));
+    assert_eq!(vote.valid_for, Duration::ZERO);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::rng::Rng;
 use crate::selector::{BoundedAffinity, Selector};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Chooses the rules of a [`Driver`]. Made by [`Driver::builder`].
 /// ```
@@ -66,6 +67,12 @@ impl DriverBuilder {
     /// Sets the rule that names the leader. Defaults to [`Bully`](crate::election::Bully) with [`Config::stable_after`].
     pub fn election(mut self, election: impl Election + 'static) -> Self {
         self.node = self.node.election(election);
+        self
+    }
+
+    /// Sets how soon a failed leader is replaced: see [`NodeBuilder::lease_duration`](crate::proto::NodeBuilder::lease_duration).
+    pub fn lease_duration(mut self, duration: Duration) -> Self {
+        self.node = self.node.lease_duration(duration);
         self
     }
 

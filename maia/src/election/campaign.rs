@@ -21,6 +21,8 @@ pub(crate) struct Campaign {
 #[derive(Debug)]
 pub(crate) struct Ballot {
     pub(crate) term: u64,
+    /// When the term was proposed.
+    pub(crate) began: Instant,
     /// When the vote of each member expires, on the clock of [`Campaign::time`]. A refused vote has expired.
     pub(crate) votes: BTreeMap<NodeId, Instant>,
     /// Whether a member has seen a term that is at least as high.
@@ -61,9 +63,10 @@ impl Campaign {
 }
 
 impl Ballot {
-    pub(crate) fn new(term: u64) -> Self {
+    pub(crate) fn new(term: u64, began: Instant) -> Self {
         Self {
             term,
+            began,
             votes: BTreeMap::new(),
             is_outdated: false,
         }

@@ -2,13 +2,30 @@
 
 use super::{Election, LeaderCandidate};
 use crate::id::NodeId;
+use crate::record::Record;
 use crate::time::Instant;
+use crate::view::Member;
+use std::sync::Arc;
 use std::time::Duration;
+
+/// How the members find their leader. All of them must do it in the same way, so it depends on what each one publishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// A member is of an earlier release, which votes only for the leader that its own rule names. So this node applies the rule to
+    /// the same candidates and claims.
+    Mixed,
+    /// The leader is the member that the rule names.
+    ByRule,
+    /// All members have `expected_nodes`, and the leader is the member that has their votes: see `succession.rs`.
+    ByVotes,
+}
 
 /// The rule, and its last result.
 #[derive(Debug)]
 pub(crate) struct Leadership {
     rule: Box<dyn Election>,
+    /// The mode at the last election.
+    pub(crate) mode: Mode,
     leader: Option<NodeId>,
     since: Instant,
     /// When this node woke up from a long sleep. `None` once a member has answered since.
@@ -19,6 +36,7 @@ impl Leadership {
     pub(crate) fn new(rule: Box<dyn Election>, now: Instant) -> Self {
         Self {
             rule,
+            mode: Mode::ByRule,
             leader: None,
             since: now,
             asleep_since: None,
@@ -31,6 +49,11 @@ impl Leadership {
 
     pub(crate) fn since(&self) -> Instant {
         self.since
+    }
+
+    /// The priority that the rule gives the owner of `record`.
+    pub(crate) fn priority(&self, record: &Arc<Record>) -> u64 {
+        self.rule.priority(&Member::with_record(Arc::clone(record)))
     }
 
     /// Applies the rule.

@@ -8,7 +8,7 @@ use std::time::Duration;
 ///
 /// With [`Bully`], the task of the leader moves each time that an instance with a greater id joins. Choose this rule if instances come
 /// and go, and the task is expensive to start. If two members claim to lead, the one with the greater id stays. That happens after a
-/// partition, and when a new node has no seeds or reaches none within [`Config::stable_after`](crate::Config::stable_after).
+/// partition, and when a new node finds no other member within [`Config::stable_after`](crate::Config::stable_after).
 /// ```
 /// use maia::NodeId;
 /// use maia::election::{Election, LeaderCandidate, Sticky};

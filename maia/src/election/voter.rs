@@ -1,13 +1,10 @@
 //! The vote of this node, which at most one candidate has at a time.
 
+use crate::config::MAX_VOTE_DURATION;
 use crate::id::NodeId;
 use crate::record::{Record, Timestamp};
 use crate::time::Instant;
 use std::time::Duration;
-
-/// The longest time for which a vote is valid. It is the same in all releases and with all settings, because a new process
-/// must know for how long the last one may have voted.
-pub(crate) const MAX_VOTE_DURATION: Duration = Duration::from_secs(15);
 
 /// The candidate that has the vote of this node.
 #[derive(Debug)]
@@ -38,6 +35,22 @@ impl Voter {
         self.promise.as_ref().map(|promise| &promise.candidate)
     }
 
+    /// The candidate that has the vote at `now`.
+    pub(crate) fn holder(&self, now: Instant) -> Option<&NodeId> {
+        self.expires(now).and(self.candidate())
+    }
+
+    /// When the vote expires, if a candidate has it at `now`.
+    pub(crate) fn expires(&self, now: Instant) -> Option<Instant> {
+        let until = self.promise.as_ref().map(|promise| promise.until);
+        until.filter(|until| now < *until)
+    }
+
+    /// Whether this process is still too new to vote.
+    pub(crate) fn abstains(&self, now: Instant) -> bool {
+        now < self.abstains_until
+    }
+
     /// Ends the last vote early if `record`, the newest one of its candidate, has withdrawn the claim to leadership.
     pub(crate) fn release_if_withdrawn(&mut self, record: &Record) {
         let (incarnation, number) = claim_of(record);
@@ -47,24 +60,26 @@ impl Voter {
         });
     }
 
-    /// Votes for the owner of `candidate` for `duration`. False if another candidate may still have the vote.
+    /// Votes for the owner of `candidate` for `duration`. False if another candidate may still have the vote. A process that abstains
+    /// keeps its vote for the candidate all the same, so that it follows one leader.
     pub(crate) fn vote(&mut self, candidate: &Record, now: Instant, duration: Duration) -> bool {
         self.promise.take_if(|promise| now >= promise.until);
-        if !self.is_free_for(&candidate.id, now) {
+        if !self.is_free_for(&candidate.id) {
             return false;
         }
-        let claim = claim_of(candidate);
-        let earlier = self.promise.take().map(|promise| promise.claim);
-        self.promise = Some(Promise {
+        let (claim, until) = (claim_of(candidate), now + with_drift(duration));
+        let promise = self.promise.get_or_insert_with(|| Promise {
             candidate: candidate.id.clone(),
-            claim: earlier.map_or(claim, |earlier| earlier.max(claim)),
-            until: now + with_drift(duration),
+            claim,
+            until,
         });
-        true
+        // The candidate still counts on an earlier vote that is longer.
+        (promise.claim, promise.until) = (promise.claim.max(claim), promise.until.max(until));
+        !self.abstains(now)
     }
 
-    fn is_free_for(&self, candidate: &NodeId, now: Instant) -> bool {
-        now >= self.abstains_until && self.candidate().is_none_or(|id| id == candidate)
+    fn is_free_for(&self, candidate: &NodeId) -> bool {
+        self.candidate().is_none_or(|id| id == candidate)
     }
 }
 

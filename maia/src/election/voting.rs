@@ -7,12 +7,16 @@
 //! If `expected_nodes` is set, it also needs the votes of a majority. A member votes for one candidate at a time, and for a
 //! limited time, which the candidate counts from the moment at which it asked. Two majorities share a member, so two leases
 //! cannot overlap. This depends neither on the election rule nor on the failure detector: they decide only who asks, and
-//! who is asked. (Gray and Cheriton, “Leases”, 1989.)
+//! who is asked. (Gray and Cheriton, “Leases”, 1989.) If all members have `expected_nodes`, `succession.rs` decides who asks.
 
 use super::campaign::Ballot;
+use super::candidacy::{self, Candidacy};
+use super::leadership::Mode;
 use super::lease::Lease;
-use super::voter::MAX_VOTE_DURATION;
+use super::succession::Succession;
 use crate::address::Url;
+use crate::config::MAX_VOTE_DURATION;
+use crate::error::Invalid;
 use crate::gossip::next_after;
 use crate::id::NodeId;
 use crate::membership::member::MemberState;
@@ -27,7 +31,7 @@ use std::time::Duration;
 
 /// Gossip rounds for which a node is the leader before it asks for votes. By then, the last leader knows of it.
 const SETTLING_ROUNDS: u32 = 2;
-/// Members that are asked at a time, unless a majority needs more.
+/// Members that are asked at a time, unless more are expected.
 const MAX_VOTERS: usize = 64;
 /// Members to which a leader that needs no votes sends its term in one round.
 const MAX_INFORMED: usize = 8;
@@ -35,15 +39,41 @@ const MAX_INFORMED: usize = 8;
 impl Node {
     /// How many votes a lease needs; `None` if it needs none.
     pub(crate) fn quorum(&self) -> Option<usize> {
-        let expected = self.config.expected_nodes.filter(|expected| *expected > 1);
-        expected.map(|expected| expected / 2 + 1)
+        candidacy::quorum(self.config.expected_nodes)
     }
 
+    /// Makes this node ask for votes of this `duration`.
+    pub(crate) fn set_lease_duration(&mut self, duration: Duration) -> Result<(), Invalid> {
+        self.config.check_lease_duration(duration)?;
+        let millis = u16::try_from(duration.as_millis()).ok();
+        self.local
+            .update_candidacy(|candidacy| candidacy.lease_millis = millis);
+        Ok(())
+    }
+
+    /// The duration of the lease, if the program has chosen one.
+    fn chosen_duration(&self) -> Option<Duration> {
+        self.local.record.candidacy()?.lease_duration()
+    }
+
+    /// The duration of a vote for a candidate that has chosen none.
     fn vote_duration(&self) -> Duration {
         self.config.failure_timeout.min(MAX_VOTE_DURATION)
     }
 
-    fn wall(&self) -> UnixTime {
+    /// For how long the votes for this node are valid.
+    pub(crate) fn lease_duration(&self) -> Duration {
+        self.chosen_duration().unwrap_or(self.vote_duration())
+    }
+
+    /// How long this node waits for a vote. With a short lease, many requests to a silent member would be in flight otherwise.
+    pub(super) fn vote_timeout(&self) -> Duration {
+        let timeout = self.config.exchange_timeout;
+        self.chosen_duration()
+            .map_or(timeout, |lease| timeout.min(lease / 2))
+    }
+
+    pub(super) fn wall(&self) -> UnixTime {
         UnixTime::from_unix_millis(self.local.wall_now(self.now))
     }
 
@@ -66,36 +96,68 @@ impl Node {
         if self.is_confirmed(id) {
             self.highest_term.observe(term, Some(id), self.wall());
         }
+        let (leader, valid_for) = if self.leadership.mode == Mode::ByVotes {
+            self.answer_candidate(&candidate.record, term)
+        } else {
+            let leader = self.leadership.leader().cloned();
+            (leader, self.vote_for(&candidate.record))
+        };
         let vote = Vote {
-            valid_for: self.vote_for(&candidate.record),
+            valid_for,
             highest_term,
         };
-        let leader = self.leadership.leader().cloned();
         Ok(Reply::Vote { leader, vote })
     }
 
-    /// Votes for the owner of `candidate` if it is the leader. Returns for how long, which is zero if it gets no vote.
-    fn vote_for(&mut self, candidate: &Record) -> Duration {
-        if let Some(last) = self.voter.candidate().and_then(|id| self.record_of(id)) {
-            self.voter.release_if_withdrawn(&last);
-        }
-        let duration = self.vote_duration();
-        let is_leader = self.leadership.leader() == Some(&candidate.id);
-        if is_leader && self.voter.vote(candidate, self.now, duration) {
+    /// Votes for the owner of `candidate`, if it claims to lead. Returns for how long, which is zero if it gets no vote.
+    pub(super) fn vote_for(&mut self, candidate: &Record) -> Duration {
+        self.release_returned_vote();
+        // A node without the field in its own record acts as one of an earlier release in all respects.
+        let asked = self.local.record.candidacy().and(candidate.candidacy());
+        let asked = asked.and_then(Candidacy::lease_duration);
+        let duration = asked.map_or(self.vote_duration(), |it| it.min(MAX_VOTE_DURATION));
+        let is_eligible = candidate.claims_leadership()
+            && (self.leadership.mode == Mode::ByVotes
+                || self.leadership.leader() == Some(&candidate.id));
+        if is_eligible && self.voter.vote(candidate, self.now, duration) {
             duration
         } else {
             Duration::ZERO
         }
     }
 
+    /// Frees the vote of this node if its candidate has withdrawn the claim.
+    pub(super) fn release_returned_vote(&mut self) {
+        let last = self.voter.candidate().and_then(|id| self.record_of(id));
+        if let Some(last) = last {
+            self.voter.release_if_withdrawn(&last);
+        }
+    }
+
+    /// The newest record of the node `id`. The one with which it leaves counts before a probe has verified it, as a withdrawn claim does.
     fn record_of(&self, id: &NodeId) -> Option<Arc<Record>> {
         let own = (id == self.local.id()).then_some(&self.local.record);
-        let held = own.or_else(|| self.table.get(id).map(MemberState::stated));
+        let held = own.or_else(|| {
+            let member = self.table.get(id)?;
+            let leaving = member.leave_claim.as_ref().and_then(|it| it.0.as_ref());
+            leaving.or(Some(member.stated()))
+        });
         held.or_else(|| self.tombstones.last_record(id)).cloned()
     }
 
     /// Asks for votes if that is due, and begins, renews or ends the lease. It runs after each input.
     pub(crate) fn update_lease(&mut self) {
+        if self.leadership.mode == Mode::ByVotes {
+            self.update_succession();
+        }
+        // An election during the succession can change the mode.
+        if self.leadership.mode != Mode::ByVotes {
+            self.succession = Succession::default();
+            self.update_lease_by_rule();
+        }
+    }
+
+    fn update_lease_by_rule(&mut self) {
         if !self.is_only_leader() {
             self.end_campaign();
             return;
@@ -123,7 +185,7 @@ impl Node {
     fn is_only_leader(&self) -> bool {
         let claims = |member: &MemberState| {
             matches!(member.status, Status::Alive | Status::Suspect)
-                && member.stated().claims_leadership()
+                && member.stated().is_rival_of(&self.local.record)
         };
         self.leadership.leader() == Some(self.local.id()) && !self.table.iter().any(claims)
     }
@@ -134,13 +196,16 @@ impl Node {
         self.campaign.end()
     }
 
-    /// Renews the votes for the lease. Without a lease, it begins a ballot for a new term.
-    fn request_votes(&mut self) {
-        let wall = self.wall();
-        let mut ballot = match self.campaign.lease.and(self.campaign.ballot.take()) {
-            Some(ballot) => ballot,
-            None => Ballot::new(self.highest_term.propose(self.local.id(), wall)),
-        };
+    /// Renews the votes for the lease. Without a lease, it begins a ballot for a new term, unless a recent one can go on.
+    pub(super) fn request_votes(&mut self) {
+        let (wall, by_votes) = (self.wall(), self.leadership.mode == Mode::ByVotes);
+        let last = self.campaign.ballot.take().filter(|ballot| {
+            let is_recent = self.now.since(ballot.began) < self.lease_duration();
+            self.campaign.lease.is_some() || by_votes && is_recent && !self.is_outdated(ballot)
+        });
+        let mut ballot = last.unwrap_or_else(|| {
+            Ballot::new(self.highest_term.propose(self.local.id(), wall), self.now)
+        });
         let (term, sent) = (ballot.term, self.campaign.time(self.now));
         let is_alive =
             |member: &MemberState| member.is_confirmed() && member.status == Status::Alive;
@@ -153,31 +218,36 @@ impl Node {
         }
         let own = Arc::clone(&self.local.record);
         ballot.count(&own.id, sent + self.vote_for(&own));
-        let alive = self.table.iter().filter(|member| is_alive(member));
-        let (current, legacy): (Vec<_>, Vec<_>) = alive.partition(|member| member.is_current());
         // A 0.40 node cannot vote. It counts for as long as it is alive.
-        for member in legacy {
+        for member in self.alive_members().filter(|it| !it.is_current()) {
             ballot.count(member.id(), sent + self.vote_duration());
         }
-        for url in self.choose_voters(current, &ballot) {
+        for url in self.choose_voters(Some(&ballot)) {
             let candidate = self.own_entry();
             let request = MeshRequest::Vote { candidate, term };
-            self.send(url, request, Purpose::Vote { term, sent });
+            let purpose = Purpose::Vote { term, sent };
+            self.send_within(self.vote_timeout(), url, request, purpose);
         }
         self.campaign.ballot = Some(ballot);
-        self.campaign.next_request = self.campaign.lease.map(|_| self.next_renewal());
+        self.campaign.next_request = match self.campaign.lease {
+            Some(_) => Some(self.next_renewal()),
+            None => by_votes.then(|| self.now + self.retry_interval()),
+        };
     }
 
-    /// The addresses of those of `members` that are asked now. Members that answer come first, and then the greatest ids.
-    fn choose_voters(&self, mut members: Vec<&MemberState>, ballot: &Ballot) -> Vec<Url> {
+    /// The addresses of the members that are asked now, for `ballot` or in a poll. Members that answer come first, and then the
+    /// greatest ids.
+    pub(super) fn choose_voters(&self, ballot: Option<&Ballot>) -> Vec<Url> {
+        let members = self.alive_members().filter(|member| member.is_current());
+        let mut members: Vec<&MemberState> = members.collect();
         let count = match (self.quorum(), self.campaign.lease) {
-            (Some(quorum), _) => MAX_VOTERS.max(quorum + quorum / 2),
+            // That is each member, because one that is not asked would see a vacancy.
+            (Some(quorum), _) => MAX_VOTERS.max(quorum.saturating_mul(2)),
             (None, None) => MAX_VOTERS,
             (None, Some(_)) => {
                 // New members learn the term, so that it outlives a deployment.
-                members.retain(|member| {
-                    member.failures == 0 && !ballot.votes.contains_key(member.id())
-                });
+                let has_voted = |id: &NodeId| ballot.is_some_and(|it| it.votes.contains_key(id));
+                members.retain(|member| member.failures == 0 && !has_voted(member.id()));
                 MAX_INFORMED
             }
         };
@@ -186,8 +256,12 @@ impl Node {
         chosen.map(|member| member.url().clone()).collect()
     }
 
-    /// Votes are renewed in a gossip round: at least three times in their duration, and at most ten times.
+    /// Votes are renewed in a gossip round: at least three times in their duration, and at most ten times. A lease whose duration
+    /// the program has chosen is renewed ten times, so that several requests in a row may be lost.
     fn next_renewal(&self) -> Instant {
+        if let Some(duration) = self.chosen_duration() {
+            return self.now + duration / 10;
+        }
         let duration = self.vote_duration();
         let earliest = self.now + duration / 10;
         let round = if self.next_round >= earliest {
@@ -212,7 +286,23 @@ impl Node {
         if let Some(ballot) = ballot.filter(|ballot| ballot.term == term) {
             ballot.is_outdated |= is_plausible && highest_term >= term;
             ballot.count(voter, sent + valid_for);
+            if self.leadership.mode == Mode::ByVotes {
+                self.note_answer(voter, reply);
+            }
         }
+    }
+
+    /// Whether a member or this node has seen a term that is at least as high as that of `ballot`.
+    fn is_outdated(&self, ballot: &Ballot) -> bool {
+        let highest = self.highest_term.apart_from(ballot.term, self.local.id());
+        ballot.is_outdated || highest >= ballot.term
+    }
+
+    /// The lease that the present ballot gives, unless its votes are too few or its term is outdated.
+    pub(super) fn won_lease(&self) -> Option<Lease> {
+        let ballot = self.campaign.ballot.as_ref()?;
+        self.lease_for(ballot.term)
+            .filter(|_| !self.is_outdated(ballot))
     }
 
     /// Begins the lease, or plans another ballot, once all members that were asked have answered or failed.
@@ -232,7 +322,7 @@ impl Node {
     }
 
     /// Extends the lease as far as the votes allow. A lease that has expired stays so: the next one has a new term.
-    fn renew_lease(&mut self) {
+    pub(super) fn renew_lease(&mut self) {
         let (Some(lease), Some(ballot)) = (self.campaign.lease, &self.campaign.ballot) else {
             return;
         };

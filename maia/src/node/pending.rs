@@ -32,6 +32,8 @@ pub(crate) enum Purpose {
         /// When the request was sent, on the clock of the campaign.
         sent: Instant,
     },
+    /// To ask whom a member supports, before this node claims to lead.
+    Poll,
     /// To announce that this node left.
     Leave,
     /// To announce to a 0.40 node that this node leaves. [`Purpose::Leave`] follows.

@@ -10,6 +10,7 @@ use crate::merge::policy::{Admission, MergePolicy};
 use crate::node;
 use crate::rng::Rng;
 use crate::time::{Instant, UnixTime};
+use std::time::Duration;
 
 /// Chooses the rules of a [`Node`](super::Node). Made by [`Node::builder`](super::Node::builder).
 #[derive(Debug)]
@@ -20,6 +21,7 @@ pub struct NodeBuilder {
     admission: Admission,
     detector: Option<Box<dyn FailureDetector>>,
     election: Option<Box<dyn Election>>,
+    lease_duration: Option<Duration>,
     former: Vec<FormerMember>,
     left_behind: Vec<FormerMember>,
 }
@@ -32,6 +34,7 @@ impl NodeBuilder {
             admission: Admission::default(),
             detector: None,
             election: None,
+            lease_duration: None,
             former: Vec::new(),
             left_behind: Vec::new(),
         }
@@ -53,6 +56,18 @@ impl NodeBuilder {
     /// Sets the rule that names the leader. Defaults to [`Bully`](crate::election::Bully) with [`Config::stable_after`].
     pub fn election(mut self, election: impl Election + 'static) -> Self {
         self.election = Some(Box::new(election));
+        self
+    }
+
+    /// Sets the duration of the lease that this node asks for when it leads, from 100 ms to 15 s. If the leader fails, the next one begins
+    /// after about that time. This needs [`Config::expected_nodes`]. Defaults to [`Config::failure_timeout`], and to 15 s at most.
+    ///
+    /// The leader asks each member for its vote ten times in this duration; gossip and the timeouts of members stay as they are. Choose
+    /// at least four times the longest round trip, and twice the longest pause of a healthy process: a leader that misses its lease
+    /// loses its task. Members may have different values. While a member is of a release without this setting, a failed leader is
+    /// replaced only after [`Config::dead_timeout`].
+    pub fn lease_duration(mut self, duration: Duration) -> Self {
+        self.lease_duration = Some(duration);
         self
     }
 
@@ -88,6 +103,10 @@ impl NodeBuilder {
         let mut node = node.map_err(BuildError::Clock)?;
         node.admission = self.admission;
         node.detector.rule = self.detector;
+        if let Some(duration) = self.lease_duration {
+            node.set_lease_duration(duration)
+                .map_err(BuildError::Config)?;
+        }
         if let Some(election) = self.election {
             node.set_election(election);
         }

@@ -1,5 +1,5 @@
 //! Random runs: faults are drawn from a seed, for a given number of events. From time to time all faults end, and the
-//! mesh must converge. Runs with an odd seed set `expected_nodes`.
+//! mesh must converge. Runs with an odd seed set `expected_nodes`, and every other one of them has a lease of one second.
 //!
 //! Each run leaves out some kinds of fault, because a fault that repairs or hides another one would otherwise always be
 //! present. (Groce et al., “Swarm Testing”, 2012.)
@@ -11,6 +11,7 @@ mod operations;
 use super::{Network, Outsider, Sim};
 use crate::config::Config;
 use crate::id::NodeId;
+use crate::proto::NodeBuilder;
 use crate::rng::Rng;
 use crate::time::Instant;
 use fault::Fault;
@@ -128,6 +129,10 @@ impl Chaos {
             liars: BTreeSet::new(),
             cuts: Vec::new(),
         };
+        if seed % 4 == 3 {
+            let rules = |node: NodeBuilder| node.lease_duration(Duration::from_secs(1));
+            chaos.sim.set_rules(rules);
+        }
         chaos.sim.watch();
         for place in 0..nodes {
             let seeds = if place == 0 { "n01" } else { "n00" };

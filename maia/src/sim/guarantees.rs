@@ -1,4 +1,5 @@
-//! Checks the guarantees that concern several nodes at once: one leader, rising terms, and no ghost members.
+//! Checks the guarantees that concern several nodes at once: one leader, rising terms, and no ghost members. `liveness.rs` checks
+//! that there is a leader at all.
 //!
 //! Each check has the assumptions that the documentation names, and is skipped while they do not hold.
 
@@ -14,6 +15,7 @@ impl World {
             return;
         }
         self.note_faults();
+        self.check_liveness(place);
         let Some(node) = self.machines[place].node() else {
             return;
         };

@@ -1,5 +1,6 @@
 //! What the checks of the guarantees remember of a run.
 
+use super::liveness::Liveness;
 use crate::id::NodeId;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ pub(super) struct History {
     pub(super) seen: BTreeMap<NodeId, Vec<(Instant, u64)>>,
     /// When each running node was last outside the mesh. Its timers begin again when it rejoins.
     pub(super) away: BTreeMap<NodeId, Instant>,
+    pub(super) liveness: Liveness,
 }
 
 impl History {

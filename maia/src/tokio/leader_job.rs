@@ -4,17 +4,34 @@ use super::{Mesh, SystemClock};
 use crate::driver::{Clock, Handle};
 use crate::election::term;
 use crate::identity::{Command, Metadata};
+use std::any::Any;
 use std::future::{pending, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::task::Poll;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+/// The pause after a panic of the task.
+const RESTART_DELAY: Duration = Duration::from_millis(500);
+/// After so many panics in a row, the cause may be on this machine. The node then leaves the task to other members for a while.
+const MAX_PANICS: u32 = 3;
+const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
+/// A panic after the task has run for so long begins a new row.
+const HEALTHY_RUN: Duration = Duration::from_secs(60);
 
 impl Mesh {
     /// Runs a task on one member of the mesh: on this one for as long as it has the leader's [`Lease`](crate::election::Lease). Then the
-    /// task is dropped, and another member starts it. Spawn this future on each member; it ends when this one has left or stopped.
+    /// task is dropped, and another member starts it. Spawn this future on each member that can run the task; it ends when this one has
+    /// left or stopped. While some members have such a future, no other member is elected. A mesh has one leader, so members that call
+    /// this more than once must all do so for the same tasks.
     ///
     /// `job` gets the number of its term, with which a store can reject what an earlier leader still sends:
     /// `UPDATE … SET term = $1 WHERE term <= $1`. A task that ends is done for this term.
+    ///
+    /// A task that panics starts again after 0.5 s, and [`Event::LeaderTaskPanicked`](crate::Event::LeaderTaskPanicked) reports it. From the
+    /// third panic in a row on, this member pauses for 30 s, and another one takes the task over.
     /// ```
     /// use std::time::Duration;
     /// use tokio::time::sleep;
@@ -29,12 +46,15 @@ impl Mesh {
     /// }
     /// ```
     ///
-    /// | what happens to the leader | when the next one begins | two at once, with `expected_nodes` | without it |
+    /// The next leader begins after these times. [`MeshBuilder::lease_duration`](super::MeshBuilder::lease_duration) sets the lease, which
+    /// defaults to 15 s.
+    ///
+    /// | what happens to the leader | with `expected_nodes` | without it | two at once without it |
     /// | --- | --- | --- | --- |
-    /// | it leaves, or a member with a greater id takes over | within three gossip rounds | no | only if gossip is delayed |
-    /// | it dies | after [`Config::dead_timeout`](crate::Config::dead_timeout) or when the failure detector says so, and two rounds | no | no |
-    /// | the network is cut | the same | no; a side without a majority has none | yes, until the network is whole again |
-    /// | its process is frozen or suspended | the same | no; when it goes on, its task is dropped before it runs | the same, unless it is also cut off |
+    /// | it leaves, or a member with a greater id takes over | a tenth of the lease | three gossip rounds | only if gossip is delayed |
+    /// | it dies | the lease, and a tenth more | [`Config::dead_timeout`](crate::Config::dead_timeout) or what the failure detector says, and two rounds | no |
+    /// | the network is cut | the same; a side without a majority has no leader | the same | yes, until the network is whole again |
+    /// | its process is frozen or suspended | the same; when it goes on, its task is dropped before it runs | the same | no, unless it is also cut off |
     ///
     /// # What is guaranteed
     ///
@@ -68,20 +88,71 @@ impl Mesh {
             record_bytes: self.0.config.limits.record_bytes,
         };
         async move {
+            let mut offer = Offer::new(&leadership.node);
+            let mut panics = 0;
             while let Some(term) = leadership.gained().await {
-                let job = async {
+                let started = Instant::now();
+                let task = panic_of(async {
                     job(term).await;
                     pending::<()>().await;
-                };
-                tokio::select! {
+                });
+                let message = tokio::select! {
                     // Polled first, each time: a process that was suspended does not go on with the task.
                     biased;
-                    () = leadership.lost(term) => {}
-                    () = job => {}
+                    () = leadership.lost(term) => None,
+                    message = task => Some(message),
+                };
+                if started.elapsed() >= HEALTHY_RUN {
+                    panics = 0;
+                }
+                let Some(message) = message else { continue };
+                panics = MAX_PANICS.min(panics + 1);
+                if panics < MAX_PANICS {
+                    leadership.pause_after_panic(message, RESTART_DELAY).await;
+                } else {
+                    drop(offer);
+                    leadership.pause_after_panic(message, HANDOVER_PAUSE).await;
+                    offer = Offer::new(&leadership.node);
                 }
             }
+            drop(offer);
         }
     }
+}
+
+/// Makes the node a member that can run the task, until this is dropped.
+struct Offer(Handle);
+
+impl Offer {
+    fn new(node: &Handle) -> Self {
+        node.tell(Command::AddLeaderTask);
+        Self(node.clone())
+    }
+}
+
+impl Drop for Offer {
+    fn drop(&mut self) {
+        self.0.tell(Command::RemoveLeaderTask);
+    }
+}
+
+/// Runs `task`, which never ends, and returns the message of its panic.
+async fn panic_of(task: impl Future<Output = ()>) -> String {
+    let mut task = pin!(task);
+    poll_fn(|context| {
+        // The task is not polled again after a panic.
+        match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))) {
+            Ok(_) => Poll::Pending,
+            Err(payload) => Poll::Ready(message_of(&*payload)),
+        }
+    })
+    .await
+}
+
+fn message_of(payload: &(dyn Any + Send)) -> String {
+    let formatted = payload.downcast_ref::<String>().map(String::as_str);
+    let text = formatted.or_else(|| payload.downcast_ref::<&str>().copied());
+    text.unwrap_or("a value that is no text").to_owned()
 }
 
 /// Follows the lease of a node.
@@ -110,6 +181,14 @@ impl Leadership {
             self.views.changed().await.ok()?;
         }
         None
+    }
+
+    /// Reports a panic, and waits for `pause`, or until the node has left or stopped.
+    async fn pause_after_panic(&mut self, message: String, pause: Duration) {
+        self.node
+            .tell(Command::LeaderTaskPanicked { message, pause });
+        let ended = async { while !self.node.view().left && self.views.changed().await.is_ok() {} };
+        timeout(pause, ended).await.unwrap_or_default();
     }
 
     /// Members of releases that do not vote read the term in the metadata. If that is full, they rely on their clocks.

@@ -5,6 +5,7 @@
 use super::fields::{Object, object, present};
 use super::{Endpoint, NODE_ID_HEADER, mesh_names, text};
 use crate::address::Url;
+use crate::election::candidacy::Candidacy;
 use crate::error::Invalid;
 use crate::id::{Label, Name, NodeId};
 use crate::identity::{Load, Metadata, Percent};
@@ -521,8 +522,11 @@ impl From<EntryJson> for MemberUpdate {
             }),
             load: json.load,
             ext: json.ext.map(|mut ext| {
-                let more = ext.more.as_deref();
-                ext.metadata = more.and_then(metadata).unwrap_or_default();
+                let more = ext.more.as_deref().map(serde_json::from_str);
+                let more: Map<String, Value> = more.and_then(Result::ok).unwrap_or_default();
+                ext.metadata = metadata(&more).unwrap_or_default();
+                let election = more.get("election").filter(|field| field.is_object());
+                ext.candidacy = election.and_then(|field| Candidacy::deserialize(field).ok());
                 Arc::new(ext)
             }),
         };
@@ -535,8 +539,7 @@ impl From<EntryJson> for MemberUpdate {
 }
 
 /// The metadata among the other fields of an extension; `None` if it is not valid, or of a form that only later releases know.
-fn metadata(more: &str) -> Option<Metadata> {
-    let more: Map<String, Value> = serde_json::from_str(more).ok()?;
+fn metadata(more: &Map<String, Value>) -> Option<Metadata> {
     let pairs = more.get("metadata")?.as_object()?.iter();
     let pairs = pairs.map(|(key, value)| Some((key.as_str(), value.as_str()?)));
     Metadata::new(pairs.collect::<Option<Vec<_>>>()?).ok()

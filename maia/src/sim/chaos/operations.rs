@@ -1,6 +1,7 @@
 //! Faults of a random run that come from operating a service: deployments, suspended machines, wrong settings.
 
 use super::Chaos;
+use crate::proto::NodeBuilder;
 use std::time::Duration;
 
 /// How wrong the clock of a new machine can be, in milliseconds: local time instead of UTC, or a day.
@@ -8,6 +9,13 @@ const CLOCK_ERRORS: [i64; 4] = [-86_400_000, -5_400_000, 5_400_000, 86_400_000];
 
 /// The failure and dead timeouts of nodes with other settings, in seconds.
 const TIMEOUTS: [(u64, u64); 3] = [(6, 12), (10, 20), (15, 16)];
+
+/// The leases of these nodes, in a mesh with `expected_nodes`.
+const LEASES: [fn(NodeBuilder) -> NodeBuilder; 3] = [
+    |node| node,
+    |node| node.lease_duration(Duration::from_secs(1)),
+    |node| node.lease_duration(Duration::from_secs(4)),
+];
 
 /// The seeds of new nodes. Two of these machines are in use at any time.
 const SEEDS: [&str; 4] = ["n00", "n00b", "n01", "n01b"];
@@ -128,7 +136,12 @@ impl Chaos {
         let name = self.random_running()?;
         let (failure, dead) = TIMEOUTS[self.rng.below(TIMEOUTS.len())];
         let [failure, dead] = [failure, dead].map(Duration::from_secs);
+        let usual = self.sim.world.rules;
+        if self.sim.config().expected_nodes.is_some() {
+            self.sim.set_rules(LEASES[self.rng.below(LEASES.len())]);
+        }
         self.sim.restart_with_timeouts(&name, failure, dead);
+        self.sim.set_rules(usual);
         self.forget_process(&name);
         Some(format!("{name} with {failure:?} and {dead:?}"))
     }
