@@ -107,6 +107,9 @@ spec:
     sleep_after: 20m
     # With this number, there is a leader only while more than half of so many nodes are alive. None by default.
     expected_nodes: 3
+    # With `expected_nodes`, a failed leader is replaced after about this time: 0.1 to 15 s. The leader calls each node
+    # ten times in it. By default, it is `failure_timeout`, and 15 s at most.
+    lease_duration: 15
 
   # Model servers. Those that variables such as OLLAMA_HOST name come after them. Changes need no restart.
   providers:

@@ -409,6 +409,9 @@ pub struct MeshStatus {
     /// Members whose times under `spec.mesh` do not go together with those of the responding node, each as a sentence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clashes: Vec<String>,
+    /// Where `spec.mesh.expected_nodes` does not fit the mesh.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quorum_problems: Vec<QuorumProblem>,
     /// Nodes that left or died within the last day and are no members any more, the last one first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub departed: Vec<DepartedNode>,
@@ -526,6 +529,17 @@ pub struct UnreachableNode {
     pub url: String,
     /// The error of the last attempt.
     pub reason: String,
+}
+
+/// A disagreement between `spec.mesh.expected_nodes` and the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct QuorumProblem {
+    /// `too_many_members`, `other_setting`, `no_majority`, `majority_out_of_reach` or `no_spare_member`. Later versions may add types.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The problem and its remedy, for people.
+    pub message: String,
 }
 
 /// The leader.
@@ -655,6 +669,7 @@ pub struct MeshEvent {
     /// The time of the event, in unix seconds.
     pub at: f64,
     /// `joined`, `suspect`, `alive` (again), `dead`, `left`, `forgotten`, `replaced`, `conflict`, `leader`, `refuted`,
+    /// `quorum` (`expected_nodes` does not fit the mesh), `quorum_ok` (that problem is over),
     /// `joined_through`, `seed_failed`, `myself`, `ejected`, `readmitted`, `drained`, `undrained`, `asleep`, `awake`, or `reset`. Later
     /// versions may add types.
     #[serde(rename = "type")]

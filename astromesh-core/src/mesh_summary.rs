@@ -89,6 +89,10 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
     let others = seeds.map(seed_problem).chain(moved).chain(members);
     let departed = departures(mesh).map(departure_note);
     let others_left = others_left(mesh).map(intended);
+    let quorum = mesh.quorum_problems.iter().map(|it| match &*it.kind {
+        "no_spare_member" | "majority_out_of_reach" => warning(it.message.clone()),
+        _ => error(it.message.clone()),
+    });
     let clashes = mesh.clashes.iter().cloned().map(warning);
     let continued = mesh.continued.iter().map(|answers| {
         let (from, to, age) = (&answers.from, &answers.to, age(answers.since_seconds));
@@ -107,6 +111,7 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
         .chain(continued)
         .chain(same_names(mesh))
         .chain(clashes)
+        .chain(quorum)
         .chain(departed)
         .chain(others_left)
         .chain(single)

@@ -299,6 +299,8 @@ pub struct MeshSettings {
     pub config: Config,
     /// The rule that says when a silent member is dead.
     pub failure_detector: FailureDetectorKind,
+    /// The lease that the node asks for as the leader, which passed [`Config::check_lease_duration`].
+    pub lease_duration: Option<Duration>,
     /// Where the node finds the mesh when it joins.
     pub seeds: Vec<Seed>,
     /// Where the node keeps the addresses of the members. `seeds` has those that were in this file.
@@ -386,6 +388,10 @@ struct MeshSection {
     sleep_after: Option<Duration>,
     /// With this number, there is a leader only while more than half of so many nodes are alive. None by default.
     expected_nodes: Option<u16>,
+    /// With `expected_nodes`, a failed leader is replaced after about this time: 0.1 to 15 s. The leader calls each node ten times in
+    /// it. By default, it is `failure_timeout`, and 15 s at most.
+    #[serde(deserialize_with = "optional_duration")]
+    lease_duration: Option<Duration>,
 }
 
 /// The log.
@@ -732,7 +738,9 @@ fn mesh(
         limits: limits.of_mesh(),
         ..usual
     };
-    config.check().map_err(|error| {
+    let lease = set.lease_duration;
+    let check_lease = |()| lease.map_or(Ok(()), |lease| config.check_lease_duration(lease));
+    config.check().and_then(check_lease).map_err(|error| {
         let section = match error.field() {
             "exchange_timeout" => "spec.limits.",
             field if field.starts_with("limits.") => "spec.",
@@ -768,6 +776,7 @@ fn mesh(
     Ok(Some(MeshSettings {
         config,
         failure_detector: set.failure_detector,
+        lease_duration: set.lease_duration,
         seeds,
         find_members: set.find_members.unwrap_or(set.seeds_file.is_some()),
         seeds_file: set.seeds_file,

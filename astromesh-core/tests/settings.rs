@@ -993,6 +993,26 @@ fn variables_choose_the_preset_and_the_failure_detector() {
 }
 
 #[test]
+fn a_lease_needs_expected_nodes_and_a_duration_that_voters_grant() {
+    let load = |keys: &str| {
+        let folder = folder(&format!("  mesh: {{enabled: true, {keys}}}"));
+        let settings = Settings::load(&flags_for(&folder), &Environment::empty());
+        let lease = settings.map(|settings| settings.mesh.expect("it is enabled").lease_duration);
+        lease.map_err(|error| error.to_string())
+    };
+    let lease = load("expected_nodes: 3, lease_duration: 1");
+    assert_eq!(lease, Ok(Some(Duration::from_secs(1))));
+    for (keys, reason) in [
+        ("lease_duration: 1", "set expected_nodes too"),
+        ("expected_nodes: 3, lease_duration: 1m", "100ms to 15s"),
+    ] {
+        let error = load(keys).expect_err("it cannot work");
+        assert!(error.contains("spec.mesh.lease_duration"), "{error}");
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
 fn an_unknown_failure_detector_is_rejected_with_the_known_ones() {
     let folder = folder("  mesh: {enabled: true, failure_detector: phi}");
     let error = Settings::load(&flags_for(&folder), &Environment::empty());

@@ -30,6 +30,7 @@ mod deaths;
 mod deletion;
 mod ejections;
 mod events;
+mod expected_nodes;
 mod failure_detection;
 #[cfg(unix)]
 mod foreign_page;

@@ -68,7 +68,7 @@ impl Copies {
                 }
             }
             let missing = remembered.missing(&present, Instant::now());
-            if view.leader.as_ref() != Some(&self.router.node.id) {
+            if !mesh.leads_daemons() {
                 continue;
             }
             for (model, node) in missing {

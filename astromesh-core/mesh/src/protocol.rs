@@ -8,7 +8,7 @@ use crate::advertised_url::Advertised;
 use crate::former_members::FormerMembers;
 use crate::local_node::LocalNode;
 use astromesh_core::clock;
-use astromesh_core::settings::FailureDetectorKind;
+use astromesh_core::settings::{FailureDetectorKind, MeshSettings};
 use maia::election::Bully;
 use maia::failure_detector::{FastFail, FixedTimeouts};
 use maia::tokio::{HttpTransport, Observer, SystemClock};
@@ -59,7 +59,7 @@ pub(crate) fn transport(
 /// The driver of the node, with the rules that the settings choose.
 pub(crate) fn driver(
     config: Config,
-    failure_detector: FailureDetectorKind,
+    settings: &MeshSettings,
     me: Identity,
     former: &FormerMembers,
     transport: HttpTransport,
@@ -72,7 +72,11 @@ pub(crate) fn driver(
         .members_left_behind(former.left_behind())
         .merge_policy(AdmitAll)
         .election(election);
-    let builder = match failure_detector {
+    let builder = match settings.lease_duration {
+        Some(duration) => builder.lease_duration(duration),
+        None => builder,
+    };
+    let builder = match settings.failure_detector {
         FailureDetectorKind::Fixed => builder.failure_detector(FixedTimeouts),
         FailureDetectorKind::FastFail => builder.failure_detector(FastFail),
     };

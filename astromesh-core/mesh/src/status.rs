@@ -5,12 +5,12 @@ use crate::announced::drain_status;
 use crate::departures::is_expected;
 use crate::identity::{ROLE, Times};
 use astromesh_core::api::{
-    LeaderStatus, MemberStatus, MeshStatus, MeshTimes, RoutingStatus, Withheld,
+    LeaderStatus, MemberStatus, MeshStatus, MeshTimes, QuorumProblem, RoutingStatus, Withheld,
 };
 use astromesh_core::settings::FailureDetectorKind;
-use maia::key;
 use maia::view::{Counters, Member, Status, View};
 use maia::{Instant, Label, NodeId};
+use maia::{election, key};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -52,6 +52,7 @@ impl Membership {
             configured: self.is_configured,
             problem: self.address_problem(&view),
             clashes: self.clashes(&view),
+            quorum_problems: view.quorum_problems().iter().map(quorum_problem).collect(),
             departed,
             times: Some(MeshTimes {
                 gossip_interval: self.config.gossip_interval.as_secs_f64(),
@@ -155,6 +156,21 @@ impl Membership {
         };
         let silence = format!("last heartbeat {}s ago", silent.as_secs());
         (Some(silence), Some(next))
+    }
+}
+
+fn quorum_problem(problem: &election::QuorumProblem) -> QuorumProblem {
+    let kind = match problem {
+        election::QuorumProblem::TooManyMembers { .. } => "too_many_members",
+        election::QuorumProblem::OtherSetting { .. } => "other_setting",
+        election::QuorumProblem::NoMajority { .. } => "no_majority",
+        election::QuorumProblem::MajorityOutOfReach { .. } => "majority_out_of_reach",
+        election::QuorumProblem::NoSpareMember { .. } => "no_spare_member",
+        _ => "other",
+    };
+    QuorumProblem {
+        kind: kind.to_owned(),
+        message: problem.to_string(),
     }
 }
 

@@ -64,7 +64,7 @@ impl Printer {
 fn style_of(kind: &str) -> Style {
     match kind {
         "suspect" | "dead" => style(kind),
-        "conflict" | "seed_failed" | "ejected" => style("suspect"),
+        "conflict" | "quorum" | "seed_failed" | "ejected" => style("suspect"),
         _ => Style::new(),
     }
 }

@@ -296,6 +296,7 @@ pub fn seen_by_gateway(members: Vec<MemberStatus>) -> SystemStatus {
         },
         mesh: Some(MeshStatus {
             clashes: Vec::new(),
+            quorum_problems: Vec::new(),
             name: "default".to_owned(),
             node_id: "id-of-gateway".to_owned(),
             joined: true,

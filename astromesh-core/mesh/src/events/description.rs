@@ -127,6 +127,13 @@ fn about_this_node(event: &Event) -> MeshEvent {
             Some(url),
             None,
         ),
+        Event::QuorumProblem(problem) => ("quorum", format!("finds that {problem}"), None, None),
+        Event::QuorumProblemEnded(_) => (
+            "quorum_ok",
+            format!("finds that this is {event}"),
+            None,
+            None,
+        ),
         other => ("other", other.to_string(), None, None),
     };
     MeshEvent {
