@@ -42,9 +42,14 @@ part_mechanisms() {
 
 # The benchmarks and the other tools for developers run once, briefly. Their figures mean nothing here.
 part_tools() {
-    step 'compilation of the benchmarks' cargo build --locked --release --bin copies --bin peers --bin proxy --bin astromeshd
+    step 'compilation of the benchmarks' cargo build --locked --release --bin copies --bin failover --bin peers --bin proxy --bin astromeshd
     step 'the benchmark of copies' target/release/copies --size 20 --runs 1 --plugs 1
     step 'the comparison with other libraries' target/release/peers --nodes 16 --comparison
+    if conda_tool etcd=3.4.16; then
+        step 'the benchmark of failover' target/release/failover --runs 1
+    else
+        not_run 'the benchmark of failover: it needs etcd from conda-forge'
+    fi
     if apt_tools haproxy; then
         step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1 --turns 2 --rounds 1 --seconds 1 --rate 100 --threads 1
     else
