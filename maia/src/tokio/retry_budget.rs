@@ -1,6 +1,6 @@
 //! Limits retries: if every request fails, retrying all of them makes it worse.
 
-use crate::recent_count::{SECONDS, WindowCounter};
+use super::window_counter::{SECONDS, WindowCounter};
 
 /// One retry for so many requests.
 const REQUESTS_PER_RETRY: u64 = 5;
@@ -8,20 +8,24 @@ const REQUESTS_PER_RETRY: u64 = 5;
 /// So many retries a second are always allowed.
 const MIN_PER_SECOND: u64 = 10;
 
-/// The recent requests and retries.
+/// Keeps retries from overloading members that are in trouble. Within 10 s, retries may add 20 % to the requests, or ten a second if that
+/// is more.
+///
+/// All [clients](super::Client) of a mesh share one. Use this type if you send requests with another HTTP client.
 #[derive(Debug, Default)]
-pub(crate) struct RetryBudget {
+pub struct RetryBudget {
     requests: WindowCounter,
     retries: WindowCounter,
 }
 
 impl RetryBudget {
-    pub(crate) fn add_request(&self) {
+    /// Counts a request. Call this once for all its attempts.
+    pub fn add_request(&self) {
         self.requests.add();
     }
 
     /// Returns whether a request may be retried, and counts the retry.
-    pub(crate) fn try_retry(&self) -> bool {
+    pub fn try_retry(&self) -> bool {
         let allowed = self.requests.total() / REQUESTS_PER_RETRY;
         let is_allowed = self.retries.total() < allowed.max(MIN_PER_SECOND * SECONDS);
         if is_allowed {

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
 
 /// The length of the window.
-pub(crate) const SECONDS: u64 = 10;
+pub(super) const SECONDS: u64 = 10;
 
 /// The number of events in the last [`SECONDS`]. An event at the very beginning of a second may be lost.
 #[derive(Debug)]
-pub(crate) struct WindowCounter {
+pub(super) struct WindowCounter {
     start: Instant,
     /// For each second its number in the upper half, and its events in the lower half.
     slots: [AtomicU64; SECONDS as usize + 1],
@@ -26,12 +26,12 @@ impl Default for WindowCounter {
 }
 
 impl WindowCounter {
-    pub(crate) fn add(&self) {
+    pub(super) fn add(&self) {
         self.add_at(self.second());
     }
 
     /// Returns the number of events in the window, the present second included.
-    pub(crate) fn total(&self) -> u64 {
+    pub(super) fn total(&self) -> u64 {
         self.total_at(self.second())
     }
 
