@@ -27,6 +27,71 @@ impl FailureDetector for Always {
     }
 }
 
+/// A phi accrual detector with the threshold 8, as in the guide.
+#[derive(Debug)]
+struct PhiAccrual;
+
+impl FailureDetector for PhiAccrual {
+    fn timeouts(&self, member: &Observation<'_>, configured: Timeouts) -> Timeouts {
+        if member.intervals.count() < 10 {
+            return configured;
+        }
+        let suspect = member.intervals.mean() + member.intervals.deviation().mul_f32(5.61);
+        Timeouts {
+            suspect,
+            ..configured
+        }
+    }
+}
+
+/// How long after `n01` is cut off `n00` suspects it, with a phi accrual detector that has learned this packet loss.
+fn phi_suspicion(loss: f64) -> Duration {
+    let mut mesh = start(1, 4, Config::default(), |node| {
+        node.failure_detector(PhiAccrual)
+    });
+    mesh.network().loss = loss;
+    mesh.run_for(secs(300));
+    mesh.network().loss = 0.0;
+    mesh.run_for(secs(10));
+    assert!(mesh.is_whole());
+    mesh.isolate("n01");
+    let is_suspect = |mesh: &Sim| mesh.belief("n00", "n01") != Some(Alive);
+    mesh.run_until(secs(30), is_suspect).expect("it is silent")
+}
+
+#[test]
+fn a_phi_accrual_detector_is_quick_on_a_good_network_and_patient_on_a_bad_one() {
+    let (good, bad) = (phi_suspicion(0.0), phi_suspicion(0.5));
+    assert!(good < secs(8) && bad > good + secs(3), "{good:?} {bad:?}");
+}
+
+#[test]
+fn a_detector_sees_the_silence_of_a_member() {
+    /// Suspects a member as soon as it has seen 6 s of silence.
+    #[derive(Debug)]
+    struct Impatient;
+
+    impl FailureDetector for Impatient {
+        fn timeouts(&self, member: &Observation<'_>, configured: Timeouts) -> Timeouts {
+            if member.silence < secs(6) {
+                return configured;
+            }
+            Timeouts {
+                suspect: member.silence,
+                ..configured
+            }
+        }
+    }
+
+    let mut mesh = start(1, 3, Config::default(), |node| {
+        node.failure_detector(Impatient)
+    });
+    mesh.crash("n01");
+    let is_suspect = |mesh: &Sim| mesh.belief("n00", "n01") != Some(Alive);
+    let after = mesh.run_until(secs(30), is_suspect).expect("it is silent");
+    assert!((secs(4)..secs(11)).contains(&after), "{after:?}");
+}
+
 fn fast_fail(node: NodeBuilder) -> NodeBuilder {
     node.failure_detector(FastFail)
 }

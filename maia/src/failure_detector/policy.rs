@@ -3,7 +3,9 @@
 use crate::config::Config;
 use crate::id::NodeId;
 use crate::identity::Metadata;
+use crate::membership::intervals::HeartbeatIntervals;
 use crate::record::Record;
+use crate::time::Instant;
 use crate::view::Member;
 use std::fmt::Debug;
 use std::time::Duration;
@@ -76,6 +78,12 @@ pub struct Observation<'a> {
     pub has_refused_connection: bool,
     /// Whether requests to the member fail, from this node and from the members that probed it.
     pub is_unreachable: bool,
+    /// When the last heartbeat of the member arrived. Time during which this node was suspended does not count.
+    pub heard: Instant,
+    /// The time since then.
+    pub silence: Duration,
+    /// The times between its heartbeats. The [guide](crate::guide#adapt-the-timeout-to-the-network) makes a phi accrual detector of them.
+    pub intervals: HeartbeatIntervals,
 }
 
 /// The timeouts of [`Config`] for every member: 15 s and 30 s, unless you change them. This is the default detector.
@@ -111,12 +119,15 @@ impl FailureDetector for FastFail {
 }
 
 impl<'a> Observation<'a> {
-    /// An observation of `member` without a refused connection, for tests of a detector.
+    /// An observation of `member` without a refused connection, silence or intervals. A test of a detector then sets the fields.
     pub fn new(member: &'a Member) -> Self {
         Self {
             record: &member.record,
             has_refused_connection: false,
             is_unreachable: member.is_unreachable,
+            heard: member.heard,
+            silence: Duration::ZERO,
+            intervals: HeartbeatIntervals::default(),
         }
     }
 
