@@ -130,11 +130,8 @@ impl Node {
         let Some(rejected) = own.filter(|record| !self.admits(record)) else {
             return true;
         };
-        let name = &rejected.info.name;
-        self.report_seed_failure(
-            seed,
-            format!("the merge policy of this node does not admit {name}"),
-        );
+        let failure = self.admission.rejection("this node", rejected);
+        self.report_seed_failure(seed, failure);
         false
     }
 

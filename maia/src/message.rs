@@ -373,6 +373,10 @@ impl fmt::Display for RequestError {
             Self::TimedOut => f.write_str(TIMED_OUT),
             Self::Unreachable(why) => write!(f, "{UNREACHABLE}: {why}"),
             Self::InTrouble(what) => write!(f, "{IN_TROUBLE}: {what}"),
+            // Only a node gives a reason with this status, such as that of its merge policy.
+            Self::Unusable(what) if what.starts_with("status 400 ") => {
+                write!(f, "it has rejected the request: {what}")
+            }
             Self::Unusable(what) => write!(f, "it does not answer as a node does: {what}"),
             Self::Key(what) => f.write_str(what),
             Self::Left => f.write_str("it has left the mesh"),

@@ -148,6 +148,7 @@ async fn a_seed_whose_policy_does_not_admit_the_node_rejects_it() {
         panic!("expected a rejection");
     };
     assert!(reason.contains("does not admit guest"), "{reason}");
+    assert!(reason.starts_with("it has rejected"), "{reason}");
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use maia::proto::NodeBuilder;
 use maia::sim::Sim;
 use maia::view::Status::{Alive, Dead, Left};
-use maia::{Command, Config, Event, Member, Metadata};
+use maia::{Command, Config, Event, Member, MergePolicy, Metadata};
 use std::time::Duration;
 
 const fn secs(seconds: u64) -> Duration {
@@ -56,6 +56,35 @@ fn a_node_that_is_not_admitted_learns_why() {
         failure.ends_with("the merge policy of ana does not admit guest"),
         "{failure}"
     );
+}
+
+struct Explained;
+
+impl MergePolicy for Explained {
+    fn admits(&self, member: &Member) -> bool {
+        member.name().as_str() != "guest"
+    }
+
+    fn reason(&self, member: &Member) -> Option<String> {
+        Some(format!(
+            "{} has\nno ticket{}",
+            member.name(),
+            "!".repeat(500)
+        ))
+    }
+}
+
+#[test]
+fn the_reason_of_a_policy_reaches_the_node_on_one_line() {
+    let mut mesh = start(Config::default(), |node| node.merge_policy(Explained));
+    mesh.start("guest", &["ana"]);
+    mesh.run_for(secs(5));
+    let expected = format!(
+        "the merge policy of ana does not admit guest: guest has no ticket{}",
+        "!".repeat(101)
+    );
+    let failure = &seed_failures(&mesh, "guest")[0];
+    assert!(failure.ends_with(&expected), "{failure}");
 }
 
 #[test]

@@ -5,6 +5,9 @@ use crate::view::Member;
 use std::fmt;
 use std::sync::Arc;
 
+/// The longest reason of a policy.
+const MAX_REASON_CHARS: usize = 120;
+
 /// A rule that decides which records of other nodes are merged into the member list. A closure that takes a `&Member` is one, too.
 ///
 /// The default is [`AdmitAll`]. This policy keeps the instances of a test system out of production:
@@ -16,7 +19,8 @@ use std::sync::Arc;
 /// }
 /// ```
 ///
-/// - A node that is not admitted cannot join, and its event [`SeedFailed`](crate::Event::SeedFailed) has the reason.
+/// - A node that is not admitted cannot join, and its event [`SeedFailed`](crate::Event::SeedFailed) says so, with the
+///   [reason](MergePolicy::reason) of the policy.
 /// - If a member changes its record so that it is no longer admitted, its heartbeats are rejected. It becomes suspect and then dead.
 /// - A member can always drain and leave. The policy is not asked about these records, from which services and agents are withdrawn.
 /// - **Give all nodes the same policy.** Nodes with different member lists send more gossip, and can name different leaders as in a
@@ -34,6 +38,28 @@ pub trait MergePolicy: Send {
     ///
     /// The node calls this for the records of other nodes each time that they arrive. It must not block.
     fn admits(&self, member: &Member) -> bool;
+
+    /// Why a member is not admitted. The node that tries to join gets this text in [`SeedFailed`](crate::Event::SeedFailed) and from
+    /// `wait_until_joined`, on one line and with at most 120 characters. Defaults to none.
+    /// ```
+    /// use maia::{Member, MergePolicy};
+    ///
+    /// struct Schema7;
+    ///
+    /// impl MergePolicy for Schema7 {
+    ///     fn admits(&self, member: &Member) -> bool {
+    ///         member.metadata().get("schema") == Some("7")
+    ///     }
+    ///
+    ///     fn reason(&self, _: &Member) -> Option<String> {
+    ///         Some("the mesh uses schema 7: update this instance".to_owned())
+    ///     }
+    /// }
+    /// ```
+    fn reason(&self, member: &Member) -> Option<String> {
+        let _ = member;
+        None
+    }
 }
 
 /// Admits every node that has the name of the mesh, and its key if it has one. This is the default merge policy.
@@ -61,11 +87,28 @@ impl Admission {
     }
 
     pub(crate) fn admits(&self, record: &Arc<Record>) -> bool {
-        self.0.admits(&Member {
-            confirmed: false,
-            verified: false,
-            ..Member::with_record(Arc::clone(record))
-        })
+        self.0.admits(&unverified(record))
+    }
+
+    /// Says that the policy of the node `own` does not admit `record`, and why.
+    pub(crate) fn rejection(&self, own: &str, record: &Arc<Record>) -> String {
+        let other = &record.info.name;
+        let mut text = format!("the merge policy of {own} does not admit {other}");
+        if let Some(reason) = self.0.reason(&unverified(record)) {
+            // The reason may repeat what the other node has sent.
+            let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
+            text.push_str(": ");
+            text.extend(reason.chars().take(MAX_REASON_CHARS).map(printable));
+        }
+        text
+    }
+}
+
+fn unverified(record: &Arc<Record>) -> Member {
+    Member {
+        confirmed: false,
+        verified: false,
+        ..Member::with_record(Arc::clone(record))
     }
 }
 
