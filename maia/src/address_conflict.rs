@@ -67,5 +67,7 @@ impl Node {
                 by: by.clone(),
             }
         });
+        let removed = member.event(self.now.since(member.since), Reason::Replaced);
+        self.report(Event::Forgotten(removed));
     }
 }

@@ -36,16 +36,17 @@ pub enum Event {
     /// A member has left the mesh. `after` is how long its incarnation has been known.
     Left(MemberEvent),
     /// A member was removed from the member list. Outdated gossip does not bring it back. `after` is how long it had
-    /// been dead or left.
+    /// had its last status, which is usually dead or left.
     Forgotten(MemberEvent),
-    /// Another node answers at the address of a member, and replaces it.
+    /// Another node answers at the address of a member, and replaces it. [`Event::Forgotten`] follows for the member.
     Replaced {
         /// The member. `after` is how long its incarnation had been known.
         member: MemberEvent,
         /// The node that answers there now.
         by: NodeId,
     },
-    /// Two ids answer alternately at one address: two nodes share it, or one advertises it wrongly.
+    /// Two ids answer alternately at one address: two nodes share it, or one advertises it wrongly. [`Event::Forgotten`] follows for
+    /// the node that answered before.
     AddressConflict {
         /// The address.
         url: Url,
@@ -138,7 +139,7 @@ pub enum Reason {
     Expired,
     /// Removed by [`Command::Forget`](crate::Command::Forget).
     Removed,
-    /// Another node answers at its address.
+    /// Removed: another node answers at its address.
     Replaced,
     /// Removed: this node has left the mesh, and no longer learns the status of the member.
     Outdated,

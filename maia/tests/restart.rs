@@ -4,6 +4,7 @@ use maia::message::MeshRequest;
 use maia::sim::Sim;
 use maia::view::Status::{Alive, Suspect};
 use maia::{Command, Event};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const fn secs(seconds: u64) -> Duration {
@@ -143,4 +144,26 @@ fn two_nodes_that_share_an_address_are_reported() {
         .iter()
         .filter(|r| matches!(r.event, Event::AddressConflict { .. }));
     assert!(conflicts.count() > 0, "{:#?}", mesh.events());
+}
+
+/// The loop in the documentation of `Events::recv`. Fixed ids that alternate give conflicts instead of replacements.
+#[test]
+fn a_copy_of_the_member_list_follows_restarts_at_one_address() {
+    let mut mesh = Sim::new(7, &["ana", "bob"]);
+    mesh.run_for(secs(20));
+    for id in ["one", "two", "one", "two", "three"] {
+        mesh.start_as("bob", id, &["ana"]);
+        mesh.run_for(secs(5));
+    }
+    let mut copy = BTreeSet::new();
+    for reported in mesh.events().iter().filter(|it| it.by == "ana") {
+        match &reported.event {
+            Event::Joined(member) | Event::Recovered(member) => copy.insert(&member.id),
+            Event::Dead(member) | Event::Left(member) | Event::Forgotten(member) => {
+                copy.remove(&member.id)
+            }
+            _ => continue,
+        };
+    }
+    assert_eq!(copy, BTreeSet::from([mesh.id("bob").expect("it runs")]));
 }

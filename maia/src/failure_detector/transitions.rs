@@ -43,14 +43,16 @@ impl Node {
             (member.status, member.since) = (Status::Alive, self.now);
             member.leave_claim = None;
             let reason = member.reason.take().unwrap_or(Reason::Timeout);
-            Some(Event::Recovered(member.event(after, reason)))
+            let event = Event::Recovered(member.event(after, reason));
+            Some(member.is_confirmed().then_some(event))
         });
         if let Some(Some(event)) = recovered {
             self.tombstones.remove(id);
             self.publication.changed();
             let timeout = self.config.failure_timeout;
             self.detector.check_by(self.now + timeout);
-            self.report(event);
+            // No event has announced an unverified member, and none would report its removal.
+            event.into_iter().for_each(|event| self.report(event));
         }
     }
 
