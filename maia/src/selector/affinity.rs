@@ -21,11 +21,12 @@ pub struct BoundedAffinity {
 impl BoundedAffinity {
     /// A member may have `load_factor` times as many requests in flight as the average member, and `extra_requests` more.
     /// `load_factor` is at least 1. The default is 1.25 and 2. With lower limits, fewer conversations find their cache; without a limit,
-    /// all conversations of a slow member wait for it.
+    /// all conversations of a slow member wait for it. `f32::INFINITY` for both means no limit.
     pub const fn new(load_factor: f32, extra_requests: f32) -> Self {
+        // Infinity times the load of idle members would be NaN.
         Self {
-            load_factor,
-            extra_requests,
+            load_factor: load_factor.min(f32::MAX),
+            extra_requests: extra_requests.min(f32::MAX),
         }
     }
 
