@@ -211,6 +211,9 @@ async fn members_that_are_gone_or_fail_get_no_requests() {
     assert!(error.to_string().starts_with(&expected), "{error}");
     let left = names(&choose_three(&ana.mesh).await);
     assert!(!left.contains(&"bob".to_owned()), "{left:?}");
+    // While bob counts as a candidate, two of three would be unhealthy, and eve would stay in use.
+    let is_out = || ana.mesh.members().iter().any(|it| it.is_unreachable);
+    eventually("gossip finds bob unreachable", is_out).await;
 
     for _ in 0..5 {
         let members = choose_three(&ana.mesh).await;
