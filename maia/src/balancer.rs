@@ -64,6 +64,11 @@ impl Balancer {
     pub fn choose_service(&self, name: &str) -> Choices<'_> {
         Choices::for_service(&*self.source, &self.selector, name)
     }
+
+    #[cfg(feature = "tokio")]
+    pub(crate) fn members(&self) -> &dyn Membership {
+        self.source.members()
+    }
 }
 
 impl Handle {

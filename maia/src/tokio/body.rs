@@ -6,7 +6,7 @@ use std::time::Duration;
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The timeout for opening a connection with TLS, for its first byte, for the head of a request, and for a body.
+/// The timeout for opening a connection with TLS, for its first byte, for the head of its first request, and for a body.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads a body of at most `limit` bytes.

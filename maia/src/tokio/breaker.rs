@@ -3,16 +3,13 @@
 //! A frozen process keeps its connections open, and sends nothing. A broken connection ends the body of the response with an
 //! error, as if the process had been killed.
 
-use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use tower_service::Service;
 
-/// Breaks one connection. It is in the extensions of each response.
+/// Breaks one connection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Breaker(Arc<Mutex<State>>);
 
@@ -21,10 +18,6 @@ struct State {
     is_broken: bool,
     reader: Option<Waker>,
 }
-
-/// A connector whose connections have a [`Breaker`].
-#[derive(Clone, Debug)]
-pub(super) struct BreakableConnector<C>(pub(super) C);
 
 /// A connection that has a [`Breaker`].
 #[derive(Debug)]
@@ -46,27 +39,16 @@ impl Breaker {
     }
 }
 
-impl<C: Service<Uri, Future: Send + 'static>> Service<Uri> for BreakableConnector<C> {
-    type Response = Breakable<C::Response>;
-    type Error = C::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, C::Error>> + Send>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), C::Error>> {
-        self.0.poll_ready(context)
-    }
-
-    fn call(&mut self, to: Uri) -> Self::Future {
-        let connecting = self.0.call(to);
-        Box::pin(async move {
-            let (stream, breaker) = (connecting.await?, Breaker::default());
-            Ok(Breakable { stream, breaker })
-        })
-    }
-}
-
-impl<T: Connection> Connection for Breakable<T> {
-    fn connected(&self) -> Connected {
-        self.stream.connected().extra(self.breaker.clone())
+impl<T> Breakable<T> {
+    pub(super) fn new(stream: T) -> (Self, Breaker) {
+        let breaker = Breaker::default();
+        (
+            Self {
+                stream,
+                breaker: breaker.clone(),
+            },
+            breaker,
+        )
     }
 }
 

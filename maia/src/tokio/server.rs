@@ -20,7 +20,7 @@ use hyper_util::server::conn::auto;
 use std::convert::Infallible;
 use std::future::{Ready, pending, poll_fn, ready};
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,6 +42,10 @@ const MEMBER_LIST_BYTES: usize = 8 * 1_024 * 1_024;
 
 /// Limits the memory for such bodies: how many of them the nodes of this process read at a time.
 static MEMBER_LISTS: Semaphore = Semaphore::const_new(8);
+
+/// How long a connection may wait for its next request. A client must close an idle connection before the server does, or it may send a
+/// request at that moment. Members keep theirs for up to 50 s, and load balancers for 60 s.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The pause after a failed `accept`. Usually the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -163,7 +167,10 @@ pub(super) async fn serve<A, F, C, S, B>(
             () = &mut stop => break,
         };
         match accepted {
-            Ok((stream, peer)) => {
+            Ok((stream, address)) => {
+                // Otherwise the second part of a response waits 40 ms for the acknowledgement of the first. A connection that is
+                // already broken fails again when it is read.
+                drop(stream.set_nodelay(true));
                 let accepted = accept(stream);
                 let stopping = stopping.subscribe();
                 let server = Server {
@@ -172,7 +179,7 @@ pub(super) async fn serve<A, F, C, S, B>(
                     service: service.clone(),
                     program: program.clone(),
                 };
-                connections.spawn(server.connection(accepted, peer.ip(), stopping));
+                connections.spawn(server.connection(accepted, address, stopping));
             }
             Err(_) => sleep(ACCEPT_PAUSE).await,
         }
@@ -202,18 +209,24 @@ where
     async fn connection<C>(
         self,
         accepted: impl Future<Output = io::Result<(C, bool)>>,
-        address: IpAddr,
+        address: SocketAddr,
         mut stopping: watch::Receiver<()>,
     ) where
         C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let Ok((stream, is_verified)) = accepted.await else {
+        let accepted = tokio::select! {
+            biased;
+            accepted = accepted => accepted,
+            _ = stopping.changed() => return,
+        };
+        let Ok((stream, is_verified)) = accepted else {
             return;
         };
         let peer = Peer {
-            address,
+            address: address.ip(),
             is_verified,
         };
+        let peer = (peer, address);
         let mut stream = BufReader::with_capacity(PEEKED_BYTES, stream);
         let first_bytes = tokio::select! {
             biased;
@@ -234,7 +247,7 @@ where
     async fn serve<C>(
         self,
         stream: C,
-        peer: Peer,
+        peer: (Peer, SocketAddr),
         is_on_protocol_thread: bool,
         mut stopping: watch::Receiver<()>,
     ) where
@@ -274,7 +287,7 @@ where
     async fn respond(
         self,
         request: Request<Incoming>,
-        peer: Peer,
+        (peer, address): (Peer, SocketAddr),
         is_on_protocol_thread: bool,
     ) -> Result<Response<Either<Full<Bytes>, B>>, BoxError> {
         let Self {
@@ -288,6 +301,7 @@ where
             Err(request) => request,
         };
         request.extensions_mut().insert(peer);
+        request.extensions_mut().insert(address);
         let call = async move {
             let ready = poll_fn(|context| service.poll_ready(context).map_err(Into::into));
             ready.await?;
@@ -305,13 +319,13 @@ where
     }
 }
 
-/// HTTP/1.1, and HTTP/2 if a connection begins so.
+/// HTTP/1.1, and HTTP/2 if a connection begins so. The timeout of hyper for a head begins with the end of the last response.
 #[cfg(feature = "http2")]
 fn protocols() -> auto::Builder<TokioExecutor> {
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(READ_TIMEOUT);
+        .header_read_timeout(IDLE_TIMEOUT);
     http.http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(READ_TIMEOUT)
@@ -323,7 +337,7 @@ fn protocols() -> auto::Builder<TokioExecutor> {
 fn protocols() -> http1::Builder {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
-        .header_read_timeout(READ_TIMEOUT);
+        .header_read_timeout(IDLE_TIMEOUT);
     http
 }
 
@@ -343,5 +357,31 @@ impl Service<Request<Incoming>> for NotFound {
     fn call(&mut self, _: Request<Incoming>) -> Self::Future {
         let detail = "this port answers only nodes";
         ready(Ok(rejection(StatusCode::NOT_FOUND, detail)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tokio::{Mesh, identity};
+    use tokio::sync::mpsc;
+
+    #[tokio::test]
+    async fn accepted_connections_do_not_delay_small_writes() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("it has an address");
+        let me = identity("ana", address).expect("a valid name");
+        let mesh = Mesh::join(crate::Config::default(), me).await;
+        let node = (mesh.expect("valid").node().clone(), JobsByName::default());
+        let (options, mut seen) = mpsc::unbounded_channel();
+        let accept = move |stream: TcpStream| {
+            options.send(stream.nodelay()).expect("the test waits");
+            ready(Ok((stream, false)))
+        };
+        let service = (NotFound, Runtime::current());
+        tokio::spawn(serve(node, listener, accept, service, 1, pending()));
+        let _client = TcpStream::connect(address).await.expect("it listens");
+        let has_nodelay = seen.recv().await.expect("a connection");
+        assert!(has_nodelay.expect("it is open"));
     }
 }

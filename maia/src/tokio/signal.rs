@@ -3,7 +3,7 @@
 use std::io;
 
 /// Waits until the process is asked to end: by Ctrl+C, or by SIGTERM, which `docker stop`, Kubernetes and systemd send. Call
-/// [`Mesh::leave`](super::Mesh::leave) then.
+/// [`Mesh::leave`](super::Mesh::leave) then. [`Mesh::serve_until_signal`](super::Mesh::serve_until_signal) does both.
 ///
 /// From the first call on, these signals no longer end the process by themselves.
 ///

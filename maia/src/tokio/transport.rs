@@ -1,7 +1,6 @@
 //! Requests to other nodes over HTTP/1.1, with a connection pool.
 
 use super::body::{BoxError, read_body};
-use super::breaker::BreakableConnector;
 use super::dns;
 use super::linger::Linger;
 #[cfg(feature = "tls")]
@@ -15,6 +14,7 @@ use http_body_util::Full;
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::http::uri::PathAndQuery;
+use hyper::rt::{Read, Write};
 use hyper::{Request as HttpRequest, Response};
 use hyper_util::client::legacy::connect::{HttpConnector, dns::Name};
 use hyper_util::client::legacy::{Client, Error};
@@ -42,7 +42,7 @@ const CONNECT_MARGIN: Duration = Duration::from_millis(100);
 /// How long an idle connection is kept. Servers of 0.40 nodes close theirs after 5 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The same for connections with TLS, which take much longer to open. The daemon closes them after a minute.
+/// The same for connections with TLS, which take much longer to open. Servers close theirs after 90 s.
 #[cfg(feature = "tls")]
 const TLS_IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 
@@ -50,7 +50,7 @@ const TLS_IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 type NodeConnector = tls::Connector<HttpConnector<NodeResolver>>;
 #[cfg(not(feature = "tls"))]
 type NodeConnector = HttpConnector<NodeResolver>;
-type NodeClient = Client<BreakableConnector<NodeConnector>, Full<Bytes>>;
+type NodeClient = Client<NodeConnector, Full<Bytes>>;
 
 /// Sends the requests of a node over HTTP/1.1.
 ///
@@ -140,7 +140,7 @@ impl HttpTransport {
     }
 
     /// The same transport with a connection pool of its own.
-    pub(super) fn with_own_connections(&self) -> Self {
+    fn with_own_connections(&self) -> Self {
         Self {
             peers: self.new_client(NodeResolver(Some(Arc::clone(&self.on_loopback)))),
             any: self.new_client(NodeResolver(None)),
@@ -149,13 +149,41 @@ impl HttpTransport {
     }
 
     fn new_client(&self, resolver: NodeResolver) -> NodeClient {
-        let tcp = connector(resolver, self.exchange_timeout);
+        client(self.connector(resolver), self.idle_timeout())
+    }
+
+    #[cfg(feature = "tls")]
+    fn connector(&self, resolver: NodeResolver) -> NodeConnector {
+        NodeConnector {
+            tcp: connector(resolver, self.exchange_timeout),
+            tls: self.tls.clone(),
+        }
+    }
+
+    #[cfg(not(feature = "tls"))]
+    fn connector(&self, resolver: NodeResolver) -> NodeConnector {
+        connector(resolver, self.exchange_timeout)
+    }
+
+    /// How long a client may keep an idle connection of this transport.
+    pub(super) fn idle_timeout(&self) -> Duration {
         #[cfg(feature = "tls")]
         if self.tls.is_some() {
-            let tls = self.tls.clone();
-            return client(NodeConnector { tcp, tls }, TLS_IDLE_TIMEOUT);
+            return TLS_IDLE_TIMEOUT;
         }
-        client(tcp, IDLE_TIMEOUT)
+        IDLE_TIMEOUT
+    }
+
+    /// Opens a connection for another pool, by the same rules.
+    pub(super) async fn connect(
+        &self,
+        to: &Url,
+    ) -> Result<impl Read + Write + Send + Unpin + use<>, BoxError> {
+        self.client_for(to).ok_or(FORBIDDEN)?;
+        let on_loopback = (!self.is_configured(to)).then(|| Arc::clone(&self.on_loopback));
+        let mut connector = self.connector(NodeResolver(on_loopback));
+        let stream = connector.call(to.as_str().parse()?).await?;
+        Ok(stream)
     }
 
     /// The same transport for a node that advertises `url`. If its host is a name, peers at this name are called whatever
@@ -190,7 +218,7 @@ impl HttpTransport {
         seeds.contains(url)
     }
 
-    /// Sends a request of the program itself. Only path and query of its URI are used.
+    /// Sends a request that is no message of the protocol, such as one for a job. Only path and query of its URI are used.
     pub(super) async fn request(
         &self,
         to: &Url,
@@ -207,7 +235,7 @@ impl HttpTransport {
 
     /// The connections for a request to `to`; `None` if its address is forbidden.
     fn client_for(&self, to: &Url) -> Option<&NodeClient> {
-        if self.is_seed(to) || self.own_name.as_ref() == Some(to.host()) {
+        if self.is_configured(to) {
             return Some(&self.any);
         }
         // The connector resolves only names, and connects to a literal address as it is.
@@ -218,6 +246,11 @@ impl HttpTransport {
             Host::Name(_) => true,
         };
         permitted.then_some(&self.peers)
+    }
+
+    /// Whether the operator has given this address, and not a peer.
+    fn is_configured(&self, to: &Url) -> bool {
+        self.is_seed(to) || self.own_name.as_ref() == Some(to.host())
     }
 
     #[cfg(feature = "tls")]
@@ -299,7 +332,7 @@ fn client(connector: impl Into<NodeConnector>, idle_timeout: Duration) -> NodeCl
     Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(idle_timeout)
-        .build(BreakableConnector(connector.into()))
+        .build(connector.into())
 }
 
 fn failure(error: &Error) -> io::Error {

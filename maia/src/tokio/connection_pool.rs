@@ -1,0 +1,173 @@
+//! The connections for the requests of a program.
+//!
+//! The pool of hyper-util takes about as much processor time for a request as choosing a member, the timeout and the retries together.
+//! This one only looks the member up, and so pays for them.
+
+mod failure;
+#[cfg(feature = "http2")]
+mod http2;
+
+use super::breaker::{Breakable, Breaker};
+use super::replay_body::AttemptBody;
+use super::send_error::Cause;
+use super::transport::HttpTransport;
+use crate::address::Url;
+use failure::{invalid, not_connected, unsent};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{HOST, HeaderValue};
+use hyper::{Request, Response, Uri, Version};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Connections to members. They run on the runtime of the request that has opened them.
+#[derive(Debug)]
+pub(super) struct ConnectionPool {
+    /// Opens connections, and says which addresses may be called.
+    transport: HttpTransport,
+    idle: Arc<Mutex<IdleConnections>>,
+    #[cfg(feature = "http2")]
+    http2: http2::Connections,
+}
+
+#[derive(Debug)]
+struct IdleConnections {
+    /// Each with the time at which it became idle, the newest last.
+    by_member: BTreeMap<Url, Vec<(Instant, Connection)>>,
+    timeout: Duration,
+    /// When expired connections were last closed. That happens with a request; without any, the servers close them.
+    swept: Instant,
+}
+
+/// A connection with HTTP/1.1.
+#[derive(Debug)]
+struct Connection {
+    sender: http1::SendRequest<AttemptBody>,
+    host: HeaderValue,
+    breaker: Breaker,
+}
+
+impl ConnectionPool {
+    pub(super) fn new(transport: HttpTransport) -> Self {
+        let idle = IdleConnections {
+            by_member: BTreeMap::new(),
+            timeout: transport.idle_timeout(),
+            swept: Instant::now(),
+        };
+        Self {
+            transport,
+            idle: Arc::new(Mutex::new(idle)),
+            #[cfg(feature = "http2")]
+            http2: http2::Connections::default(),
+        }
+    }
+
+    /// Sends `request` to `to`. Of its URI, path and query are used. A header `Host` stays. The response comes with the means to break
+    /// its connection.
+    pub(super) async fn send(
+        &self,
+        to: &Url,
+        mut request: Request<AttemptBody>,
+    ) -> Result<(Response<Incoming>, Breaker), Cause> {
+        match request.version() {
+            Version::HTTP_10 | Version::HTTP_11 => {}
+            #[cfg(feature = "http2")]
+            Version::HTTP_2 => {
+                return Box::pin(self.http2.send(&self.transport, to, request)).await;
+            }
+            version => {
+                return Err(invalid(format!(
+                    "the request has the version {version:?}; use HTTP/1.1, or HTTP/2 with the feature `http2` of maia"
+                )));
+            }
+        }
+        if request.uri().authority().is_some() {
+            let path = request.uri().path_and_query().cloned();
+            *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
+        }
+        loop {
+            let idle = lock(&self.idle).take(to);
+            let is_reused = idle.is_some();
+            let mut connection = match idle {
+                Some(connection) => connection,
+                // Most requests need no new connection, and none of the memory for this.
+                None => Box::pin(self.connect(to)).await?,
+            };
+            let host = request.headers_mut().try_entry(HOST).map_err(invalid)?;
+            host.or_try_insert(connection.host.clone())
+                .map_err(invalid)?;
+            match connection.sender.try_send_request(request).await {
+                Ok(response) => {
+                    let breaker = connection.breaker.clone();
+                    self.keep(to, connection);
+                    return Ok((response, breaker));
+                }
+                Err(error) => request = unsent(error, is_reused)?,
+            }
+        }
+    }
+
+    async fn connect(&self, to: &Url) -> Result<Connection, Cause> {
+        let host = to.as_str().trim_start_matches("http://");
+        let host = HeaderValue::from_str(host).map_err(invalid)?;
+        let stream = self
+            .transport
+            .connect(to)
+            .await
+            .map_err(|it| not_connected(&*it))?;
+        let (stream, breaker) = Breakable::new(stream);
+        let (sender, connection) = http1::handshake(stream)
+            .await
+            .map_err(|it| not_connected(&it))?;
+        // Its errors reach the request.
+        tokio::spawn(connection.with_upgrades());
+        Ok(Connection {
+            sender,
+            host,
+            breaker,
+        })
+    }
+
+    /// Keeps a connection for the next request, once the bodies of this one have ended.
+    fn keep(&self, to: &Url, mut connection: Connection) {
+        if connection.sender.is_ready() {
+            return lock(&self.idle).put(to, connection);
+        }
+        let (idle, to) = (Arc::downgrade(&self.idle), to.clone());
+        tokio::spawn(async move {
+            if let (Ok(()), Some(idle)) = (connection.sender.ready().await, idle.upgrade()) {
+                lock(&idle).put(&to, connection);
+            }
+        });
+    }
+}
+
+impl IdleConnections {
+    fn take(&mut self, to: &Url) -> Option<Connection> {
+        let (now, timeout) = (Instant::now(), self.timeout);
+        let is_usable = |(since, connection): &(Instant, Connection)| {
+            now < *since + timeout && !connection.sender.is_closed()
+        };
+        if now >= self.swept + timeout {
+            self.swept = now;
+            self.by_member.retain(|_, connections| {
+                connections.retain(is_usable);
+                !connections.is_empty()
+            });
+        }
+        let connections = self.by_member.get_mut(to)?;
+        let usable = std::iter::from_fn(|| connections.pop()).find(is_usable);
+        usable.map(|(_, connection)| connection)
+    }
+
+    fn put(&mut self, to: &Url, connection: Connection) {
+        let connections = self.by_member.entry(to.clone()).or_default();
+        connections.push((Instant::now(), connection));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
