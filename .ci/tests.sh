@@ -50,6 +50,7 @@ part_tools() {
     else
         not_run 'the benchmark of failover: it needs etcd from conda-forge'
     fi
+    step "the benchmark of the library's client" cargo run --locked --release -p client-cost --example client-cost -- --rounds 2 --requests 32
     if apt_tools haproxy; then
         step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1 --turns 2 --rounds 1 --seconds 1 --rate 100 --threads 1
     else
