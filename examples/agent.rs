@@ -1,10 +1,9 @@
 //! A service that the clients of a mesh ask as an agent: `agent ADDRESS SEED`, then `astromeshctl run prices tea`
 use axum::{Json, Router, routing::get, routing::post};
 use maia::Config;
-use maia::tokio::{Mesh, identity, shutdown_signal};
+use maia::tokio::{Mesh, identity};
 use serde_json::{Value, json};
-use std::time::Duration;
-use tokio::{net::TcpListener, time::timeout};
+use tokio::net::TcpListener;
 
 #[tokio::main]
 #[allow(clippy::print_stderr, reason = "events go to stderr")]
@@ -23,10 +22,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let routes = Router::new()
         .route("/v1/agents", get(describe))
         .route("/v1/agents/prices/run", post(run));
-    let serving = tokio::spawn(mesh.serve_with(listener, routes));
-    shutdown_signal().await?;
-    mesh.leave().await;
-    drop(timeout(Duration::from_secs(8), serving).await); // the last responses
+    mesh.serve_until_signal(listener, routes).await?;
     Ok(())
 }
 

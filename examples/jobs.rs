@@ -1,8 +1,8 @@
 //! Instances of one service do each other's jobs, also if some of them die: `jobs ADDRESS FOLDER [SEED]...`
 use axum::{Extension, Router, extract::Path, http::StatusCode, routing};
-use maia::tokio::{Jobs, Mesh, identity, shutdown_signal};
+use maia::tokio::{Jobs, Mesh, identity};
 use std::{io, io::ErrorKind, time::Duration};
-use tokio::{net::TcpListener, time::sleep, time::timeout};
+use tokio::{net::TcpListener, time::sleep};
 
 #[tokio::main]
 #[allow(clippy::print_stderr, reason = "events go to stderr")]
@@ -20,13 +20,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let routes = Router::new()
         .route("/jobs", routing::post(add))
         .route("/jobs/{id}", routing::get(result));
-    let serving = tokio::spawn(mesh.serve_with(listener, routes.layer(Extension(jobs))));
-    shutdown_signal().await?;
-    let handed_over = mesh.try_leave().await;
-    drop(timeout(Duration::from_secs(8), serving).await); // the last responses
-    if let Err(error) = handed_over {
-        eprintln!("{error}");
-    }
+    let routes = routes.layer(Extension(jobs));
+    // At Ctrl+C or SIGTERM, this hands the jobs over. It fails if no other instance has some of them.
+    mesh.serve_until_signal(listener, routes).await?;
     Ok(())
 }
 

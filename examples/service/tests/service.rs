@@ -1,6 +1,7 @@
 //! Starts three instances of each service, gives them jobs, and ends one of them.
 
 mod agent;
+mod connect_info;
 mod grpc;
 mod jobs;
 
@@ -161,7 +162,7 @@ async fn the_service_on_smol() {
 #[test]
 fn the_service_is_short_and_in_the_readme() {
     let example = include_str!("../../service.rs");
-    assert!(example.lines().count() <= 50);
+    assert!(example.lines().count() <= 40);
     let (_, program) = example.split_once('\n').expect("many lines");
     assert!(include_str!("../../../maia/README.md").contains(program));
 }

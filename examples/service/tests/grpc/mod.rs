@@ -3,8 +3,9 @@
 use hyper_util::client::legacy::connect::HttpConnector;
 use lab::eventually;
 use maia::key::{Key, Keys};
-use maia::tokio::{Connector, Mesh, Tls, identity};
+use maia::tokio::{Connector, Mesh, SendError, SendErrorKind, Tls, identity};
 use maia::{Config, Url};
+use std::error::Error;
 use tokio::net::TcpListener;
 use tonic::transport::{Channel, Endpoint};
 use tonic_health::ServingStatus;
@@ -14,7 +15,8 @@ use tonic_health::pb::health_client::HealthClient;
 async fn start(seed: Option<&Url>, keys: Option<&Keys>) -> Mesh {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let me = identity("health", listener.local_addr().expect("an address"));
-    let me = me.expect("a valid name");
+    let mut me = me.expect("a valid name");
+    me.services.push("health".parse().expect("a label"));
     let config = Config {
         seeds: seed.cloned().into_iter().collect(),
         ..Config::default()
@@ -60,4 +62,42 @@ async fn a_grpc_service_shares_its_port_with_the_mesh() {
         let channel = endpoint.connect_with_connector(member).await;
         assert!(is_serving(channel.expect("HTTP/2 with TLS")).await);
     }
+}
+
+#[tokio::test]
+async fn a_generated_client_reads_streams_and_errors_through_the_mesh() {
+    let mesh = start(None, Some(&Key::generate().into())).await;
+    let about = |service: &str| HealthCheckRequest {
+        service: service.to_owned(),
+    };
+    let mut health = HealthClient::new(mesh.client("health"));
+    let stream = health.watch(about("prices")).await.expect("it begins");
+    let first = stream.into_inner().message().await.expect("no error");
+    assert_eq!(
+        first.expect("a message").status,
+        ServingStatus::Serving as i32
+    );
+    let unknown = health.check(about("other")).await.expect_err("unknown");
+    assert_eq!(unknown.code(), tonic::Code::NotFound);
+
+    let mut nobody = HealthClient::new(mesh.client("other"));
+    let status = nobody.check(about("prices")).await.expect_err("no member");
+    assert_eq!(status.code(), tonic::Code::Unknown);
+    let cause = status
+        .source()
+        .and_then(|it| it.downcast_ref::<SendError>());
+    assert_eq!(cause.map(SendError::kind), Some(SendErrorKind::NoMember));
+}
+
+#[tokio::test]
+async fn no_call_of_the_example_fails_while_an_instance_is_killed() {
+    let mut example = tokio::process::Command::new(super::program("grpc"));
+    let output = tokio::time::timeout(lab::PATIENCE, example.kill_on_drop(true).output()).await;
+    let output = output.expect("it ends").expect("it is built");
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    let [before, _, after, "no call has failed"] = text.lines().collect::<Vec<_>>()[..] else {
+        panic!("{text}");
+    };
+    assert!(before.contains("bob") && !after.contains("bob"), "{text}");
 }

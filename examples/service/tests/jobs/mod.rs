@@ -38,7 +38,7 @@ async fn jobs_are_done_although_instances_are_killed() {
     second.process.kill().await.expect("it runs");
     // If an instance had stalled for 5 s, its jobs were running on both. The last member of a mesh does not run such a job, which may be
     // the cause of two crashes. So an instance starts again, as under a supervisor.
-    let _replacement = start(&folder, "fourth", Some(third.address)).await;
+    let replacement = start(&folder, "fourth", Some(third.address)).await;
     for (customer, id) in ids.iter().enumerate() {
         let (status, report) = ask(third.address, "GET", &format!("/jobs/{id}")).await;
         assert_eq!(
@@ -48,5 +48,11 @@ async fn jobs_are_done_although_instances_are_killed() {
     }
     let (status, _) = ask(third.address, "GET", "/jobs/1").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
+    // An instance that stops fails unless another one takes its jobs over.
+    eventually("the replacement is a member", async || {
+        let (_, state) = ask(third.address, "GET", "/v1/mesh/state").await;
+        state.contains(&replacement.address.to_string())
+    })
+    .await;
     assert!(third.stop().await.success());
 }
