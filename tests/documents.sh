@@ -27,7 +27,10 @@ anchors() {
 links_of() {
     case $1 in
         *.json) grep -oE '[A-Za-z_/-]+\.md(#[a-z0-9-]+)?' "$1" | sort -u | sed 's#^#../#' ;;
-        *) grep -oE '\]\([^)]+\)|<img src="[^"]+"' "$1" | sed -E 's/^(\]\(|<img src=")(.*).$/\2/' | grep -vE '^[a-z]+:' || true ;;
+        *)
+            grep -oE '\]\([^)]+\)|<img src="[^"]+"' "$1" | sed -E 's/^(\]\(|<img src=")(.*).$/\2/' | grep -vE '^[a-z]+:' || true
+            sed -nE 's/^\[[^]]+\]: //p' "$1" | grep -vE '^[a-z]+:' || true
+            ;;
     esac
 }
 
@@ -44,6 +47,14 @@ for document in "${documents[@]}" docs/openapi.json; do
             report_error "$document: $target has no heading for #${link#*#}"
         fi
     done < <(links_of "$document")
+done
+
+# The pages of the library are also its API documentation, where a link to a file leads nowhere unless it is replaced.
+for page in maia/README.md maia/GUIDE.md; do
+    while IFS= read -r link; do
+        grep -qF "${link%%: *}: crate::" maia/src/repository_links.md ||
+            report_error "$page: $link leads nowhere in rustdoc; define it at the end of the page, and in maia/src/repository_links.md"
+    done < <(grep -oE '\]\(\.\./[^)]+\)|^\[[^]]+\]: \.\./.*' "$page")
 done
 
 for page in docs/*.md docs/*/*.md; do
