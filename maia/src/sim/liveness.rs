@@ -103,7 +103,10 @@ impl World {
     /// The node on this machine, if it runs without a fault and may vote. Beside an earlier release, no time is promised.
     fn voter_at(&self, place: usize) -> Option<&Node> {
         let machine = &self.machines[place];
-        let is_held_up = machine.held_back.is_some() || machine.starved.is_some();
+        // A process that was starved stays behind until it has worked off its queue.
+        let is_held_up = machine.held_back.is_some()
+            || machine.starved.is_some()
+            || machine.busy_until > self.now;
         machine.node().filter(|node| {
             !is_held_up
                 && !node.local.has_left()
