@@ -4,6 +4,7 @@
 
 mod copies;
 mod deletion;
+mod health;
 mod removal;
 mod run_answer;
 mod servers;
@@ -13,6 +14,10 @@ mod usage;
 
 pub use copies::{PullProgress, PullRequest, is_same_model, model_copies, single_copies, size};
 pub use deletion::{DataToDelete, DeletionReceipt, DeletionRequest, NodeDeletion};
+pub use health::{
+    HealthSummary, Latency, MeshHealth, QueuedRequests, ReplicaError, ReplicaHealth, ReplicaReport,
+    ReplicaState, ServiceHealth, ServiceKind, ServiceState, StateCounts, Traffic,
+};
 pub use removal::{KeyChange, RemainingMachine, Removal, RemovalRequest};
 pub use run_answer::{RunAnswer, incomplete_reason};
 pub use servers::{
@@ -430,6 +435,9 @@ pub struct MeshStatus {
     /// The batches of the responding node that lack a replica or another machine.
     #[serde(default)]
     pub batch_replicas: BatchReplicas,
+    /// The health of the agents and models. Absent in older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthSummary>,
 }
 
 /// The replication of batches on one node. Files and background requests count as batches.
@@ -670,11 +678,11 @@ pub struct MeshEvent {
     pub at: f64,
     /// `joined`, `suspect`, `alive` (again), `dead`, `left`, `forgotten`, `replaced`, `conflict`, `leader`, `refuted`,
     /// `quorum` (`expected_nodes` does not fit the mesh), `quorum_ok` (that problem is over),
-    /// `joined_through`, `seed_failed`, `myself`, `ejected`, `readmitted`, `drained`, `undrained`, `asleep`, `awake`, or `reset`. Later
-    /// versions may add types.
+    /// `joined_through`, `seed_failed`, `myself`, `ejected`, `readmitted`, `drained`, `undrained`, `asleep`, `awake`, `reset`, or
+    /// for an agent or a model `failing`, `degraded`, `recovered`, `unavailable` and `available`. Later versions may add types.
     #[serde(rename = "type")]
     pub kind: String,
-    /// A description for people. It continues after `name`: `ana` + `joined, at …`.
+    /// A description for people. It continues after `name`: `ana` + `joined at …`.
     pub message: String,
     /// The id of the member that changed, or of the responding node if the event is about no other.
     pub node_id: String,
@@ -700,6 +708,15 @@ pub struct MeshEvent {
     /// leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_id: Option<String>,
+    /// The agent that the event is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<String>,
+    /// The model that the event is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    /// The model server that the event is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provider: Option<String>,
     /// `reset`: the current state of the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<Box<MeshStatus>>,

@@ -23,6 +23,7 @@ pub mod clock;
 pub mod counters;
 pub mod error_reason;
 pub mod event_splitter;
+pub mod health;
 pub mod http;
 pub mod json_lines;
 pub mod mesh_summary;

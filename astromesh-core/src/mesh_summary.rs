@@ -2,7 +2,11 @@
 //!
 //! The texts contain names and reasons from other nodes. The caller must escape them.
 
-use crate::api::{BatchReplicas, DepartedNode, MemberStatus, MeshStatus, SeedStatus, Withheld};
+use crate::api::{
+    BatchReplicas, DepartedNode, MemberStatus, MeshStatus, ReplicaState, SeedStatus, ServiceHealth,
+    ServiceKind, ServiceState, Withheld,
+};
+use crate::health::text::{self as health_text, some_of};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -16,14 +20,46 @@ pub struct Problem {
     pub severity: Severity,
     /// The problem with its cause, and what happens next or what to do, in one line.
     pub text: String,
+    /// What it is about, if that is one node, agent or model.
+    pub subject: Option<Subject>,
+}
+
+/// What a problem is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// The node with this id.
+    Node(String),
+    /// The agent or the model with this name.
+    Service(ServiceKind, String),
+}
+
+impl Problem {
+    /// A problem that is about no single node, agent or model.
+    pub fn new(severity: Severity, text: String) -> Self {
+        Self {
+            severity,
+            text,
+            subject: None,
+        }
+    }
+
+    /// Whether somebody should act. The others are notes.
+    pub fn is_current(&self) -> bool {
+        matches!(self.severity, Severity::Error | Severity::Warning)
+    }
+
+    fn about(self, subject: Subject) -> Self {
+        let subject = Some(subject);
+        Self { subject, ..self }
+    }
 }
 
 /// The severity of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
-    /// A node is lost.
+    /// A node is lost, or an agent or a model is down.
     Error,
-    /// A node may be lost, or gets no requests.
+    /// A node may be lost or gets no requests, or an agent or a model is degraded.
     Warning,
     /// The problem is over.
     Resolved,
@@ -43,7 +79,8 @@ impl Severity {
     }
 }
 
-/// Returns all problems: first those of the responding node, then those of the members in their [`order`].
+/// Returns all problems: first those of the responding node, then those of agents and models, then those of the members in their
+/// [`order`].
 pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
     let unreached = mesh.unreached.then(|| {
         let members = mesh.members.iter();
@@ -64,12 +101,13 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
         .seeds
         .iter()
         .filter(|seed| is_alone(mesh) && !matches!(&*seed.status, "joined" | "itself"));
+    let unhealthy = mesh.health.as_ref().map_or(&[][..], |it| &it.unhealthy);
     let mut members: Vec<&MemberStatus> = mesh.members.iter().collect();
     members.sort_by_cached_key(|member| order(member));
     let members = members.into_iter().flat_map(|member| {
         let (problem, troubles) = match &*member.status {
             "alive" => (
-                drain_note(member).or_else(|| routing_problem(member)),
+                drain_note(member).or_else(|| routing_problem(member, unhealthy)),
                 &member.troubles[..],
             ),
             _ => (Some(member_problem(member)), &[][..]),
@@ -78,7 +116,14 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
             let (node, name, reason) = (&member.name, &server.name, &server.reason);
             warning(format!("{node}/{name}: {reason}"))
         };
-        problem.into_iter().chain(troubles.iter().map(trouble))
+        // The line of a failing model has the error of its server already.
+        let is_new = |server: &&Withheld| {
+            !failing_at(member, unhealthy).any(|(_, provider)| provider == server.name)
+        };
+        let problems = problem.into_iter();
+        let problems = problems.chain(troubles.iter().filter(is_new).map(trouble));
+        let about = |problem: Problem| problem.about(Subject::Node(member.node_id.clone()));
+        problems.map(about).collect::<Vec<_>>()
     });
     let own = unreached.into_iter().chain(problem).chain(unreachable);
     // Codes are for meshes with a key.
@@ -86,8 +131,11 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
     let moved = (has_key && !mesh.configured && is_alone(mesh)).then(|| {
         warning("if the other machines have new addresses and are not found within two minutes, end this node, and type a new code here: astromeshd --join CODE; astromeshctl mesh invite shows one there".to_owned())
     });
-    let others = seeds.map(seed_problem).chain(moved).chain(members);
-    let departed = departures(mesh).map(departure_note);
+    let others = seeds.map(seed_problem).chain(moved);
+    let others = others.chain(service_problems(unhealthy)).chain(members);
+    let departed = departures(mesh);
+    let departed =
+        departed.map(|node| departure_note(node).about(Subject::Node(node.node_id.clone())));
     let others_left = others_left(mesh).map(intended);
     let quorum = mesh.quorum_problems.iter().map(|it| match &*it.kind {
         "no_spare_member" | "majority_out_of_reach" => warning(it.message.clone()),
@@ -119,7 +167,54 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
     own.chain(others).collect()
 }
 
-/// Returns how many nodes there are, by their status.
+/// Returns a line for each agent and model whose requests fail, and one for all others that are down. A dead node or a failed health
+/// check has a line of its own, and may concern hundreds of services.
+pub fn service_problems<'a>(services: impl IntoIterator<Item = &'a ServiceHealth>) -> Vec<Problem> {
+    let (mut problems, mut without_replica) = (Vec::new(), Vec::new());
+    let subject = |service: &ServiceHealth| Subject::Service(service.kind, service.name.clone());
+    for service in services {
+        let has_errors = service.has(ReplicaState::Failing) || service.has(ReplicaState::Degraded);
+        let is_broken = service.replicas.iter().any(|it| it.state.is_problem());
+        let severity = match service.state {
+            ServiceState::Down if has_errors => Severity::Error,
+            ServiceState::Down if is_broken => {
+                without_replica.push(service);
+                continue;
+            }
+            _ if has_errors => Severity::Warning,
+            ServiceState::Healthy | ServiceState::Unknown => Severity::Intended,
+            ServiceState::Down | ServiceState::Degraded => continue,
+        };
+        let text = health_text::problem(service);
+        problems.extend(text.map(|text| Problem::new(severity, text).about(subject(service))));
+    }
+    let down = match without_replica.as_slice() {
+        [] => None,
+        [one] => health_text::problem(one).map(|text| error(text).about(subject(one))),
+        several => {
+            let names = several.iter().map(|it| format!("{} {}", it.kind, it.name));
+            let names = some_of(&names.collect::<Vec<_>>());
+            Some(error(format!("{names} are down: no replica is available")))
+        }
+    };
+    down.into_iter().chain(problems).collect()
+}
+
+/// Returns the services whose requests fail on a member, each with the name of its model server.
+fn failing_at<'a>(
+    member: &'a MemberStatus,
+    unhealthy: &'a [ServiceHealth],
+) -> impl Iterator<Item = (&'a ServiceHealth, &'a str)> {
+    unhealthy.iter().flat_map(move |service| {
+        let replicas = service.replicas.iter();
+        let replicas =
+            replicas.filter(move |it| it.state.has_errors() && it.node_id == member.node_id);
+        replicas.map(move |replica| (service, replica.provider.as_str()))
+    })
+}
+
+/// Returns how many nodes there are, by their status. A dead node counts for as long as it is listed, also after its removal from the
+/// member list.
 pub fn tally(mesh: &MeshStatus) -> String {
     if mesh.left {
         return "left".to_owned();
@@ -128,12 +223,14 @@ pub fn tally(mesh: &MeshStatus) -> String {
         let members = mesh.members.iter();
         members.filter(|member| member.status == status).count()
     };
+    let removed = mesh.departed.iter();
+    let removed = removed.filter(|node| node.status == "dead").count();
     let tally = format!(
         "{}: {} alive, {} suspect, {} dead",
-        count(mesh.members.len() as u64, "node"),
+        count((mesh.members.len() + removed) as u64, "node"),
         with("alive"),
         with("suspect"),
-        with("dead")
+        with("dead") + removed
     );
     let members = mesh.members.iter();
     let ejected = members.filter(|member| is_ejected(member)).count();
@@ -254,23 +351,19 @@ pub fn count(number: u64, noun: &str) -> String {
 }
 
 fn error(text: String) -> Problem {
-    let severity = Severity::Error;
-    Problem { severity, text }
+    Problem::new(Severity::Error, text)
 }
 
 fn warning(text: String) -> Problem {
-    let severity = Severity::Warning;
-    Problem { severity, text }
+    Problem::new(Severity::Warning, text)
 }
 
 fn resolved(text: String) -> Problem {
-    let severity = Severity::Resolved;
-    Problem { severity, text }
+    Problem::new(Severity::Resolved, text)
 }
 
 fn intended(text: String) -> Problem {
-    let severity = Severity::Intended;
-    Problem { severity, text }
+    Problem::new(Severity::Intended, text)
 }
 
 /// Says why an operator drained a member.
@@ -313,7 +406,8 @@ fn departure_note(node: &DepartedNode) -> Problem {
         "asleep" => intended(format!("{name} asleep for {age}")),
         // It may only be off, and nothing is solved.
         status => intended(format!(
-            "{name} {status} for {age}{reason}; it was removed from the member list"
+            "{name} {status} for {age}{reason}; if it will not return, astromeshctl mesh forget {} takes it off the list",
+            shell_word(name)
         )),
     }
 }
@@ -362,9 +456,10 @@ fn reason(reason: &str) -> String {
     }
 }
 
-/// Whether an alive member gets no requests because it fails or is slow.
+/// Whether an alive member gets no requests at all. If it is only avoided for some agents or models, these have the problem.
 fn is_ejected(member: &MemberStatus) -> bool {
-    member.status == "alive" && member.routing.state == "ejected"
+    let routing = &member.routing;
+    member.status == "alive" && routing.state == "ejected" && routing.ejected_for.is_empty()
 }
 
 /// A problem for each name that several members have. One without a heartbeat in the last rounds may be a container that has returned
@@ -413,23 +508,32 @@ fn member_problem(member: &MemberStatus) -> Problem {
     }
 }
 
-/// Says why an alive member gets no requests, or that it gets them again.
-fn routing_problem(member: &MemberStatus) -> Option<Problem> {
-    let name = &member.name;
-    if let Some(failing) = &member.routing.failing {
-        return Some(warning(format!("{name} fails: {failing}")));
+/// Says why the responding node avoids an alive member, or that it has stopped doing so. It leaves out what the lines of the `unhealthy`
+/// services say, which all nodes have.
+fn routing_problem(member: &MemberStatus, unhealthy: &[ServiceHealth]) -> Option<Problem> {
+    let (name, routing) = (&member.name, &member.routing);
+    // The router names a kind of request as `agent "coder"` or `model "qwen3" (…)`.
+    let is_said = |text: &String| {
+        let mut failing = failing_at(member, unhealthy);
+        failing.any(|(it, _)| text.starts_with(&format!("{} {:?}", it.kind, it.name)))
+    };
+    if let Some(failing) = &routing.failing {
+        return (!is_said(failing)).then(|| warning(format!("{name} fails: {failing}")));
     }
-    let since = member.routing.since_seconds?;
-    let (reason, age) = (member.routing.reason.as_deref()?, age(since));
+    let since = routing.since_seconds?;
+    let (reason, age) = (routing.reason.as_ref()?, age(since));
     if is_ejected(member) {
-        let mut text = format!("{name} ejected for {age}: {reason}; tested until it recovers");
-        if !member.routing.ejected_for.is_empty() {
-            text += "; it still gets other requests";
-        }
+        let text = format!("{name} ejected for {age}: {reason}; tested until it recovers");
         return Some(warning(text));
     }
+    if !routing.ejected_for.is_empty() {
+        let text = format!("{name} is avoided for {reason}; it still gets other requests");
+        return (!routing.ejected_for.iter().all(is_said)).then(|| warning(text));
+    }
     let text = || format!("{name} healthy again for {age}; it was ejected: {reason}");
-    (since < RECENT).then(|| resolved(text()))
+    // Only requests show that an agent or a model has recovered, and its own state follows those.
+    let was_whole = !reason.starts_with("agent \"") && !reason.starts_with("model \"");
+    (since < RECENT && was_whole).then(|| resolved(text()))
 }
 
 fn seed_problem(seed: &SeedStatus) -> Problem {

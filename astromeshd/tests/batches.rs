@@ -328,7 +328,7 @@ async fn people_see_how_far_a_list_is_and_whose_it_is() {
     .await;
     let page = mesh.call("ana", &node, Method::GET, "/").await;
     let page = String::from_utf8(page.body).unwrap();
-    assert!(page.contains("<h2>Lists of prompts</h2>"), "{page}");
+    assert!(page.contains("<h2>Batches</h2>"), "{page}");
 
     let token = mesh.keys.sign_token("bob", [Scope::Models]).unwrap();
     let token = HeaderValue::from_str(&format!("Bearer {token}")).unwrap();

@@ -36,6 +36,7 @@ mod failure_detection;
 mod foreign_page;
 mod former_members;
 mod hangups;
+mod health;
 mod inference;
 mod invitations;
 mod limits;

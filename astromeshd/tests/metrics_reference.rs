@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt;
 const PREFIX: &str = "astromesh_";
 
 /// The metrics that may be missing on a node, and when it exports them. `export_all` brings each of these conditions about.
-const CONDITIONS: [(&str, &str); 23] = [
+const CONDITIONS: [(&str, &str); 27] = [
     ("agent_slots", HAS_AGENTS),
     ("agent_slots_used", HAS_AGENTS),
     ("asleep", "while another member's machine is asleep"),
@@ -55,8 +55,12 @@ const CONDITIONS: [(&str, &str); 23] = [
         "queue_wait_seconds",
         "after the first request of a client to an agent or a model",
     ),
+    ("replica_errors_total", FIRST_RUN),
+    ("replica_requests_total", FIRST_RUN),
     ("request_duration_seconds", FIRST_RESPONSE),
     ("requests_total", FIRST_RESPONSE),
+    ("service_replicas", KNOWS_SERVICES),
+    ("service_state", KNOWS_SERVICES),
     (
         "trace_spans_total",
         "with [traces](reference/logs.md#traces)",
@@ -66,6 +70,8 @@ const CONDITIONS: [(&str, &str); 23] = [
 const FIRST_ANSWER: &str = "after the first answer of one of its models";
 const FIRST_GOSSIP: &str = "after the first gossip request";
 const FIRST_RESPONSE: &str = "after the first response";
+const FIRST_RUN: &str = "after the first request to one of its agents or models";
+const KNOWS_SERVICES: &str = "if it has the service `api`, and knows an agent or a model";
 const HAS_AGENTS: &str = "if it hosts agents";
 const HAS_MODELS: &str = "if it serves models";
 

@@ -1,8 +1,13 @@
 //! Tests the web page of a node: mesh status, agent runs and escaping of names.
 
 use crate::mock::{self, KEY, Mock, Step};
+use crate::support::agent_nodes::{Worker, gateway, http_agent};
 use crate::support::browser::Browser;
-use crate::support::{get, kill_and_wait, member, start_node, wait_for_members};
+use crate::support::mock_server::{MockServer, reply_json};
+use crate::support::{
+    get, kill_and_wait, member, run, start_node, steady_member, wait_for_members,
+};
+use hyper::Method;
 use serde_json::json;
 
 /// A node name that would run a script if the page did not escape it.
@@ -16,6 +21,40 @@ async fn set_size(browser: &mut Browser, width: u32, height: u32) {
     browser
         .call("Emulation.setDeviceMetricsOverride", size)
         .await;
+}
+
+async fn press(browser: &mut Browser, key: &str, code: u32, text: &str) {
+    let event = json!({"type": "keyDown", "key": key, "windowsVirtualKeyCode": code, "text": text});
+    browser.call("Input.dispatchKeyEvent", event).await;
+}
+
+/// An expression for the texts of all elements that match `selector`, with commas between them.
+fn texts(selector: &str) -> String {
+    format!("[...document.querySelectorAll('{selector}')].map(it => it.textContent).join()")
+}
+
+#[tokio::test]
+async fn a_name_in_the_query_stays_text_and_one_that_nobody_has_is_not_found() {
+    let node = start_node("solo", "mesh: {enabled: true}").await;
+    for (query, status) in [
+        ("node=solo", 200),
+        ("agent=echo", 200),
+        ("model=echo", 200),
+        ("view=events&filter=%22%3E%3Cimg", 200),
+        ("view=nodes&filter=%22%3E%3Cimg", 200),
+        ("filter=%22%3E%3Cimg%ff", 200),
+        ("node=%3Cimg", 404),
+        ("node=", 404),
+        ("agent=%3Cimg", 404),
+        ("model=%3Cimg", 404),
+    ] {
+        let page = get(&node, &format!("/?{query}")).await;
+        assert_eq!(page.status, status, "{query}");
+        assert!(
+            !String::from_utf8(page.body).unwrap().contains("<img"),
+            "{query}"
+        );
+    }
 }
 
 #[tokio::test]
@@ -72,10 +111,10 @@ async fn the_page_shows_mesh_changes_and_runs_agents() {
         .await;
     browser.open(&url).await;
     browser
-        .eventually("document.querySelectorAll('tbody tr').length === 3")
+        .eventually("document.querySelectorAll('.card').length === 3")
         .await;
     browser
-        .eventually("!document.forms[0].checkVisibility()")
+        .eventually("!document.forms.ask.checkVisibility()")
         .await;
     browser
         .call(
@@ -89,7 +128,7 @@ async fn the_page_shows_mesh_changes_and_runs_agents() {
         .eventually("document.getElementById('connection').textContent === 'Live'")
         .await;
     browser
-        .evaluate("window.isSamePage = true; document.forms[0].query.focus()")
+        .evaluate("window.isSamePage = true; document.forms.ask.query.focus()")
         .await;
     browser
         .call("Input.insertText", json!({"text": "hello"}))
@@ -103,18 +142,18 @@ async fn the_page_shows_mesh_changes_and_runs_agents() {
 
     // The model has the name of an agent, and stays chosen when the page is loaded again.
     let ask_model =
-        "document.forms[0].agent.value = 'models/echo'; document.forms[0].requestSubmit()";
+        "document.forms.ask.agent.value = 'models/echo'; document.forms.ask.requestSubmit()";
     browser.evaluate(ask_model).await;
     browser
         .eventually("document.querySelector('output').textContent.includes('answered')")
         .await;
     browser
-        .evaluate("window.before = document.querySelector('#state').textContent")
+        .evaluate("window.before = document.querySelector('#source').textContent")
         .await;
     browser
-        .eventually("document.querySelector('#state').textContent !== window.before")
+        .eventually("document.querySelector('#source').textContent !== window.before")
         .await;
-    let chosen = "document.forms[0].agent.value === 'models/echo'";
+    let chosen = "document.forms.ask.agent.value === 'models/echo'";
     assert_eq!(browser.evaluate(chosen).await, true);
 
     for (width, height) in [(360, 640), (1_280, 800), (2_560, 1_440)] {
@@ -124,15 +163,15 @@ async fn the_page_shows_mesh_changes_and_runs_agents() {
 
     kill_and_wait(lost).await;
     browser
-        .eventually("document.querySelector('h1').textContent.endsWith('1 dead')")
+        .eventually("document.querySelector('#tally').textContent.includes('1 dead')")
         .await;
     browser
-        .eventually("document.querySelector('td.dead') !== null")
+        .eventually("document.querySelector('.card.bad .name').textContent.endsWith('dead')")
         .await;
     for expected in [
         "window.isSamePage",
-        "document.activeElement === document.forms[0].query",
-        "document.forms[0].query.value === 'hello'",
+        "document.activeElement === document.forms.ask.query",
+        "document.forms.ask.query.value === 'hello'",
         "document.querySelector('output').textContent.startsWith('hello')",
         "document.querySelector('img') === null",
     ] {
@@ -161,9 +200,9 @@ async fn the_page_shows_each_word_when_the_model_has_written_it() {
     server.respond_with([begin.clone(), rest.into(), vec![mock::end()]].concat());
     let node = mock::node(&[mock::openai("p", &server)], &[KEY]).await;
     browser.open(node.url().as_str()).await;
-    let ask = "document.forms[0].query.value = 'hello'; document.forms[0].agent.value = 'models/large'; document.forms[0].requestSubmit()";
+    let ask = "document.forms.ask.query.value = 'hello'; document.forms.ask.agent.value = 'models/large'; document.forms.ask.requestSubmit()";
     browser
-        .eventually("document.forms[0]?.agent.options.length > 0 && !document.forms[0].hidden")
+        .eventually("document.forms.ask?.agent.options.length > 0 && !document.forms.ask.hidden")
         .await;
     let is = |answer: &str, note: &str| {
         format!(
@@ -199,53 +238,150 @@ async fn the_page_shows_each_word_when_the_model_has_written_it() {
 
 #[tokio::test]
 #[ignore = "needs chromium"]
-async fn many_nodes_are_tiles_that_show_their_rows() {
+async fn the_keyboard_leads_from_a_problem_to_its_agent_and_its_node() {
     let mut browser = Browser::start().await;
-    let gateway = member("gateway", &[], "agents: false").await;
+    let server = MockServer::new(|request, _| match request.method {
+        Method::POST => reply_json(500, &json!({"detail": NAME})),
+        _ => reply_json(200, &json!({})),
+    })
+    .await;
+    let gateway = gateway().await;
+    let agents = [("billing", http_agent(&server, "/run", ""))];
+    let worker = Worker::start("worker", Some(&gateway), &agents).await;
+    wait_for_members(&[&gateway, &worker.daemon]).await;
+    browser.open(gateway.url().as_str()).await;
+    browser
+        .eventually(&format!("{} === 'No problems'", texts("h1")))
+        .await;
+
+    for _ in 0..5 {
+        assert_eq!(run(&gateway, "billing", "hi").await.status, 500);
+    }
+    let problem = texts(".problems .bad");
+    browser
+        .eventually(&format!("{problem}.startsWith('agent billing is down')"))
+        .await;
+    browser
+        .evaluate("document.getElementById('content').focus()")
+        .await;
+    press(&mut browser, "Tab", 9, "").await;
+    press(&mut browser, "Enter", 13, "\r").await;
+    browser
+        .eventually(&format!("{} === 'billing'", texts("h1")))
+        .await;
+    for (selector, expected) in [
+        ("#replicas tbody .state", "failing".to_owned()),
+        ("#errors code", format!("HTTP 500: {NAME}")),
+        ("#errors em", "5×".to_owned()),
+    ] {
+        browser
+            .eventually(&format!("{} === '{expected}'", texts(selector)))
+            .await;
+    }
+    let event = "fails the requests for agent billing";
+    browser
+        .eventually(&format!("{}.includes('{event}')", texts("#events li")))
+        .await;
+    browser
+        .evaluate("document.querySelector('#replicas tbody a').click()")
+        .await;
+    browser
+        .eventually(&format!("{} === 'worker'", texts("h1")))
+        .await;
+    browser
+        .eventually(&format!(
+            "{}.startsWith('billing')",
+            texts("#replicas tbody a")
+        ))
+        .await;
+
+    let dark = json!({"features": [{"name": "prefers-color-scheme", "value": "dark"}]});
+    browser.call("Emulation.setEmulatedMedia", dark).await;
+    let is_dark = "getComputedStyle(document.documentElement).backgroundColor.match(/\\d+/g).every(it => it < 50)";
+    assert_eq!(browser.evaluate(is_dark).await, true);
+    for query in [
+        "view=overview",
+        "view=nodes",
+        "view=agents",
+        "view=models",
+        "view=events",
+        "agent=billing",
+        "node=worker",
+    ] {
+        browser.open(&format!("{}/?{query}", gateway.url())).await;
+        let is_loaded = format!(
+            "location.search === '?{query}' && {} === 'Live'",
+            texts("#connection")
+        );
+        browser.eventually(&is_loaded).await;
+        for width in [320, 768, 1_000, 1_280] {
+            set_size(&mut browser, width, 800).await;
+            assert_eq!(browser.evaluate(FITS).await, true, "{query} {width}");
+        }
+        assert_eq!(browser.evaluate("document.images.length").await, 0);
+    }
+    assert_eq!(browser.errors, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "needs chromium"]
+async fn many_healthy_nodes_are_grouped_and_the_filter_finds_one() {
+    let mut browser = Browser::start().await;
+    let gateway = gateway().await;
     let mut nodes = Vec::new();
-    for number in 1..=12 {
-        nodes.push(member(&format!("box{number}"), &[&gateway], "api: false").await);
+    for number in 1..=10 {
+        nodes.push(steady_member(&format!("box{number}"), &[&gateway], "api: false").await);
     }
     let all: Vec<_> = [&gateway].into_iter().chain(&nodes).collect();
     wait_for_members(&all).await;
 
+    // The leader keeps its card.
     browser.open(gateway.url().as_str()).await;
+    let count = |selector| format!("document.querySelectorAll('{selector}').length");
+    let (tiles, cards) = (count(".tiles a"), count(".card"));
     browser
-        .eventually("document.querySelectorAll('.tiles a').length === 13")
-        .await;
-    // A phone shows 20 nodes, and a desktop 200. The further tiles are copies, which are removed again.
-    for (width, height, count) in [(360, 640, 20), (1_280, 800, 200), (2_560, 1_440, 200)] {
-        set_size(&mut browser, width, height).await;
-        let fits = format!(
-            "(() => {{
-                const tiles = [...document.querySelectorAll('.tiles')].pop(), before = tiles.cloneNode(true);
-                while (tiles.children.length < {count}) tiles.append(tiles.firstElementChild.cloneNode(true));
-                const fits = tiles.offsetHeight < innerHeight && {FITS};
-                tiles.replaceWith(before);
-                return fits;
-            }})()"
-        );
-        assert_eq!(browser.evaluate(&fits).await, true, "{width} {count}");
-    }
-    let shown = "[...document.querySelectorAll('tbody tr')].filter(row => row.checkVisibility())";
-    assert_eq!(browser.evaluate(&format!("{shown}.length")).await, 0);
-    browser
-        .evaluate("document.querySelector('.tiles a[title^=\"box10:\"]').click()")
-        .await;
-    let one =
-        format!("{shown}.map(row => row.querySelector('bdi').textContent).join() === 'box10'");
-    browser.eventually(&one).await;
-    // The page is loaded again, and the row stays.
-    browser
-        .evaluate("window.before = document.querySelector('#state').textContent")
+        .eventually(&format!("{tiles} + {cards} === 11 && {cards} <= 2"))
         .await;
     browser
-        .eventually("document.querySelector('#state').textContent !== window.before")
+        .eventually(&format!("{} === 'Live'", texts("#connection")))
         .await;
-    assert_eq!(browser.evaluate(&one).await, true);
+    browser.evaluate("window.isSamePage = true").await;
+    press(&mut browser, "/", 191, "/").await;
     browser
-        .evaluate("document.querySelector('#nodes p a').click()")
+        .call("Input.insertText", json!({"text": "BOX10"}))
         .await;
-    browser.eventually(&format!("{shown}.length === 13")).await;
+    browser
+        .eventually(&format!(
+            "{tiles} === 0 && {} === 'box10'",
+            texts(".card .name a")
+        ))
+        .await;
+    let is_kept = "window.isSamePage && location.search.endsWith('filter=BOX10') && document.activeElement.name === 'filter'";
+    assert_eq!(browser.evaluate(is_kept).await, true);
+
+    // Without scripts, the filter is a form.
+    let without_scripts = json!({"value": true});
+    browser
+        .call("Emulation.setScriptExecutionDisabled", without_scripts)
+        .await;
+    browser
+        .open(&format!("{}/?view=nodes", gateway.url()))
+        .await;
+    browser
+        .eventually(&format!(
+            "location.search === '?view=nodes' && {} === 11",
+            count("tbody tr")
+        ))
+        .await;
+    browser
+        .evaluate("document.forms.search.filter.focus()")
+        .await;
+    browser
+        .call("Input.insertText", json!({"text": "box1 alive"}))
+        .await;
+    press(&mut browser, "Enter", 13, "\r").await;
+    browser
+        .eventually(&format!("{} === 'box1,box10'", texts("tbody th a")))
+        .await;
     assert_eq!(browser.errors, [""; 0]);
 }

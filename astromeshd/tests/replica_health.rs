@@ -43,6 +43,18 @@ async fn problem(node: &Daemon, start: &str) -> String {
     .await
 }
 
+/// Waits until `node` has ejected the member `name` for some kinds of requests, and returns why.
+async fn ejection(node: &Daemon, name: &str) -> String {
+    eventually(name, async || {
+        let members = status(node).await.mesh.unwrap().members;
+        let mut named = members.iter().filter(|member| member.name == name);
+        let ejected = named.find(|member| !member.routing.ejected_for.is_empty());
+        let reason = ejected.and_then(|member| member.routing.reason.clone());
+        reason.ok_or(members)
+    })
+    .await
+}
+
 async fn failed_runs(node: &Daemon, count: usize) -> usize {
     let mut failed = 0;
     for _ in 0..count {
@@ -80,13 +92,18 @@ async fn a_worker_that_refuses_each_run_is_ejected_and_named() {
         wait_for_replicas(&gateway, "coder", 2).await;
         let failed = failed_runs(&gateway, 120).await;
         assert!(failed <= 25, "{code}: {failed}");
-        let text = problem(&gateway, "refusing ejected").await;
+        let reason = ejection(&gateway, "refusing").await;
         assert!(
-            text.contains("agent \"coder\": it refused its last "),
-            "{text}"
+            reason.starts_with("agent \"coder\": it refused its last "),
+            "{reason}"
         );
+        // Only this gateway sees that the other replica takes the runs that get 429.
+        let start = match code {
+            429 => "refusing is avoided for agent \"coder\"",
+            _ => "agent coder is degraded: requests fail on refusing",
+        };
+        let text = problem(&gateway, start).await;
         assert!(text.contains(&format!("HTTP {code}")), "{text}");
-        assert!(text.ends_with("it still gets other requests"), "{text}");
     }
 }
 
@@ -159,7 +176,7 @@ async fn a_node_with_a_failing_agent_still_runs_its_other_agents() {
         on_one += usize::from(node_that_ran(&run(&gateway, "coder", "hi").await) == "one");
     }
     assert!(on_one >= 10, "{on_one}");
-    let text = problem(&gateway, "one ejected").await;
+    let text = ejection(&gateway, "one").await;
     assert!(
         text.contains("agent \"faulty\": its last 5 requests failed"),
         "{text}"
@@ -201,7 +218,7 @@ async fn a_node_whose_model_server_refuses_each_request_is_ejected_for_that_mode
     servers[used].respond_with(vec![answer(400, r#"{"error":{"message":"no"}}"#)]);
     let failed = failed_chats(&gateway, 120).await;
     assert!(failed <= 25, "{failed}");
-    let text = problem(&gateway, &format!("{} ejected", ["one", "two"][used])).await;
+    let text = problem(&gateway, &format!("{} is avoided", ["one", "two"][used])).await;
     assert!(text.contains("model \"m\""), "{text}");
 }
 

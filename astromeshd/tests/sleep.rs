@@ -226,3 +226,25 @@ async fn a_machine_that_is_awake_gets_requests_again_unless_somebody_has_drained
         daemon.kill().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_machine_that_never_wakes_up_can_be_forgotten() {
+    let key = Key::generate();
+    let (text, member) = (key.expose(), client(&[&key]));
+    let key = ("ASTROMESH_KEY", text.as_str());
+    let one = node("one", None, "", key).await;
+    let two = node("two", Some(&one), "", key).await;
+    wait_for_members(&[&one, &two]).await;
+    let (url, of_two) = (one.url(), two.url());
+    let answer = member.post(&of_two, "/v1/mesh/sleep", &ASLEEP);
+    let _: SleepAnswer = answer.await.unwrap();
+    let mesh = wait_for_sleepers(&member, &one, 1).await;
+    two.kill().await;
+    let request = json!({"node_id": mesh.departed[0].node_id});
+    tokio::time::sleep(std::time::Duration::from_secs(600)).await;
+    let _: Value = member
+        .post(&url, "/v1/mesh/forget", &request)
+        .await
+        .unwrap();
+    assert_eq!(mesh_of(&member, &one).await.departed, []);
+}

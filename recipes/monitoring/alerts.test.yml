@@ -82,6 +82,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'astromesh_service_state{job="astromesh",instance="a",type="agent",name="billing",state="down"}'
+        values: '1x60'
+      - series: 'astromesh_service_state{job="astromesh",instance="a",type="agent",name="coder",state="down"}'
+        values: '0x60'
+    promql_expr_test:
+      - expr: ALERTS{alertname="AstromeshServiceDown",alertstate="firing"}
+        eval_time: 25m
+        exp_samples:
+          - labels: 'ALERTS{alertname="AstromeshServiceDown",alertstate="firing",job="astromesh",type="agent",name="billing",severity="critical"}'
+            value: 1
+
+  - interval: 1m
+    input_series:
       - series: 'astromesh_mesh_events_total{job="astromesh",instance="a",event="suspect"}'
         values: '0+1x60'
     promql_expr_test:

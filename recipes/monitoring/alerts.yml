@@ -31,6 +31,14 @@ groups:
           summary: "{{ $value }} members are dead"
           action: astromeshctl mesh status names them with the reason. Dead members are removed from the list after a minute.
 
+      - alert: AstromeshServiceDown
+        expr: max by (job, type, name) (astromesh_service_state{state="down"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No replica of the {{ $labels.type }} {{ $labels.name }} can answer"
+          action: astromeshctl mesh status and the dashboard name the replicas and their errors.
+
       - alert: AstromeshFlapping
         expr: sum by (instance) (increase(astromesh_mesh_events_total{event="suspect"}[10m])) > 5
         labels: {severity: warning}

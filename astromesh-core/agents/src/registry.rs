@@ -5,12 +5,13 @@ use crate::agent_server::Server;
 use crate::http_agent::HttpAgent;
 use crate::llm_agent::LlmAgent;
 use crate::memory::AgentMemory;
-use crate::{Run, echo};
+use crate::{Run, echo, run_record};
 use astromesh_core::agent::{Agent, AgentKind, Llm};
-use astromesh_core::api::{AgentServer, Withheld};
+use astromesh_core::api::{AgentServer, QueuedRequests, ServiceKind, Withheld};
 use astromesh_core::http::Pool;
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::settings::{Environment, Service, Settings};
+use astromesh_telemetry::replica_log::ReplicaLog;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::body::Bytes;
@@ -42,6 +43,8 @@ pub(crate) struct RegisteredAgent {
     pub(crate) slots: usize,
     /// Each run holds a clone.
     runs: Arc<()>,
+    /// How its runs have ended. A changed file does not show that it works again, so the log stays.
+    log: Arc<ReplicaLog>,
 }
 
 /// How an agent runs, by its kind.
@@ -94,6 +97,7 @@ impl AgentRegistry {
                         spec: spec.cloned(),
                         runner,
                         runs: Arc::default(),
+                        log: present.map_or_else(Arc::default, |it| Arc::clone(&it.log)),
                     })
                 }),
             };
@@ -156,6 +160,18 @@ impl AgentRegistry {
         limits.map(|limit| limit.queued()).sum()
     }
 
+    /// The same for each agent for which runs wait.
+    pub fn queues(&self) -> impl Iterator<Item = QueuedRequests> {
+        self.agents.iter().filter_map(|(name, agent)| {
+            let count = agent.limit.as_ref()?.queued() as u32;
+            (count > 0).then(|| QueuedRequests {
+                kind: ServiceKind::Agent,
+                name: name.to_string(),
+                count,
+            })
+        })
+    }
+
     /// The agents that have a server of their own.
     pub(crate) fn http_servers(&self) -> impl Iterator<Item = (&Label, &Server)> {
         let agents = self.agents.iter();
@@ -174,18 +190,20 @@ impl RegisteredAgent {
     /// Runs the agent once. An error says that nothing was run.
     pub(crate) async fn run(&self, run: Run, body: Bytes) -> Result<Response, Response> {
         let active_run = Arc::clone(&self.runs);
-        let response = match &self.runner {
-            Runner::Llm(agent) => Arc::clone(agent).run(run).await,
+        let counted = self.log.begin();
+        let result = match &self.runner {
+            Runner::Llm(agent) => Ok(Arc::clone(agent).run(run).await),
             _ if !run.body.parts.is_empty() => {
                 let name = run.session.agent.as_str();
                 let detail = format!(
                     "agent {name:?} cannot take pictures, sounds or files, because it is not run by a model: send only text"
                 );
-                error_response(StatusCode::BAD_REQUEST, detail)
+                Ok(error_response(StatusCode::BAD_REQUEST, detail))
             }
-            Runner::Echo => echo::run(run).await,
-            Runner::Http(agent) => agent.run(&run, body).await?,
+            Runner::Echo => Ok(echo::run(run).await),
+            Runner::Http(agent) => agent.run(&run, body).await,
         };
+        let response = run_record::record(counted, result)?;
         // The run lasts until the body is dropped.
         Ok(response.map(|body| {
             let body = body.map_err(move |error| {
@@ -226,6 +244,7 @@ impl RegisteredAgent {
             parallel: Some(self.slots),
             recent_requests: Vec::new(),
             active_requests: self.active_runs(),
+            health: self.log.report(),
         }
     }
 

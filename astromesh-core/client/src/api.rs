@@ -4,8 +4,9 @@ use crate::client::{DaemonClient, QueryResponse, Response};
 use crate::error::ClientError;
 use astromesh_core::api::{
     AgentList, DataToDelete, DeletionReceipt, DeletionRequest, ForgetRequest, Forgotten,
-    HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, Readiness, Removal, RemovalRequest,
-    RunRequest, ServerList, SleepAnswer, SleepRequest, SystemStatus, UsageList, WakeRequest,
+    HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, MeshHealth, ModelList, Readiness,
+    Removal, RemovalRequest, RunRequest, ServerList, SleepAnswer, SleepRequest, SystemStatus,
+    UsageList, WakeRequest,
 };
 use maia::wire::Endpoint;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -94,6 +95,18 @@ impl DaemonClient {
         servers
             .and_then(|servers| servers.parse())
             .unwrap_or_default()
+    }
+
+    /// Lists the models of the mesh by their names.
+    pub async fn models(&self) -> Result<Json<'_, ModelList>, ClientError> {
+        self.get_json("/v1/models").await
+    }
+
+    /// Requests the health of all agents and models. It is empty if the request fails, as it does with earlier releases and with a token
+    /// that may only run agents.
+    pub async fn service_health(&self) -> MeshHealth {
+        let health = self.get_json("/v1/mesh/health").await;
+        health.and_then(|health| health.parse()).unwrap_or_default()
     }
 
     /// Runs an agent. The response may have any status, and is a stream only if the request asks for one.

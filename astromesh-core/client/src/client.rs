@@ -1,8 +1,10 @@
 //! Requests to a daemon. Errors become a [`ClientError`] that says what to do.
 
+use crate::daemon_url::DaemonUrl;
 use crate::error::ClientError;
 use astromesh_core::api::{CLIENT_HEADER, EXPLAIN_HEADER, SystemStatus};
 use astromesh_core::error_reason::error_reason;
+use astromesh_core::http::tls::Authorities;
 use astromesh_core::http::{Answer, Body, CallError, Client, Stream, empty, full};
 use astromesh_core::sse::{Parser, SseEvent};
 use astromesh_core::text::{excerpt, one_line};
@@ -33,7 +35,7 @@ const CLIENT: HeaderValue =
 /// A daemon, and the deadline for all requests to it.
 #[derive(Debug)]
 pub struct DaemonClient {
-    url: Url,
+    url: DaemonUrl,
     timeout: Duration,
     deadline: Instant,
     hint: &'static str,
@@ -42,13 +44,15 @@ pub struct DaemonClient {
     credentials: Credentials,
 }
 
-/// How this program authenticates itself if the mesh has a key.
+/// How this program authenticates itself if the mesh has a key, and how it verifies the daemon.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
     /// The key, which gives this program the rights of a member.
     pub key: Option<Tls>,
     /// The value of `Authorization` with a client token.
     pub token: Option<HeaderValue>,
+    /// The authorities for HTTPS, if not those of the machine.
+    pub authorities: Option<Authorities>,
 }
 
 /// A response with any status.
@@ -78,7 +82,7 @@ pub struct EventStream {
     parser: Parser,
     /// The longest silence.
     timeout: Duration,
-    url: Url,
+    url: DaemonUrl,
 }
 
 /// The response of `GET /v1/system/status`.
@@ -92,7 +96,7 @@ pub struct StatusResponse {
 
 impl DaemonClient {
     /// Makes a client for the daemon at `url`. `timeout` is the timeout of all its requests together.
-    pub fn new(url: Url, timeout: Duration, credentials: Credentials) -> Self {
+    pub fn new(url: DaemonUrl, timeout: Duration, credentials: Credentials) -> Self {
         Self {
             url,
             timeout,
@@ -115,6 +119,7 @@ impl DaemonClient {
 
     /// Returns a client for another node of the mesh, with the time that is left as its timeout.
     pub(crate) fn other_node(&self, url: Url) -> Self {
+        let url = self.url.of_member(url);
         Self::new(url, self.time_left(), self.credentials.clone())
     }
 
@@ -130,7 +135,7 @@ impl DaemonClient {
     }
 
     /// Returns the URL of the daemon.
-    pub fn url(&self) -> &Url {
+    pub fn url(&self) -> &DaemonUrl {
         &self.url
     }
 
@@ -217,9 +222,9 @@ impl DaemonClient {
     /// If the answer is an error, breaks off, or pauses for longer than the timeout.
     pub(crate) async fn download(&self, path: &str) -> Result<Vec<u8>, ClientError> {
         let request = self.request(Method::GET, path, None)?;
-        let client = Client::with_key(self.timeout, self.credentials.key.clone());
+        let client = self.http_client(self.timeout);
         let failure = |error| self.failure(error, self.timeout);
-        let stream = client.open_request(&self.url, request).await;
+        let stream = client.open_request(self.url.address(), request).await;
         let mut stream = stream.map_err(failure)?;
         let mut body = Vec::new();
         loop {
@@ -227,7 +232,7 @@ impl DaemonClient {
             let part = time::timeout(after, stream.next())
                 .await
                 .unwrap_or_else(|_| {
-                    let url = self.url.clone();
+                    let url = self.url.address().clone();
                     Err(CallError::TimedOut { url, after })
                 });
             match part.map_err(failure)? {
@@ -273,8 +278,8 @@ impl DaemonClient {
     /// If the response does not begin within the timeout.
     pub(crate) async fn open(&self, path: &str, body: Vec<u8>) -> Result<Stream, ClientError> {
         let request = self.request(Method::POST, path, Some(body))?;
-        let client = Client::with_key(self.timeout, self.credentials.key.clone());
-        let stream = client.open_request(&self.url, request).await;
+        let client = self.http_client(self.timeout);
+        let stream = client.open_request(self.url.address(), request).await;
         stream.map_err(|error| self.failure(error, self.timeout))
     }
 
@@ -302,9 +307,11 @@ impl DaemonClient {
         if let Some(id) = id {
             headers.insert("last-event-id", id);
         }
-        let client = Client::with_key(self.timeout, self.credentials.key.clone());
+        let client = self.http_client(self.timeout);
         let failure = |error| self.failure(error, self.timeout);
-        let stream = client.open(&self.url, "/v1/mesh/events", headers).await;
+        let stream = client
+            .open(self.url.address(), "/v1/mesh/events", headers)
+            .await;
         let stream = stream.map_err(failure)?;
         if stream.status() != 200 {
             let answer = stream.whole().await.map_err(failure)?;
@@ -400,10 +407,17 @@ impl DaemonClient {
         request: Request<Body>,
         timeout: Duration,
     ) -> Result<Response, ClientError> {
-        let client = Client::with_key(timeout, self.credentials.key.clone());
-        let answer = client.send_request(&self.url, request).await;
+        let client = self.http_client(timeout);
+        let answer = client.send_request(self.url.address(), request).await;
         let answer = answer.map_err(|error| self.failure(error, timeout))?;
         Ok(answer.into())
+    }
+
+    fn http_client(&self, timeout: Duration) -> Client {
+        match self.url.is_https() {
+            true => Client::by_https(timeout, self.credentials.authorities.clone()),
+            false => Client::with_key(timeout, self.credentials.key.clone()),
+        }
     }
 
     /// The header with the client token, if there is one.
@@ -415,6 +429,10 @@ impl DaemonClient {
     fn failure(&self, error: CallError, timeout: Duration) -> ClientError {
         let url = self.url.clone();
         match error {
+            CallError::NotReachable(cause) if url.is_https() && cause.is_untrusted() => {
+                let why = one_line(&cause.reason());
+                ClientError::Untrusted { url, why }
+            }
             CallError::NotReachable(cause) => ClientError::Unreachable {
                 url,
                 why: one_line(&cause.reason()),
@@ -440,7 +458,7 @@ impl DaemonClient {
 
 impl EventStream {
     /// Returns the URL of the daemon.
-    pub fn url(&self) -> &Url {
+    pub fn url(&self) -> &DaemonUrl {
         &self.url
     }
 

@@ -6,8 +6,8 @@ mod slots;
 use crate::client::{DaemonClient, StatusResponse};
 use crate::error::ClientError;
 use crate::member_views::{self, MemberView};
-use astromesh_core::api::{MeshStatus, MeshTimes, ServerList, Withheld};
-use astromesh_core::mesh_summary::{self, Severity, count};
+use astromesh_core::api::{MeshHealth, MeshStatus, MeshTimes, ServerList, ServiceKind, Withheld};
+use astromesh_core::mesh_summary::{self, Problem, count};
 use maia::{Host, Url};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -48,16 +48,23 @@ pub async fn check_wake_on_lan(daemon: &DaemonClient) -> Result<Check, ClientErr
 pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError> {
     let seen = daemon.status().await?;
     let ready = ready(daemon).await?;
+    let health = daemon.service_health().await;
+    // The certificate of a mesh rarely has the addresses that its members advertise.
+    let may_call_members = !daemon.url().is_https();
     let views = match &seen.status.mesh {
-        Some(mesh) => member_views::ask_all(mesh, daemon).await,
-        None => Vec::new(),
+        Some(mesh) if may_call_members => member_views::ask_all(mesh, daemon).await,
+        _ => Vec::new(),
     };
     let servers = daemon.servers_or_empty().await;
-    let models = models(&seen, &servers);
-    let mut checks = vec![ready, settings(&seen), agents(&seen, &views), models];
+    let (mut agents, mut models) = (agents(&seen, &views), models(&seen, &servers));
+    (agents.problems).extend(service_problems(&health, ServiceKind::Agent));
+    (models.problems).extend(service_problems(&health, ServiceKind::Model));
+    let mut checks = vec![ready, settings(&seen), agents, models];
     checks.extend(slots::guessed(&servers));
     checks.extend(certificate(&seen));
-    if let Some(mesh) = &seen.status.mesh {
+    if let Some(mesh) = seen.status.mesh.as_ref().filter(|_| !may_call_members) {
+        checks.extend([members(mesh), versions(mesh), unchecked_connections()]);
+    } else if let Some(mesh) = &seen.status.mesh {
         checks.push(address(&seen, mesh, &views));
         checks.push(members(mesh));
         checks.push(connections(mesh, &views));
@@ -66,6 +73,20 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
         checks.extend(clocks(mesh, &views));
     }
     Ok(checks)
+}
+
+/// The agents or the models of the whole mesh that are down, or whose requests fail.
+fn service_problems(health: &MeshHealth, kind: ServiceKind) -> impl Iterator<Item = String> {
+    let problems = mesh_summary::service_problems(health.of_kind(kind)).into_iter();
+    problems.filter(Problem::is_current).map(|it| it.text)
+}
+
+fn unchecked_connections() -> Check {
+    Check {
+        name: "connections",
+        result: "not checked by HTTPS; on the machine of a node, doctor also checks addresses, timeouts and clocks".to_owned(),
+        problems: Vec::new(),
+    }
 }
 
 async fn ready(daemon: &DaemonClient) -> Result<Check, ClientError> {
@@ -217,13 +238,14 @@ fn address(seen: &StatusResponse, mesh: &MeshStatus, views: &[MemberView]) -> Ch
 
 /// Returns the problems that `mesh status` shows.
 fn members(mesh: &MeshStatus) -> Check {
-    // Other checks are about the servers of this node.
+    // Other checks are about the servers of this node, and about the agents and models of all.
+    let unhealthy = mesh.health.iter().flat_map(|health| &health.unhealthy);
+    let of_services = mesh_summary::service_problems(unhealthy);
     let mut mesh = mesh.clone();
     let here = mesh.members.iter_mut().filter(|member| member.here);
     here.for_each(|member| member.troubles.clear());
     let problems = mesh_summary::problems(&mesh).into_iter();
-    let problems = problems
-        .filter(|problem| !matches!(problem.severity, Severity::Resolved | Severity::Intended));
+    let problems = problems.filter(|it| it.is_current() && !of_services.contains(it));
     Check {
         name: "members",
         result: format!("{} alive", count(mesh.members.len() as u64, "node")),

@@ -18,7 +18,7 @@ pub async fn set(
     now: bool,
     daemon: &DaemonClient,
 ) -> Result<(Drained, DaemonClient), ClientError> {
-    let (mut node_id, mut url) = ("self".to_owned(), daemon.url().clone());
+    let (mut node_id, mut url) = ("self".to_owned(), daemon.url().address().clone());
     if let Some(who) = who {
         let seen = daemon.status().await?;
         let member = find_member(who, &seen, daemon)?;

@@ -1,6 +1,6 @@
 //! The errors of requests to a daemon.
 
-use maia::Url;
+use crate::daemon_url::DaemonUrl;
 use std::time::Duration;
 
 /// Why a request failed. The message is written for users of `astromeshctl`, and names the option that helps.
@@ -14,7 +14,17 @@ pub enum ClientError {
     )]
     Unreachable {
         /// The daemon.
-        url: Url,
+        url: DaemonUrl,
+        /// The cause.
+        why: String,
+    },
+    /// The certificate of the daemon is not trusted, or is not valid for its name.
+    #[error(
+        "cannot verify {url}: {why}; use a name that is in its certificate, and name its authority with --ca-cert FILE or ASTROMESH_CA_CERT"
+    )]
+    Untrusted {
+        /// The daemon.
+        url: DaemonUrl,
         /// The cause.
         why: String,
     },
@@ -22,7 +32,7 @@ pub enum ClientError {
     #[error("no answer from {url} within {}s; {hint}", .after.as_secs_f64())]
     TimedOut {
         /// The daemon.
-        url: Url,
+        url: DaemonUrl,
         /// The timeout.
         after: Duration,
         /// What to do.
@@ -34,7 +44,7 @@ pub enum ClientError {
     )]
     Broken {
         /// The daemon.
-        url: Url,
+        url: DaemonUrl,
         /// The cause.
         why: String,
     },
@@ -48,7 +58,7 @@ pub enum ClientError {
     #[error("{url} refused (status {status}): {detail}")]
     Refused {
         /// The daemon.
-        url: Url,
+        url: DaemonUrl,
         /// The HTTP status.
         status: u16,
         /// The message of the daemon.
@@ -70,7 +80,7 @@ pub enum ClientError {
     )]
     UnexpectedResponse {
         /// The server.
-        url: Url,
+        url: DaemonUrl,
         /// The cause.
         why: String,
     },
@@ -84,7 +94,7 @@ pub enum ClientError {
     #[error("{url} has an earlier release, which cannot {feature}; update it")]
     Unsupported {
         /// The daemon.
-        url: Url,
+        url: DaemonUrl,
         /// What it cannot do.
         feature: &'static str,
     },
@@ -94,7 +104,7 @@ pub enum ClientError {
     )]
     MeshOff {
         /// The daemon.
-        url: Url,
+        url: DaemonUrl,
     },
 }
 

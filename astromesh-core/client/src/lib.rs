@@ -7,6 +7,7 @@ pub mod answer_stream;
 pub mod api;
 pub mod batch;
 pub mod client;
+pub mod daemon_url;
 pub mod doctor;
 pub mod drain;
 pub mod error;

@@ -85,7 +85,7 @@ fn unix_seconds() -> f64 {
 
 fn reason(failure: ClientError) -> String {
     match failure {
-        ClientError::Unreachable { why, .. } => why,
+        ClientError::Unreachable { why, .. } | ClientError::Untrusted { why, .. } => why,
         ClientError::TimedOut { after, .. } => {
             format!("no answer within {}s", after.as_secs_f64())
         }

@@ -2,7 +2,8 @@
 
 use crate::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, StatusResponse};
 use crate::error::ClientError;
-use astromesh_core::api::{MemberStatus, MeshStatus};
+use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus};
+use astromesh_core::health::text::some_of;
 use astromesh_core::mesh_summary::{count, is_alone};
 use astromesh_core::text::one_line;
 use std::fmt::Write;
@@ -85,6 +86,8 @@ pub fn first_problem(mesh: &MeshStatus) -> Option<String> {
         ))
     } else if is_alone(mesh) {
         Some("this node has not joined the mesh yet".to_owned())
+    } else if let Some(failing) = failing_services(mesh) {
+        Some(failing)
     } else {
         let troubles = mesh.members.iter().map(|member| member.troubles.len());
         let troubles = troubles.sum::<usize>() as u64;
@@ -93,6 +96,22 @@ pub fn first_problem(mesh: &MeshStatus) -> Option<String> {
             _ => format!("{troubles} servers fail"),
         })
     }
+}
+
+/// Names the agents and models that no replica can answer, as requests have shown within the last minute.
+fn failing_services(mesh: &MeshStatus) -> Option<String> {
+    let unhealthy = mesh.health.as_ref()?.unhealthy.iter();
+    let failing = unhealthy.filter(|service| service.is_failing());
+    let names = failing.map(|service| format!("{} {}", service.kind, one_line(&service.name)));
+    let names: Vec<String> = names.collect();
+    (!names.is_empty()).then(|| format!("all replicas of {} fail", some_of(&names)))
+}
+
+/// Returns the node with the name or id `who` that is listed, but is no member any more. A member with that name comes first.
+pub fn find_departed<'a>(who: &str, mesh: &'a MeshStatus) -> Option<&'a DepartedNode> {
+    let is_member = mesh.members.iter().any(|member| member.name == who);
+    let mut departed = mesh.departed.iter();
+    departed.find(|node| node.node_id == who || node.name == who && !is_member)
 }
 
 /// Returns the member with the name or id `who`.
@@ -111,6 +130,12 @@ pub fn find_member<'a>(
     let namesakes: Vec<_> = mesh.members.iter().filter(|m| m.name == who).collect();
     match namesakes.as_slice() {
         [member] => Ok(member),
+        [] if let Some(node) = find_departed(who, mesh) => Err(ClientError::UnknownMember {
+            why: format!(
+                "{who:?} is no member any more: its status is {}",
+                one_line(&node.status)
+            ),
+        }),
         [] => Err(ClientError::UnknownMember {
             why: format!(
                 "there is no member {:?} on {}; astromeshctl mesh nodes lists them",

@@ -98,6 +98,11 @@ impl EventLog {
         self.push(self.events.lock(), added);
     }
 
+    /// Adds an event that is complete but for its id and its time.
+    pub fn add_complete(&self, event: MeshEvent) {
+        self.push(self.events.lock(), event);
+    }
+
     fn push(&self, mut events: MutexGuard<'_, VecDeque<MeshEvent>>, mut added: MeshEvent) {
         let id = self.latest.borrow().id + 1;
         (added.id, added.at) = (id, unix_seconds());
@@ -115,12 +120,13 @@ impl EventLog {
         self.latest.send_modify(|latest| latest.is_closed = true);
     }
 
-    /// Returns the last `count` events, the latest first.
-    pub fn last(&self, count: usize) -> Vec<MeshEvent> {
+    /// Returns the last `count` events that are wanted, the latest first.
+    pub fn last(&self, count: usize, is_wanted: impl Fn(&MeshEvent) -> bool) -> Vec<MeshEvent> {
         self.events
             .lock()
             .iter()
             .rev()
+            .filter(|event| is_wanted(event))
             .take(count)
             .cloned()
             .collect()

@@ -203,6 +203,19 @@ impl KnownMachines {
         self.known.lock().clone()
     }
 
+    /// Forgets that the machine of this node is asleep, and returns its name. The machine stays known, because it still has the key.
+    pub(crate) fn forget_sleep(&self, node: &NodeId) -> Option<String> {
+        let mut known = self.known.lock();
+        let machine = known.values_mut().find(|machine| {
+            let asleep = machine.asleep.as_ref();
+            asleep.is_some_and(|asleep| asleep.node_id == node.as_str())
+        })?;
+        machine.asleep = None;
+        let name = machine.name.clone();
+        self.save(&known);
+        Some(name)
+    }
+
     /// Forgets machines that are in the mesh no more.
     pub fn forget(&self, ids: &[String]) {
         let mut known = self.known.lock();

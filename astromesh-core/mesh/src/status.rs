@@ -63,6 +63,7 @@ impl Membership {
             lost: Vec::new(),
             single_copies: BTreeMap::new(),
             batch_replicas: Default::default(),
+            health: None,
         }
     }
 

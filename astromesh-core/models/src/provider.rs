@@ -11,6 +11,7 @@ mod lists;
 pub(crate) mod model_list;
 mod model_states;
 pub(crate) mod open_request;
+mod replicas;
 pub(crate) mod rest_of_answer;
 mod slots;
 pub(crate) mod stream_usage;
@@ -24,6 +25,7 @@ use crate::provider::client::ProviderClient;
 use crate::provider::header_allowlist::{request_headers, response_headers};
 use crate::provider::model_list::KnownModels;
 use crate::provider::model_states::ModelStates;
+use crate::provider::replicas::ModelLogs;
 use crate::provider::slots::Slots;
 use crate::request::{ModelRequest, Wanted};
 use arc_swap::ArcSwap;
@@ -84,6 +86,7 @@ pub(crate) struct Provider {
     /// Notified by those for which it accepts no connection.
     closed: Notify,
     counters: Arc<NamedCounters>,
+    logs: ModelLogs,
 }
 
 impl Provider {
@@ -108,6 +111,7 @@ impl Provider {
             lost: Notify::new(),
             closed: Notify::new(),
             counters: Arc::default(),
+            logs: ModelLogs::default(),
         };
         provider.update_description();
         provider

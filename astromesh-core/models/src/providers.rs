@@ -27,6 +27,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::session_id;
 use astromesh_core::settings::{self, HttpLimits, Service, Settings};
 use astromesh_router::{Admission, add_queue_time, declined};
+use astromesh_telemetry::replica_log::ReplicaLog;
 use astromesh_telemetry::usage::ModelUse;
 use hyper::header::HeaderMap;
 use maia::selector::{Candidate, Selection, Selector};
@@ -48,6 +49,7 @@ pub struct Providers {
     /// The same providers, with the requests in flight.
     pub(crate) servers: Servers,
     pub(crate) has_echo: bool,
+    pub(crate) echo_log: Arc<ReplicaLog>,
     pub(crate) client: ProviderClient,
 }
 
@@ -68,6 +70,7 @@ impl Providers {
             providers: Vec::new(),
             servers: Servers::default(),
             has_echo: settings.services.contains(&Service::Inference) && settings.defaults.echo,
+            echo_log: Arc::default(),
             client: ProviderClient::new(&settings.limits, false, Halt::default()),
         };
         none.replaced(&settings.providers, &settings.limits)
@@ -90,6 +93,7 @@ impl Providers {
         Self {
             servers: self.servers.with(names),
             has_echo: self.has_echo,
+            echo_log: Arc::clone(&self.echo_log),
             client: ProviderClient::new(limits, with_tls, self.client.halt.clone()),
             providers,
         }
@@ -238,7 +242,9 @@ impl Providers {
         }
         if self.has_echo(&wanted) {
             match echo::answer(request) {
-                Some(response) => return Ok(with_provider(ECHO, response)),
+                Some(response) => {
+                    return Ok(with_provider(ECHO, self.echo_log.begin().attach(response)));
+                }
                 None => obstacles.lacks_api(ECHO),
             }
         }
@@ -461,15 +467,20 @@ impl Providers {
         let providers = self.providers.iter().zip(self.servers.loads());
         let servers = providers.map(|(provider, (name, requests))| {
             let mut server = provider.as_server(requests);
-            server.trouble = server.trouble.or_else(|| self.servers.ejection(name));
+            if server.trouble.is_none() {
+                server.trouble = self.servers.ejection(name);
+                server.trouble_is_partial = server.trouble.is_some();
+            }
             server.fallback = self.is_fallback(provider);
             server
         });
+        let echo_report = self.echo_log.report().map(|it| (ECHO.to_owned(), it));
         let echo = self.has_echo.then(|| ModelServer {
             name: ECHO.to_owned(),
             apis: echo::APIS.map(|api| api.name().to_owned()).to_vec(),
             models: vec![model(ECHO, None, "astromesh", None)],
             slots_known: Some(true),
+            health: Some(echo_report.into_iter().collect()),
             ..ModelServer::default()
         });
         servers.chain(echo).collect()

@@ -2,8 +2,10 @@
 
 pub(crate) mod events;
 pub(crate) mod health;
+pub(crate) mod health_events;
 pub(crate) mod metrics;
 pub(crate) mod page;
 pub(crate) mod recent_load;
 pub(crate) mod servers;
+pub(crate) mod services;
 pub(crate) mod usage;

@@ -8,6 +8,7 @@ use astromesh_core::api::BROKEN_HEADER;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
 use astromesh_core::settings::Service;
+use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
 use astromesh_telemetry::traces::Span;
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
 use maia::NodeId;
@@ -50,6 +51,8 @@ pub(crate) struct AttemptRecord {
     target: String,
     /// `None` if the node was not chosen among others, or the outcome says nothing about its health.
     replica: Option<ReplicaRequest>,
+    /// What operators see of the replica on this node that has begun to answer.
+    run: Option<ReplicaRun>,
     /// Only an attempt at another node has one that records anything.
     pub(crate) span: Span,
     latency: Option<Duration>,
@@ -70,6 +73,7 @@ impl AttemptRecord {
             service,
             target: target.to_owned(),
             replica,
+            run: None,
             span: Span::default(),
             latency: None,
             has_ended: false,
@@ -94,7 +98,8 @@ impl AttemptRecord {
     }
 
     /// Records the outcome when the body of `response` has ended, unless there is one already. The span ends with the body.
-    pub(crate) fn end_with(mut self, response: Response) -> Response {
+    pub(crate) fn end_with(mut self, mut response: Response) -> Response {
+        self.run = ReplicaRun::take(&mut response);
         if response.body().is_end_stream() {
             self.end(&Outcome::Success);
         }
@@ -118,6 +123,7 @@ impl AttemptRecord {
         }
         self.update_health(outcome);
         self.update_span(outcome);
+        self.end_run(outcome, || outcome.to_string());
         self.router.record_attempt(&EndedAttempt {
             node: &self.node,
             is_local: self.is_local(),
@@ -166,6 +172,16 @@ impl AttemptRecord {
         }
     }
 
+    /// Ends the run of a replica whose answer had begun. Clients often close a stream before its last bytes, so that is a success.
+    fn end_run(&mut self, outcome: &Outcome, error: impl FnOnce() -> String) {
+        if let Some(run) = self.run.take() {
+            run.end(match outcome.is_failure() {
+                true => RunEnding::Failed(error()),
+                false => RunEnding::Succeeded,
+            });
+        }
+    }
+
     fn update_span(&mut self, outcome: &Outcome) {
         self.span.set_text("astromesh.outcome", outcome.name());
         match outcome {
@@ -207,6 +223,8 @@ impl RecordedBody {
     /// Records `outcome`, unless the last event says that the answer has failed.
     fn end(&mut self, outcome: &Outcome) {
         if !self.record.has_ended && self.stream_end.is_error() {
+            let error = || format!("{}: {}", Outcome::ErrorEvent, self.stream_end.message());
+            self.record.end_run(&Outcome::ErrorEvent, error);
             self.record.end(&Outcome::ErrorEvent);
         }
         self.record.end(outcome);

@@ -4,9 +4,10 @@
 use crate::Router;
 use crate::ask::json_post;
 use crate::attempts::Attempts;
+use crate::queued_targets::QueuedTargets;
 use crate::slots::{RELEASE_PATH, RESERVE_PATH};
 use crate::target::{FindQueues, Target};
-use astromesh_core::api::{SlotGrant, SlotReservation, SlotTarget};
+use astromesh_core::api::{QueuedRequests, SlotGrant, SlotReservation, SlotTarget};
 use astromesh_core::client_name::ClientName;
 use astromesh_core::settings::{HttpLimits, Service};
 use maia::NodeId;
@@ -34,6 +35,7 @@ pub(crate) struct GatewayQueue {
     /// Limits without slots, in whose queues the requests stand meanwhile. If one is full, the client with the most requests loses one.
     for_agents: Arc<ConcurrencyLimit>,
     for_models: Arc<ConcurrencyLimit>,
+    targets: QueuedTargets,
 }
 
 /// A slot that a node holds for this gateway. It is given back when this is dropped, unless a request has used it.
@@ -71,6 +73,7 @@ impl GatewayQueue {
             list: WaitingList::new(SystemClock::start()),
             for_agents: room(),
             for_models: room(),
+            targets: QueuedTargets::default(),
         }
     }
 
@@ -86,6 +89,11 @@ impl Router {
     /// How many requests for a service wait at this node for a slot of any node.
     pub fn waiting(&self, service: Service) -> usize {
         self.gateway_queue.room(service).queued()
+    }
+
+    /// The same for each agent and model.
+    pub fn queues(&self) -> Vec<QueuedRequests> {
+        self.gateway_queue.targets.read()
     }
 
     /// Lets a request wait that the node `declined` had no slot for. `request` and `suits` are those of [`Selection::next`].
@@ -104,6 +112,7 @@ impl Router {
             own_queues: target.own_queues(&client),
             client,
         });
+        let _counted = self.gateway_queue.targets.count(&wish.target);
         let queue = format!("{:?} {:?}", wish.client, wish.target);
         let (room, start) = (self.gateway_queue.room(job.service), Instant::now());
         let mut has_begun = false;

@@ -1,5 +1,6 @@
 //! Finds out whether a stream that began with the status 200 has ended with an error.
 
+use astromesh_core::error_reason::error_reason;
 use astromesh_core::http::response::is_stream;
 use hyper::HeaderMap;
 use hyper::body::{Bytes, Frame};
@@ -35,6 +36,19 @@ impl StreamEnd {
     pub fn is_error(&self) -> bool {
         self.last.as_deref().is_some_and(ends_with_error)
     }
+
+    /// The message of that error.
+    pub(crate) fn message(&self) -> String {
+        let event = self.last.as_deref().and_then(last_event);
+        error_reason(event.unwrap_or_default())
+    }
+}
+
+/// The last JSON event in this part of a stream.
+fn last_event(events: &[u8]) -> Option<&[u8]> {
+    let lines = events.rsplit(|byte| *byte == b'\n');
+    let mut data = lines.map(|line| line.strip_prefix(b"data:").unwrap_or(line).trim_ascii());
+    data.find(|data| data.starts_with(b"{"))
 }
 
 /// Whether the last JSON event in this part of a stream is an error, in the format of a model API or of a run.
@@ -48,10 +62,7 @@ fn ends_with_error(events: &[u8]) -> bool {
         /// MCP sends the errors of its callers with the status 200, too.
         jsonrpc: Option<IgnoredAny>,
     }
-    let lines = events.rsplit(|byte| *byte == b'\n');
-    let mut data = lines.map(|line| line.strip_prefix(b"data:").unwrap_or(line).trim_ascii());
-    let last = data.find(|data| data.starts_with(b"{"));
-    let last = last.and_then(|data| serde_json::from_slice::<Event>(data).ok());
+    let last = last_event(events).and_then(|data| serde_json::from_slice::<Event>(data).ok());
     last.is_some_and(|event| match event.kind.as_deref() {
         Some(kind) => matches!(kind, "error" | "response.failed"),
         None => event.error.or(event.detail).is_some() && event.jsonrpc.is_none(),

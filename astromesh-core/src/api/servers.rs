@@ -1,6 +1,8 @@
 //! What the nodes offer: their agents and model servers. All lists of agents and models are made from this.
 
-use super::{AgentList, Model, ModelList};
+use super::{
+    AgentList, Model, ModelList, QueuedRequests, ReplicaReport, ReplicaState, is_same_model,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +45,12 @@ pub struct NodeServers {
     /// The disk space for models. Absent if the node manages none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<ModelStorage>,
+    /// The requests that wait on the node for a slot, its own or that of another node. One name may occur several times.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queued: Vec<QueuedRequests>,
+    /// The requests in flight from the node to other nodes.
+    #[serde(default)]
+    pub forwarded_requests: u32,
 }
 
 /// An agent of one node.
@@ -75,6 +83,9 @@ pub struct AgentServer {
     /// The same in the last ten minutes: the most in each ten seconds, the latest last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recent_requests: Vec<u32>,
+    /// How its runs have ended. Absent before the first one, and for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<ReplicaReport>,
 }
 
 /// A model server of one node.
@@ -125,6 +136,12 @@ pub struct ModelServer {
     /// Why it gets no requests, or only if no other server is left. Absent if it is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    /// Whether `trouble` only concerns some requests, such as those for one model.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trouble_is_partial: bool,
+    /// How the requests for each model have ended, if it has had any. Absent for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<BTreeMap<String, ReplicaReport>>,
     /// The requests that the node has in flight there.
     #[serde(default)]
     pub active_requests: u32,
@@ -144,6 +161,31 @@ pub struct ModelServer {
     /// The requests in flight in the last ten minutes: the most in each ten seconds, the latest last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recent_requests: Vec<u32>,
+}
+
+impl ModelServer {
+    /// Why it takes no requests for any of its models, if that is so.
+    pub fn outage(&self) -> Option<&str> {
+        self.trouble.as_deref().filter(|_| !self.trouble_is_partial)
+    }
+
+    /// Why it takes no requests for one of its models, although it may for others: the model has stalled, for example.
+    pub fn outage_of(&self, model: &str) -> Option<&str> {
+        let is_whole_model = |pause: &PauseScope| {
+            let is_named = pause
+                .model
+                .as_ref()
+                .is_some_and(|it| is_same_model(it, model));
+            is_named && pause.api.is_none() && pause.min_bytes == 0
+        };
+        let is_paused = || self.pauses.iter().flatten().any(is_whole_model);
+        self.trouble.as_deref().filter(|_| is_paused())
+    }
+
+    /// How the requests for one of its models have ended.
+    pub fn report(&self, model: &str) -> Option<&ReplicaReport> {
+        self.health.as_ref()?.get(model)
+    }
 }
 
 /// The disk space for models on a node that can manage its model server.
@@ -198,7 +240,7 @@ pub struct ServerOfModel<'a> {
     pub refused: Option<&'a BTreeSet<String>>,
     /// Why it gets no requests, if that is so.
     pub trouble: Option<&'a str>,
-    /// The requests in flight there, for all its models.
+    /// The requests in flight there: those for this model, or for all its models if the node has an earlier release.
     pub active_requests: u32,
     /// How many of these wait until the server has room.
     pub queued_requests: u32,
@@ -241,15 +283,21 @@ impl ServerList {
             for server in &node.models {
                 for model in &server.models {
                     let servers = models.entry(&model.id).or_default();
+                    let report = server.report(&model.id);
+                    let failing = report.filter(|it| it.state == ReplicaState::Failing);
+                    let (active_requests, queued_requests) = match server.health {
+                        Some(_) => (report.map_or(0, |report| report.running), 0),
+                        None => (server.active_requests, server.queued_requests),
+                    };
                     servers.push(ServerOfModel {
                         node: &node.node,
                         name: &server.name,
                         is_asleep: node.asleep,
                         must_load: server.unloaded.contains(&model.id),
                         refused: server.refused.get(&model.id),
-                        trouble: server.trouble.as_deref(),
-                        active_requests: server.active_requests,
-                        queued_requests: server.queued_requests,
+                        trouble: server.outage().or_else(|| failing?.reason.as_deref()),
+                        active_requests,
+                        queued_requests,
                     });
                 }
             }
@@ -285,20 +333,28 @@ impl NodeServers {
     pub fn without_load(mut self) -> Self {
         for agent in &mut self.agents {
             (agent.active_requests, agent.recent_requests) = (0, Vec::new());
+            agent.health = agent.health.take().and_then(ReplicaReport::without_load);
         }
         for server in &mut self.models {
             (server.active_requests, server.recent_requests) = (0, Vec::new());
             server.queued_requests = 0;
             server.loaded.clear();
+            server.health = server.health.take().map(|reports| {
+                let reports = reports.into_iter();
+                let kept = reports.filter_map(|(model, it)| Some((model, it.without_load()?)));
+                kept.collect()
+            });
         }
+        (self.queued, self.forwarded_requests) = (Vec::new(), 0);
         self
     }
 
-    /// The requests in flight at all servers.
+    /// The requests in flight at all servers and at other nodes, and those that wait.
     pub fn active_requests(&self) -> u32 {
         let agents = self.agents.iter().map(|agent| agent.active_requests);
         let models = self.models.iter().map(|server| server.active_requests);
-        agents.chain(models).fold(0, u32::saturating_add)
+        let queued = self.queued.iter().map(|queue| queue.count);
+        (agents.chain(models).chain(queued)).fold(self.forwarded_requests, u32::saturating_add)
     }
 
     /// The servers that fail, each with its name and the reason.

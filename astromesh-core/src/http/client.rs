@@ -4,9 +4,11 @@ use super::body::{Body, chain, empty, full, read_bounded};
 use super::connect::{ConnectError, Reach};
 use super::connection::HttpError;
 use super::pool::{Pool, PoolSettings};
+use super::tls::Authorities;
 use crate::api::Trouble;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
-use hyper::{Method, Request, StatusCode, Uri};
+use hyper::http::uri::{Authority, Scheme};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use maia::Url;
 use maia::tokio::Tls;
 use serde::Serialize;
@@ -20,8 +22,9 @@ pub(super) const ANSWER_BYTES: usize = 64 * 1_024 * 1_024;
 /// Sends requests to daemons. It does not follow redirects and does not retry.
 #[derive(Clone, Debug)]
 pub struct Client {
-    pub(super) pool: Pool,
+    pool: Pool,
     pub(super) timeout: Duration,
+    by_https: bool,
 }
 
 /// A complete response with any status.
@@ -92,8 +95,42 @@ impl Client {
             key,
             ..PoolSettings::new(Reach::Anywhere)
         };
-        let pool = Pool::new(settings);
-        Self { pool, timeout }
+        Self {
+            pool: Pool::new(settings),
+            timeout,
+            by_https: false,
+        }
+    }
+
+    /// As [`Client::new`], but it calls each daemon by HTTPS. It trusts these `authorities`, or else those of this machine.
+    pub fn by_https(timeout: Duration, authorities: Option<Authorities>) -> Self {
+        let settings = PoolSettings {
+            connect_timeout: timeout,
+            with_tls: true,
+            authorities,
+            ..PoolSettings::new(Reach::Anywhere)
+        };
+        Self {
+            pool: Pool::new(settings),
+            timeout,
+            by_https: true,
+        }
+    }
+
+    /// Sends a request whose URI is a path, and returns when the headers of the response have arrived.
+    pub(super) async fn begin(
+        &self,
+        url: &Url,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, HttpError> {
+        if self.by_https {
+            // The pool reads only the scheme and the path. It takes the server from `url`.
+            let mut uri = request.uri().clone().into_parts();
+            uri.scheme = Some(Scheme::HTTPS);
+            uri.authority = Some(Authority::from_static("node"));
+            *request.uri_mut() = Uri::from_parts(uri).expect("it has a path");
+        }
+        self.pool.send(url, request).await
     }
 
     /// Sends `GET path` and reads the JSON of the response.
@@ -160,8 +197,7 @@ impl Client {
     ) -> Result<Answer, CallError> {
         let whole = async {
             let response = self
-                .pool
-                .send(url, request)
+                .begin(url, request)
                 .await
                 .map_err(|error| call_error(url, error))?;
             let (head, body) = response.into_parts();

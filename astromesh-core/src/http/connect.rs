@@ -2,7 +2,6 @@
 //! DNS answer cannot lead elsewhere.
 
 use super::body::{BoxError, causes, chain};
-use super::tls;
 use crate::allowed_hosts::AllowList;
 use hyper::Uri;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
@@ -10,6 +9,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use maia::tokio::{Connector as NodeConnector, Tls, dns};
 use maia::{Host, Url, may_be_called};
+use rustls::ClientConfig;
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -118,6 +118,12 @@ impl ConnectError {
         // An error of the system has a number and no text of its own.
         matches!(self, Self::Unreachable { source, .. }
             if source.kind() == io::ErrorKind::PermissionDenied && source.raw_os_error().is_none())
+    }
+
+    /// Whether a server answers by HTTPS with a certificate that this client does not accept.
+    pub fn is_untrusted(&self) -> bool {
+        // Only the text of the error of rustls is left.
+        self.reason().contains("invalid peer certificate")
     }
 
     /// Whether this machine has run out of ports, file descriptors or memory. The server may be healthy.
@@ -236,7 +242,12 @@ pub(super) struct ServerConnector {
 }
 
 impl ServerConnector {
-    pub(super) fn new(reach: Reach, timeout: Duration, with_tls: bool, key: Option<Tls>) -> Self {
+    pub(super) fn new(
+        reach: Reach,
+        timeout: Duration,
+        https: ClientConfig,
+        key: Option<Tls>,
+    ) -> Self {
         let mut tcp = HttpConnector::new_with_resolver(PermittedResolver(reach));
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
@@ -246,7 +257,7 @@ impl ServerConnector {
         #[cfg(target_os = "linux")]
         tcp.set_tcp_user_timeout(Some(ACKNOWLEDGEMENT_TIMEOUT));
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls::settings(with_tls))
+            .with_tls_config(https)
             .https_or_http()
             .enable_http1()
             .wrap_connector(NodeConnector { tcp, tls: key });
@@ -412,8 +423,12 @@ mod tests {
     async fn connections_are_checked_while_they_are_silent() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it listens");
-        let mut connector =
-            ServerConnector::new(Reach::Anywhere, Duration::from_secs(5), false, None);
+        let mut connector = ServerConnector::new(
+            Reach::Anywhere,
+            Duration::from_secs(5),
+            crate::http::tls::settings(false),
+            None,
+        );
         let uri = format!("http://{address}").parse().expect("a URL");
         let connection = connector.call(uri).await.expect("it listens");
         let socket = SockRef::from(tcp(&connection));

@@ -6,6 +6,7 @@ use super::body::{Body, BoxError};
 use super::connect::{self, ConnectError, HttpConnection, Reach, ServerConnector};
 use super::connection::{self, HttpError};
 use super::local_address::{CHECK_INTERVAL, LocalAddress, is_lost};
+use super::tls::{self, Authorities};
 use futures_util::future::BoxFuture;
 use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::http::request::Parts;
@@ -46,6 +47,8 @@ pub struct PoolSettings {
     pub idle_timeout: Duration,
     /// Whether it supports https URLs. If so, the trusted certificates of this machine are loaded. Off by default.
     pub with_tls: bool,
+    /// The authorities that it trusts for https URLs instead. `None` by default.
+    pub authorities: Option<Authorities>,
     /// The keys of the mesh, for calling nodes that have a key with TLS. `None` by default.
     pub key: Option<Tls>,
 }
@@ -58,6 +61,7 @@ impl PoolSettings {
             connect_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(4),
             with_tls: false,
+            authorities: None,
             key: None,
         }
     }
@@ -103,10 +107,12 @@ impl Pool {
             connect_timeout,
             idle_timeout,
             with_tls,
+            authorities,
             key,
         } = settings;
+        let https = authorities.map_or_else(|| tls::settings(with_tls), |named| named.0);
         Self(Arc::new(PoolInner {
-            connector: ServerConnector::new(reach.clone(), connect_timeout, with_tls, key),
+            connector: ServerConnector::new(reach.clone(), connect_timeout, https, key),
             reach,
             connect_timeout,
             idle_timeout,

@@ -47,7 +47,7 @@ impl Client {
         url: &Url,
         request: Request<Body>,
     ) -> Result<Stream, CallError> {
-        let response = timeout(self.timeout, self.pool.send(url, request)).await;
+        let response = timeout(self.timeout, self.begin(url, request)).await;
         let (head, body) = match response {
             Ok(response) => response
                 .map_err(|error| call_error(url, error))?

@@ -1,5 +1,7 @@
 //! The certificates that this node trusts for HTTPS: those of the machine. If it has none, as in small container images, the
 //! built-in list of Mozilla is used. They are read again when a certificate is rejected: its authority may be a new one.
+//!
+//! The user of the command line can name other [`Authorities`] instead.
 
 use crate::http::chain;
 use parking_lot::RwLock;
@@ -7,12 +9,16 @@ use ring::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring as provider};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme, WantsVerifier,
 };
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -24,22 +30,53 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub fn settings(by_https: bool) -> ClientConfig {
     static SETTINGS: OnceLock<ClientConfig> = OnceLock::new();
     let provider = Arc::new(provider::default_provider());
-    let builder = || {
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
-        let builder = builder.with_safe_default_protocol_versions();
-        builder.expect("the cipher suites of ring are for these versions")
-    };
     if !by_https {
         let none = RootCertStore::empty();
-        return builder().with_root_certificates(none).with_no_client_auth();
+        return builder(&provider)
+            .with_root_certificates(none)
+            .with_no_client_auth();
     }
-    let settings = SETTINGS.get_or_init(|| {
-        let builder = builder().dangerous();
-        let verifier = MachineVerifier::new(Arc::clone(&provider));
-        let builder = builder.with_custom_certificate_verifier(Arc::new(verifier));
-        builder.with_no_client_auth()
-    });
+    let settings = SETTINGS.get_or_init(|| verifying_with(MachineVerifier::new(provider)));
     settings.clone()
+}
+
+fn builder(provider: &Arc<CryptoProvider>) -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(Arc::clone(provider));
+    let builder = builder.with_safe_default_protocol_versions();
+    builder.expect("the cipher suites of ring are for these versions")
+}
+
+fn verifying_with(verifier: MachineVerifier) -> ClientConfig {
+    let builder = builder(&verifier.provider).dangerous();
+    let builder = builder.with_custom_certificate_verifier(Arc::new(verifier));
+    builder.with_no_client_auth()
+}
+
+/// The only certificate authorities that a client trusts, in place of those of the machine.
+#[derive(Clone, Debug)]
+pub struct Authorities(pub(super) ClientConfig);
+
+impl Authorities {
+    /// Reads a PEM file with certificates of authorities, or with the self-signed certificate of a server.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or has no valid certificate.
+    pub fn read(file: &Path) -> io::Result<Self> {
+        let text = std::fs::read(file)?;
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(&text).flatten().collect();
+        let (valid, _) = RootCertStore::empty().add_parsable_certificates(certificates.clone());
+        if valid == 0 {
+            let reason = "expected a certificate in the PEM format";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        }
+        let provider = Arc::new(provider::default_provider());
+        let verifier = Arc::new(Verifier::new(certificates, &provider));
+        Ok(Self(verifying_with(MachineVerifier {
+            provider,
+            current: RwLock::new((Instant::now(), verifier)),
+            is_fixed: true,
+        })))
+    }
 }
 
 /// Verifies certificates with the present ones of the machine.
@@ -48,6 +85,8 @@ struct MachineVerifier {
     provider: Arc<CryptoProvider>,
     /// With the time at which the certificates were read.
     current: RwLock<(Instant, Arc<Verifier>)>,
+    /// Whether they are [`Authorities`] that the user has named, which those of the machine never replace.
+    is_fixed: bool,
 }
 
 impl MachineVerifier {
@@ -56,6 +95,7 @@ impl MachineVerifier {
         Self {
             provider,
             current: RwLock::new((Instant::now(), verifier)),
+            is_fixed: false,
         }
     }
 
@@ -86,7 +126,7 @@ impl ServerCertVerifier for MachineVerifier {
         let verify =
             |verifier: &Verifier| verifier.verify_server_cert(certificate, others, name, ocsp, now);
         match verify(&verifier) {
-            Err(_) if read.elapsed() >= PAUSE => verify(&self.renewed()),
+            Err(_) if !self.is_fixed && read.elapsed() >= PAUSE => verify(&self.renewed()),
             verified => verified,
         }
     }

@@ -273,7 +273,7 @@ const VARIABLES: [(&str, &str); 22] = [
 ];
 
 /// Variables that are read elsewhere: below, by the command line, by the image and by the recipes.
-const OTHER_VARIABLES: &str = "ASTROMESH_AUTO_CONFIG ASTROMESH_KEY ASTROMESH_TOKEN ASTROMESH_URL \
+const OTHER_VARIABLES: &str = "ASTROMESH_AUTO_CONFIG ASTROMESH_KEY ASTROMESH_TOKEN ASTROMESH_URL ASTROMESH_CA_CERT \
     ASTROMESH_MEMORY_PASSWORD ASTROMESH_MEMORY_PASSWORD_FILE ASTROMESH_IMAGE ASTROMESH_CONTAINER ASTROMESH_PUBLISH ASTROMESH_ETC";
 
 /// Variables that libraries read themselves, with the quotes around their values.

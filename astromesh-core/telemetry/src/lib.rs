@@ -4,5 +4,6 @@ mod log_queue;
 pub mod log_throttle;
 pub mod logging;
 pub mod metrics;
+pub mod replica_log;
 pub mod traces;
 pub mod usage;

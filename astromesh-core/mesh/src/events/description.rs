@@ -9,7 +9,7 @@ use std::time::Duration;
 pub(super) fn describe(event: &Event, name: impl Fn(&NodeId) -> String) -> MeshEvent {
     match event {
         Event::Joined(member) => {
-            let message = format!("joined, at {}: {}", member.url, member.reason);
+            let message = format!("joined at {}", member.url);
             MeshEvent {
                 url: Some(member.url.to_string()),
                 after_seconds: Some(member.after.as_secs_f64()),
@@ -77,8 +77,10 @@ fn leader_changed(
     name: impl Fn(&NodeId) -> String,
 ) -> MeshEvent {
     let previous = match before {
-        Some(before) => format!("{} had led it for {}", name(before), span(lasted)),
-        None => format!("there was no leader for {}", span(lasted)),
+        Some(before) => format!(" ({} had led it for {})", name(before), span(lasted)),
+        // The first node of a mesh leads it at once.
+        None if lasted < Duration::from_millis(100) => String::new(),
+        None => format!(" after {} without a leader", span(lasted)),
     };
     let told = MeshEvent {
         after_seconds: Some(lasted.as_secs_f64()),
@@ -90,11 +92,11 @@ fn leader_changed(
         Some(id) => MeshEvent {
             node_id: id.to_string(),
             name: name(id),
-            message: format!("leads the mesh now; {previous}"),
+            message: format!("leads the mesh now{previous}"),
             ..told
         },
         None => MeshEvent {
-            message: format!("sees no leader of the mesh; {previous}"),
+            message: format!("sees no leader of the mesh{previous}"),
             ..told
         },
     }

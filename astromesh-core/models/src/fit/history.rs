@@ -351,6 +351,13 @@ impl ServerHistory {
         (!is_recent || !is_old).then(|| pause.reason.clone())
     }
 
+    /// Whether the [failure](Self::failure) with this reason has only paused the requests for a model.
+    pub(crate) fn is_about_model(&self, reason: &str) -> bool {
+        let ended = self.0.lock();
+        let pause = ended.failure().filter(|pause| pause.reason == reason);
+        pause.is_some_and(|pause| pause.scope.model.is_some())
+    }
+
     /// The requests that other nodes should send elsewhere first.
     pub(crate) fn published(&self, now: Instant) -> Vec<PauseScope> {
         let ended = self.0.lock();

@@ -141,6 +141,7 @@ fn gateway(lines: &[Line], servers: &Arc<Servers>) -> Providers {
     Providers {
         servers: selection::Servers::default().with(names),
         has_echo: false,
+        echo_log: Arc::default(),
         client,
         providers,
     }

@@ -147,11 +147,15 @@ impl Provider {
             (!refused.is_empty()).then(|| (name.clone(), refused))
         };
         let (parallel, is_known) = self.slot_count();
+        let trouble = self.trouble(true);
         ModelServer {
+            trouble_is_partial: (trouble.as_ref())
+                .is_some_and(|it| self.history.is_about_model(it)),
+            health: Some(self.reports(&server)),
             refused: names.clone().filter_map(refused).collect(),
             paused: names.filter(is_paused).cloned().collect(),
             pauses: Some(self.history.published(now)),
-            trouble: self.trouble(true),
+            trouble,
             active_requests,
             parallel,
             slots_known: Some(is_known),

@@ -6,6 +6,7 @@ use crate::fit::history::{Cause, NewPause};
 use crate::fit::names::NameMatch;
 use crate::fit::verdict::{self, Ending, Now, Verdict};
 use crate::provider::client::ProviderClient;
+use crate::provider::replicas::end_run;
 use crate::provider::slots::Places;
 use crate::provider::stream_usage::{UnwantedUsage, asking_for_usage, without_option};
 use crate::request::{ModelRequest, Wanted};
@@ -219,6 +220,7 @@ impl Provider {
         let fit = self.fit(&request.wanted(), now);
         let is_listed = fit.is_some_and(|fit| fit.name != NameMatch::Unlisted);
         let try_id = request.try_id();
+        let run = self.begin_run(&request.model);
         let renamed;
         let request = match self.settings.aliases.get(&request.model) {
             Some(name) => {
@@ -272,6 +274,9 @@ impl Provider {
                 if request.continues.is_some() {
                     self.describe_rest(&mut response);
                 }
+                if let Some(run) = run {
+                    response = run.attach(response);
+                }
                 return Ok(AnswerBody::around(
                     response,
                     client,
@@ -285,6 +290,7 @@ impl Provider {
         };
         let verdict = Verdict::of(&ending, request, is_listed, now.elapsed());
         self.counters.count(verdict.outcome);
+        end_run(run, &ending, &verdict, &reason);
         open.failed(&verdict, &reason);
         let now = match verdict.now {
             Now::Deliver => return Ok(response),

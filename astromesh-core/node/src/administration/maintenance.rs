@@ -69,6 +69,16 @@ pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
         let detail = format!("node_id: there is no member {id} here");
         return Err(error_response(StatusCode::NOT_FOUND, detail));
     };
+    // A node that was drained, or fell asleep, is listed as such as soon as it is silent.
+    let is_listed = || mesh.departed_nodes().iter().any(|it| it.node_id == node_id);
+    if member.status != Status::Dead && is_listed() {
+        let name = member.name();
+        let detail = format!(
+            "{name} was still running a moment ago; try again in {} s, when its dead_timeout has passed",
+            mesh.config.dead_timeout.as_secs()
+        );
+        return Err(error_response(StatusCode::CONFLICT, detail));
+    }
     if member.status != Status::Dead {
         return Err(not_dead(&member));
     }
@@ -80,6 +90,7 @@ pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
         // A heartbeat arrived before the command.
         return Err(not_dead(&member));
     }
+    mesh.forget_departed(id);
     let name = member.name().to_string();
     log::info!(target: LOG, "{name} ({id}) was removed from the member list on request");
     Ok(json(StatusCode::OK, &Forgotten { node_id, name }))

@@ -6,7 +6,7 @@ use crate::api::{agents, batches, gossip, models, openapi, slots};
 use crate::app::App;
 use crate::joining::{begin_mesh, invitation};
 use crate::power::sleep;
-use crate::status::{events, health, metrics, page, servers, usage};
+use crate::status::{events, health, metrics, page, servers, services, usage};
 use astromesh_agents::SESSION_PATH;
 use astromesh_agents::channels::is_signed;
 use astromesh_copies::LAYERS_PATH;
@@ -105,7 +105,7 @@ macro_rules! to {
 }
 
 /// The first route that matches counts. Each route needs a description in `tests/reference/operations.rs`.
-static ROUTES: [Route; 75] = {
+static ROUTES: [Route; 76] = {
     const READ: &str = "GET, HEAD";
     const FILES: &str = "GET, HEAD, DELETE, POST";
     const RUN: Access = Access::Client(Scope::Run);
@@ -178,6 +178,7 @@ static ROUTES: [Route; 75] = {
         route("/v1/mesh/events", "GET", STATE, to!(events::stream)),
         state("/v1/mesh/history", to!(events::history)),
         state(SERVERS_PATH, to!(servers::list)),
+        state("/v1/mesh/health", to!(services::list)),
         keyed(LISTS_PATH, to!(servers::pass_on)),
         keyed(RESERVE_PATH, to!(slots::reserve)),
         keyed(RELEASE_PATH, to!(slots::release)),

@@ -239,7 +239,10 @@ impl Daemon {
         let servers = servers.filter(|server| server.name != "echo");
         let models = servers.flat_map(|server| &server.models);
         let models: BTreeSet<&str> = models.map(|model| model.id.as_str()).collect();
-        let status = app.mesh.as_ref().map(|mesh| health::mesh_status(app, mesh));
+        let status = app
+            .mesh
+            .as_ref()
+            .map(|mesh| health::mesh_status(app, mesh, &app.models.providers()));
         let problems = status.iter().flat_map(problems);
         MeshOverview {
             others: self.others(),

@@ -14,7 +14,7 @@ use tokio::sync::TryAcquireError;
 pub(crate) async fn stream(call: Call<'_>) -> HandlerResult {
     let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
     let (this, of) = (Arc::clone(call.app), Arc::clone(mesh));
-    let status = move || health::mesh_status(&this, &of);
+    let status = move || health::mesh_status(&this, &of, &this.models.providers());
     let last_event_id = call.headers().get("last-event-id");
     let is_operator = call.headers().contains_key(CLIENT_HEADER);
     match mesh.events.stream(last_event_id, is_operator, status) {

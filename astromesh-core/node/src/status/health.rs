@@ -4,10 +4,12 @@ use crate::api::batches;
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::status::servers::{self, LIST_TIMEOUT};
+use crate::status::services;
 use astromesh_core::api::{
     CLIENT_HEADER, Condition, HealthReport, MeshStatus, NodeStatus, PeerStatus, Readiness,
     RequestStatus, SeedStatus, SystemStatus, single_copies,
 };
+use astromesh_core::health::summarize;
 use astromesh_core::http::response::json;
 use astromesh_core::mesh_summary::left_hint;
 use astromesh_core::settings::{Service, StaticPeer};
@@ -175,7 +177,7 @@ pub(crate) async fn status(call: Call<'_>) -> HandlerResult {
     let is_recent = wants_recent(call.request.uri().query());
     app.router.request_servers(match is_recent {
         true => Need::Load,
-        false => Need::Routing,
+        false => Need::Health,
     });
     app.router.inventory.wait(LIST_TIMEOUT).await;
     let mut status = system_status(app, &providers);
@@ -204,7 +206,10 @@ pub(crate) fn system_status(app: &App, providers: &Providers) -> SystemStatus {
             total: outcomes(app),
             turned_away: app.server.rejections.counters.snapshot(),
         },
-        mesh: app.mesh.as_ref().map(|mesh| mesh_status(app, mesh)),
+        mesh: app
+            .mesh
+            .as_ref()
+            .map(|mesh| mesh_status(app, mesh, providers)),
         peers: app.settings.peers.iter().map(peer).collect(),
         providers: providers.status(),
         batches: Vec::new(),
@@ -257,17 +262,16 @@ fn peer(peer: &StaticPeer) -> PeerStatus {
     }
 }
 
-/// The mesh as this node sees it.
-pub(crate) fn mesh_status(app: &App, mesh: &Membership) -> MeshStatus {
-    let is_draining = app.router.lifecycle.phase() == Phase::Draining;
-    let mut status = mesh.status(is_draining, |id| {
-        (app.router.routing_status(id), servers::troubles(app, id))
-    });
+/// The mesh as this node sees it. `providers` are those of this node that the client may use.
+pub(crate) fn mesh_status(app: &App, mesh: &Membership, providers: &Providers) -> MeshStatus {
+    let mut status = services::members(app, mesh);
     let removal = app.settings.removal().map(str::to_owned);
     status.problem = status.problem.or(removal);
     status.continued = app.models.continued.recent();
     status.lost = app.models.continued.lost();
-    status.single_copies = single_copies(servers::known(app).iter());
+    let nodes = servers::known(app, providers);
+    status.single_copies = single_copies(nodes.iter());
+    status.health = Some(summarize(&services::assess(app, nodes, Some(&status))));
     if let Some(batches) = &app.batches {
         status.batch_replicas = batches.replicas();
     }

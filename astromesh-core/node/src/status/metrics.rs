@@ -1,6 +1,7 @@
 //! `GET /metrics`: the metrics that are counted during operation, and those that are read when the request arrives.
 
 mod batches;
+mod services;
 mod slots;
 
 use crate::api::call::{Call, HandlerResult};
@@ -36,6 +37,7 @@ fn read(app: &App) -> Registry {
     let mut registry = Registry::with_prefix("astromesh");
     app.router.metrics.forget_nodes(|name| app.knows_node(name));
     app.router.metrics.register(&mut registry);
+    services::read(&mut registry, app);
     let mut metrics = Reading(&mut registry);
     node(&mut metrics, app);
     requests(&mut metrics, app);
@@ -43,7 +45,7 @@ fn read(app: &App) -> Registry {
     batches::read(&mut metrics, app);
     if let Some(mesh) = &app.mesh {
         mesh.read_metrics(&mut metrics);
-        let nodes = servers::known(app);
+        let nodes = servers::known(app, &app.models.providers());
         let copies = model_copies(nodes.iter()).into_iter().take(MAX_MODELS);
         metrics.gauges(
             "model_copies",

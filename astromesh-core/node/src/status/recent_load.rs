@@ -138,21 +138,6 @@ impl RecentLoad {
     }
 }
 
-/// The points of a line through `samples`, in a box of 60 to 10, for `polygon`. Empty if there was nothing.
-pub(crate) fn line(samples: &[u32]) -> String {
-    let most = samples.iter().copied().max().unwrap_or(0);
-    if most == 0 {
-        return String::new();
-    }
-    let start = SAMPLES.saturating_sub(samples.len());
-    let mut points = format!("{start},10");
-    for (place, load) in (start..).zip(samples) {
-        let height = 10.0 - 10.0 * f64::from(*load) / f64::from(most);
-        points += &format!(" {place},{height:.1} {},{height:.1}", place + 1);
-    }
-    points + &format!(" {SAMPLES},10")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -204,11 +189,5 @@ mod tests {
         }
         load.count(StatusCode::OK);
         assert_eq!(load.last_minute(), (1, 0));
-    }
-
-    #[test]
-    fn a_line_ends_at_the_right_and_its_top_is_the_most() {
-        assert_eq!(line(&[0, 0]), "");
-        assert_eq!(line(&[1, 2]), "58,10 58,5.0 59,5.0 59,0.0 60,0.0 60,10");
     }
 }

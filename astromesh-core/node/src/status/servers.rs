@@ -2,11 +2,15 @@
 
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
+use crate::status::health_events::HealthEvents;
 use crate::status::recent_load;
-use astromesh_core::api::{MeshStatus, ModelServer, NodeServers, ServerList, Withheld};
+use astromesh_core::api::{
+    MeshStatus, ModelServer, NodeServers, QueuedRequests, ServerList, ServiceKind, Withheld,
+    is_same_model,
+};
 use astromesh_core::http::response::json;
 use astromesh_core::mesh_summary::by_number;
-use astromesh_mesh::is_asleep;
+use astromesh_mesh::{Membership, is_asleep};
 use astromesh_models::Providers;
 use astromesh_router::Need;
 use hyper::StatusCode;
@@ -60,14 +64,14 @@ pub(crate) async fn all(app: &App, providers: &Providers, limit: Duration) -> Ve
 }
 
 /// The servers of all nodes, as far as this one knows.
-pub(crate) fn known(app: &App) -> Vec<NodeServers> {
+pub(crate) fn known(app: &App, providers: &Providers) -> Vec<NodeServers> {
     let mut nodes = others(app);
-    nodes.push(own(app, &app.models.providers()));
+    nodes.push(own(app, providers));
     nodes
 }
 
 /// The servers of this node.
-fn own(app: &App, providers: &Providers) -> NodeServers {
+pub(crate) fn own(app: &App, providers: &Providers) -> NodeServers {
     NodeServers {
         node_id: app.router.node.id.to_string(),
         node: app.name().to_owned(),
@@ -75,14 +79,38 @@ fn own(app: &App, providers: &Providers) -> NodeServers {
         models: providers.servers(),
         asleep: false,
         storage: app.copies.storage(),
+        queued: Vec::new(),
+        forwarded_requests: 0,
     }
 }
 
-/// The same with the requests in flight in the last ten minutes.
+/// The same with the requests in flight in the last ten minutes, and those that wait.
 fn own_with_load(app: &App, providers: &Providers) -> NodeServers {
     let mut servers = own(app, providers);
     app.recent_load.add_to_servers(&mut servers);
+    let running = app.router.local_load.from_here();
+    servers.forwarded_requests = app.router.loads.total().saturating_sub(running);
+    servers.queued = app.router.queues();
+    servers.queued.extend(app.agents.hosted.registry().queues());
+    servers.queued.extend(model_queues(app, &servers.models));
     servers
+}
+
+/// The requests that wait for one of these servers, by model.
+fn model_queues(app: &App, servers: &[ModelServer]) -> Vec<QueuedRequests> {
+    if servers.iter().all(|server| server.queued_requests == 0) {
+        return Vec::new();
+    }
+    let models = || servers.iter().flat_map(|server| &server.models);
+    let rows = app.models.usage.read(1).rows.into_iter();
+    let rows = rows.filter(|row| row.queued > 0);
+    let rows = rows.filter(|row| models().any(|model| is_same_model(&model.id, &row.model)));
+    let queues = rows.map(|row| QueuedRequests {
+        kind: ServiceKind::Model,
+        name: row.model,
+        count: row.queued,
+    });
+    queues.collect()
 }
 
 /// The servers of the other nodes, by their last lists.
@@ -108,11 +136,13 @@ fn others(app: &App) -> Vec<NodeServers> {
 
 /// None of these servers gets requests, for this reason.
 fn set_trouble(list: &mut NodeServers, reason: &str) {
-    let agents = list.agents.iter_mut().map(|agent| &mut agent.trouble);
-    let models = list.models.iter_mut().map(|server| &mut server.trouble);
-    agents
-        .chain(models)
-        .for_each(|trouble| *trouble = Some(reason.to_owned()));
+    for agent in &mut list.agents {
+        agent.trouble = Some(reason.to_owned());
+    }
+    for server in &mut list.models {
+        (server.trouble, server.trouble_is_partial) = (Some(reason.to_owned()), false);
+    }
+    list.queued.clear();
 }
 
 /// Adds how many requests wait for the model servers of each member.
@@ -151,17 +181,38 @@ pub(crate) fn troubles(app: &App, id: &NodeId) -> Vec<Withheld> {
         .unwrap_or_default()
 }
 
-/// Tells the other nodes when the servers of this one change. Runs until it is dropped.
+/// Tells the other nodes when the servers of this one change, and adds events for changes in the health of all. Runs until it is dropped.
 pub(crate) async fn publish(app: Arc<App>) {
     let Some(mesh) = &app.mesh else {
         return;
     };
     // The first list is complete if the model servers answer soon.
     app.models.providers().refresh().await;
+    let mut events = HealthEvents::default();
     loop {
         let servers = own(&app, &app.models.providers());
+        if app.router.lifecycle.uptime() >= STARTING {
+            report_health(&app, mesh, &servers, &mut events);
+        }
         app.router.inventory.publish(servers, mesh);
         drop(timeout(INTERVAL, app.router.inventory.notified()).await);
+    }
+}
+
+fn report_health(app: &App, mesh: &Membership, own: &NodeServers, events: &mut HealthEvents) {
+    let others = app.router.inventory.others();
+    let lists = others.lists().map(|(_, list, _)| &**list);
+    // The lists of earlier releases have no id, and say nothing of health.
+    let nodes = lists.filter(|list| !list.node_id.is_empty()).chain([own]);
+    for event in events.review(nodes) {
+        let (name, message) = (&event.name, &event.message);
+        match event.kind.as_str() {
+            "failing" | "degraded" => log::warn!("{name} {message}"),
+            "recovered" => log::info!("{name} {message}"),
+            // The node of the server logs its health checks.
+            _ => {}
+        }
+        mesh.events.add_complete(event);
     }
 }
 

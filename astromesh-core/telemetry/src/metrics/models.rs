@@ -5,6 +5,7 @@ use super::estimated_tokens::{EstimatedTokens, places};
 use super::histograms;
 use super::labels::{OTHER, SingleLabel};
 use super::reported_tokens::{ReportedTokens, texts};
+use crate::replica_log::{ReplicaLog, ReplicaRun};
 use crate::traces::Span;
 use crate::usage::ModelUse;
 use astromesh_core::http::response::{Response, is_stream};
@@ -91,6 +92,7 @@ impl ModelMetrics {
             reported: ReportedTokens::new(is_stream),
             first: Vec::new(),
             last: Vec::new(),
+            replica: ReplicaRun::log_of(&response),
             model_use,
             span,
         };
@@ -137,6 +139,7 @@ struct ObservedAnswer {
     reported: ReportedTokens,
     first: Vec<u8>,
     last: Vec<u8>,
+    replica: Option<Arc<ReplicaLog>>,
     model_use: ModelUse,
     span: Span,
 }
@@ -219,6 +222,9 @@ impl Drop for ObservedAnswer {
                 counter.inc_by(tokens);
             };
             self.families.cached_tokens.update(&labels, || true, add);
+            if let Some(replica) = &self.replica {
+                replica.add_prompt(input.unwrap_or_default(), tokens);
+            }
         }
         self.model_use
             .answered(input.unwrap_or_default(), output.unwrap_or_default());
@@ -241,6 +247,7 @@ mod tests {
             reported: ReportedTokens::new(false),
             first: Vec::new(),
             last: Vec::new(),
+            replica: None,
             model_use: usage.begin("webui/ana".into(), "m"),
             span: Span::default(),
         };

@@ -8,8 +8,8 @@ use crate::reference::schemas::written;
 use astromesh_core::api::{
     BeginAnswer, BeginRequest, DeletionReceipt, Done, DrainRequest, Drained, ForgetRequest,
     Forgotten, HealthReport, History, JoinAnswer, JoinCode, JoinCodeRequest, JoinRequest,
-    KeyChange, LogLevel, PromptQuote, QuoteRequest, Readiness, Removal, RemovalRequest, ServerList,
-    SleepAnswer, SleepRequest, SlotGrant, SlotReservation, Spake2Answer, Spake2Request,
+    KeyChange, LogLevel, MeshHealth, PromptQuote, QuoteRequest, Readiness, Removal, RemovalRequest,
+    ServerList, SleepAnswer, SleepRequest, SlotGrant, SlotReservation, Spake2Answer, Spake2Request,
     SystemStatus, UsageList, WakeRequest, WantedLists,
 };
 use astromesh_telemetry::usage::MAX_DAYS;
@@ -34,6 +34,8 @@ pub(super) fn status() -> Group {
             .returns::<SystemStatus>("The node, and the mesh as it sees it."),
         operation("GET /v1/mesh/servers", "list_servers", "List the agents and model servers of each node")
             .returns::<ServerList>("The servers, with their health and their requests in flight."),
+        operation("GET /v1/mesh/health", "get_service_health", "Get the health of each agent and each model, with its replicas")
+            .returns::<MeshHealth>("The agents and the models, with their states, their recent requests and their last errors."),
         operation("GET /v1/mesh/state", "get_mesh_state", "List the members in the format of the daemon that preceded Maia (release 0.40)")
             .see("ASTROMESH_MAIA.md#record")
             .returns::<MeshState>("The records of the members.")

@@ -1,81 +1,4 @@
-// Keeps the page up to date, and runs agents and models.
-//
-// The daemon renders the page. This script loads it again and replaces what has changed. It makes no HTML itself, so names
-// from the mesh stay text.
-
-const INTERVAL = 5_000;
-// Any other event is shown after the interval.
-const EVENTS = "alive conflict dead ejected forgotten joined leader left readmitted replaced reset suspect";
-
-// Without the user name and password of a URL, which `fetch` rejects.
-const root = location.origin + location.pathname;
-const connection = document.getElementById("connection");
-const form = document.querySelector("form");
-
-// Returns the page as it is now, or nothing if the node does not answer. A request does not run the scripts in it.
-const load = () => new Promise(done => {
-    const request = new XMLHttpRequest();
-    request.open("GET", root);
-    request.responseType = "document";
-    request.timeout = 2 * INTERVAL;
-    request.onloadend = () => done(request.status === 200 && request.response);
-    request.send();
-});
-
-// Makes `old` equal to `fresh`. Equal parts stay as they are, with the focus and the selection in them.
-function update(old, fresh) {
-    if (old.isEqualNode(fresh)) return;
-    if (!old.cloneNode().isEqualNode(fresh.cloneNode())) return old.replaceWith(fresh);
-    const children = [...fresh.childNodes];
-    while (old.childNodes.length > children.length) old.lastChild.remove();
-    children.forEach((child, index) => {
-        if (index < old.childNodes.length) update(old.childNodes[index], child);
-        else old.append(child);
-    });
-}
-
-let isWanted = false;
-let isLoading = false;
-let lastAnswer = new Date();
-
-async function refresh() {
-    isWanted = true;
-    if (isLoading) return;
-    isLoading = true;
-    while (isWanted && !document.hidden) {
-        isWanted = false;
-        const page = await load();
-        if (page) {
-            lastAnswer = new Date();
-            const agent = form.agent.value;
-            for (const part of document.querySelectorAll("[data-live]")) {
-                const fresh = page.getElementById(part.id);
-                if (fresh) update(part, fresh);
-            }
-            form.agent.value = agent;
-            // A row that was replaced is no longer the chosen one.
-            if (location.hash && !document.querySelector(":target")) location.replace(location.hash);
-        }
-        connection.className = page ? "status alive" : "status dead";
-        connection.textContent = page ? "Live" : `No answer since ${lastAnswer.toLocaleTimeString()}`;
-        await new Promise(done => setTimeout(done, INTERVAL / 10));
-    }
-    isLoading = false;
-}
-
-// Only a visible page follows the events: a browser opens no more than six connections to a node.
-let stream;
-function follow() {
-    stream?.close();
-    if (document.hidden) return;
-    refresh();
-    if (!document.getElementById("events")) return;
-    stream = new EventSource(`${root}v1/mesh/events`);
-    for (const type of EVENTS.split(" ")) stream.addEventListener(type, refresh);
-}
-document.addEventListener("visibilitychange", follow);
-setInterval(() => stream?.readyState === EventSource.CLOSED ? follow() : refresh(), INTERVAL);
-follow();
+// The form "Ask": runs an agent or asks a model, and shows the answer while it arrives. It continues live.js.
 
 // Returns the events of a stream as they come. A response that is no stream is the only one.
 async function* events(response) {
@@ -92,8 +15,7 @@ async function* events(response) {
 }
 
 let question = new AbortController();
-form.hidden = false;
-form.addEventListener("submit", async event => {
+async function ask(event) {
     event.preventDefault();
     // There is room for one answer.
     question.abort();
@@ -163,4 +85,10 @@ form.addEventListener("submit", async event => {
     } finally {
         if (!signal.aborted) output.ariaBusy = "false";
     }
-});
+}
+
+// Only the overview has the form.
+if (form) {
+    form.hidden = false;
+    form.addEventListener("submit", ask);
+}

@@ -1,0 +1,58 @@
+//! A list of the events of the mesh, the latest first.
+
+use super::address::View;
+use super::state_label::Tone;
+use crate::app::App;
+use askama::Template;
+use astromesh_core::api::{MeshEvent, ServiceKind};
+use astromesh_core::mesh_summary::age;
+use astromesh_mesh::events::unix_seconds;
+
+#[derive(Template)]
+#[template(path = "event_list.html")]
+pub(super) struct EventList {
+    rows: Vec<Row>,
+}
+
+struct Row {
+    age: String,
+    tone: Tone,
+    node: String,
+    node_href: String,
+    message: String,
+    /// The link to its agent or model. Empty if it is about none.
+    service_href: String,
+}
+
+impl EventList {
+    /// The last `count` events that are wanted. A node without a mesh has none.
+    pub(super) fn new(app: &App, count: usize, is_wanted: impl Fn(&MeshEvent) -> bool) -> Self {
+        let events = app.mesh.as_ref();
+        let events = events.map(|mesh| mesh.events.last(count, is_wanted));
+        let now = unix_seconds();
+        let rows = events.into_iter().flatten().map(|event| {
+            let agent = event.agent.map(|it| View::Service(ServiceKind::Agent, it));
+            let model = event.model.map(|it| View::Service(ServiceKind::Model, it));
+            Row {
+                age: age(now - event.at),
+                tone: tone(&event.kind),
+                node_href: View::Node(event.name.clone()).href(),
+                node: event.name,
+                message: event.message,
+                service_href: agent.or(model).map(|it| it.href()).unwrap_or_default(),
+            }
+        });
+        Self {
+            rows: rows.collect(),
+        }
+    }
+}
+
+fn tone(kind: &str) -> Tone {
+    match kind {
+        "dead" | "failing" | "unavailable" => Tone::Bad,
+        "suspect" | "degraded" | "ejected" | "conflict" | "quorum" | "seed_failed" => Tone::Warning,
+        "joined" | "alive" | "recovered" | "available" | "readmitted" | "awake" => Tone::Good,
+        _ => Tone::Neutral,
+    }
+}
