@@ -31,16 +31,23 @@ mod yield_machine;
 use crate::context::Context;
 use crate::output::CommandResult;
 use argh::{ArgsInfo, FromArgs};
+use astromesh_core::settings::parse_seconds;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Shows and manages a mesh through one of its nodes, and sends queries to agents and models.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     help_triggers("-h", "--help"),
-    note = "--url, --json and --timeout apply to all commands, and may stand anywhere. Write an option as `--name value` or `--name=value`.",
+    example = "astromeshctl status",
+    example = r#"astromeshctl run echo "hello, mesh""#,
+    example = "astromeshctl mesh nodes --status dead",
+    example = "astromeshctl --url https://mesh.example.com agents list",
+    note = "--url, --ca-cert, --json and --timeout apply to all commands, and may stand anywhere. Write an option as `--name value` or `--name=value`.",
     note = "Without --url, a command calls the node in ASTROMESH_URL. Without that variable, it calls the node on this machine, at the port in ASTROMESH_PORT or in the node's configuration (8000 by default).",
     note = "If the mesh has a key, a command uses the key of the node on this machine. Without that key, it sends the token in ASTROMESH_TOKEN.",
-    note = "-V or --version prints the version.",
+    note = "With an https URL, a command always sends the token instead of the key. It verifies the node with the authorities of this machine, or with those in --ca-cert or ASTROMESH_CA_CERT.",
+    note = "`help COMMAND` is the same as `COMMAND --help`. `version`, -V and --version print the version.",
     error_code(0, "The command succeeded."),
     error_code(
         1,
@@ -58,14 +65,17 @@ use std::time::Duration;
     error_code(5, "The command needs a mesh, and the mesh is off on the node.")
 )]
 pub struct CommandLine {
-    /// the node to call, as `http://host:port`
+    /// the node to call, as `http://host:port` or `https://host:port`
     #[argh(option)]
     pub(crate) url: Option<String>,
+    /// a PEM file with the certificate authorities to trust for an https URL
+    #[argh(option, arg_name = "file")]
+    pub(crate) ca_cert: Option<PathBuf>,
     /// print JSON instead of text
     #[argh(switch)]
     pub(crate) json: bool,
-    /// the timeout in seconds; the default is 5, unless the help of the command names another
-    #[argh(option, arg_name = "seconds", from_str_fn(seconds))]
+    /// the timeout in seconds, or with a unit as in `500ms` or `2m`; the default is 5 s, unless the help of the command names another
+    #[argh(option, arg_name = "time", from_str_fn(seconds))]
     pub(crate) timeout: Option<Duration>,
     /// the command
     #[argh(subcommand)]
@@ -126,9 +136,11 @@ pub(crate) async fn run(command: &Command, context: &Context) -> CommandResult {
 
 fn seconds(text: &str) -> Result<Duration, String> {
     const LONGEST: f64 = 86_400.0;
-    text.parse()
-        .ok()
+    (text.parse().ok())
+        .or_else(|| parse_seconds(text))
         .filter(|seconds| (0.001..=LONGEST).contains(seconds))
         .map(Duration::from_secs_f64)
-        .ok_or_else(|| format!("expected seconds from 0.001 to {LONGEST}"))
+        .ok_or_else(|| {
+            format!("expected seconds from 0.001 to {LONGEST}, or a time such as 5s or 2m")
+        })
 }

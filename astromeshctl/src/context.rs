@@ -4,14 +4,17 @@ mod daemon_flags;
 
 use crate::output::CommandError;
 use astromesh_client::client::{Credentials, DaemonClient};
+use astromesh_client::daemon_url::DaemonUrl;
 use astromesh_core::error::ConfigError;
 use astromesh_core::http::chain;
+use astromesh_core::http::tls::Authorities;
 use astromesh_core::settings::{MeshKey, Settings};
 use astromesh_core::text::one_line;
 use http::HeaderValue;
 use maia::key::Keys;
 use maia::{Host, Url};
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The default port of the daemon.
@@ -25,6 +28,8 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Context {
     /// `--url`
     pub(crate) url: Option<String>,
+    /// `--ca-cert`
+    pub(crate) ca_cert: Option<PathBuf>,
     /// `--timeout`
     pub(crate) timeout: Option<Duration>,
     /// `--json`
@@ -38,12 +43,13 @@ impl Context {
     /// # Errors
     /// [`CommandError::Setting`], with the option or variable that is wrong.
     pub(crate) fn client(&self, default_timeout: Duration) -> Result<DaemonClient, CommandError> {
+        let url = self.daemon_url()?;
+        let credentials = Credentials {
+            authorities: self.authorities(&url)?,
+            ..credentials(&self.environment, &url)?
+        };
         let timeout = self.timeout.unwrap_or(default_timeout);
-        Ok(DaemonClient::new(
-            self.daemon_url()?,
-            timeout,
-            credentials(&self.environment)?,
-        ))
+        Ok(DaemonClient::new(url, timeout, credentials))
     }
 
     /// As [`Context::client`], but without the key or a token.
@@ -51,16 +57,40 @@ impl Context {
         &self,
         default_timeout: Duration,
     ) -> Result<DaemonClient, CommandError> {
+        let url = self.daemon_url()?;
+        let credentials = Credentials {
+            authorities: self.authorities(&url)?,
+            ..Credentials::default()
+        };
         let timeout = self.timeout.unwrap_or(default_timeout);
-        Ok(DaemonClient::new(
-            self.daemon_url()?,
-            timeout,
-            Credentials::default(),
-        ))
+        Ok(DaemonClient::new(url, timeout, credentials))
+    }
+
+    /// Returns the authorities in `--ca-cert`, else in `ASTROMESH_CA_CERT`. `None` for those of the machine.
+    fn authorities(&self, url: &DaemonUrl) -> Result<Option<Authorities>, CommandError> {
+        let (name, file) = match (&self.ca_cert, &self.environment.ca_cert) {
+            // The user expects a verified connection, and would get a plain one.
+            (Some(_), _) if !url.is_https() => {
+                let why =
+                    format!("{url} is not called by HTTPS: name the node as https://host:port");
+                return Err(CommandError::Setting {
+                    name: "--ca-cert",
+                    why,
+                });
+            }
+            (Some(file), _) => ("--ca-cert", file.as_path()),
+            (None, Some(file)) if url.is_https() => ("ASTROMESH_CA_CERT", Path::new(file)),
+            (None, _) => return Ok(None),
+        };
+        let authorities = Authorities::read(file).map_err(|error| CommandError::Setting {
+            name,
+            why: format!("cannot use {}: {error}", file.display()),
+        });
+        authorities.map(Some)
     }
 
     /// Returns the URL from `--url`, else from `ASTROMESH_URL`, else that of the daemon on this machine.
-    fn daemon_url(&self) -> Result<Url, CommandError> {
+    fn daemon_url(&self) -> Result<DaemonUrl, CommandError> {
         let environment = &self.environment;
         if let Some(text) = &self.url {
             return read_url("--url", text);
@@ -71,10 +101,11 @@ impl Context {
         let port = environment.port.as_deref().map(read_port).transpose()?;
         let local = environment.local.as_ref().map(|settings| &settings.api);
         let host = local.map(|api| api.host).filter(|ip| !ip.is_unspecified());
-        Ok(Url::from_parts(
+        let url = Url::from_parts(
             Host::Ip(host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))),
             port.or(local.map(|api| api.port)).unwrap_or(PORT),
-        ))
+        );
+        Ok(url.into())
     }
 }
 
@@ -89,6 +120,8 @@ pub(crate) struct Environment {
     pub(crate) key: Result<Option<MeshKey>, ConfigError>,
     /// `ASTROMESH_TOKEN`: a client token, for machines without the key.
     pub(crate) token: Option<String>,
+    /// `ASTROMESH_CA_CERT`: the file with the authorities for HTTPS.
+    pub(crate) ca_cert: Option<String>,
     /// The settings that a daemon would have with this environment. `None` if they are not valid.
     pub(crate) local: Option<Settings>,
 }
@@ -105,6 +138,7 @@ impl Environment {
             port: read("ASTROMESH_PORT").filter(|_| is_automatic && flags.port.is_none()),
             key: MeshKey::load(&flags, &daemons),
             token: read("ASTROMESH_TOKEN"),
+            ca_cert: read("ASTROMESH_CA_CERT"),
             local: Settings::load(&flags, &daemons).ok(),
         }
     }
@@ -121,14 +155,16 @@ impl Environment {
     }
 }
 
-/// Returns the key if this user can read it, else the client token.
+/// Returns the key if this user can read it, else the client token. The key has a TLS of its own, which is not HTTPS.
 ///
 /// # Errors
 /// [`CommandError::Setting`] if the token cannot be one.
-fn credentials(environment: &Environment) -> Result<Credentials, CommandError> {
-    if let Ok(Some(key)) = &environment.key {
-        let (key, token) = (Some(key.tls()), None);
-        return Ok(Credentials { key, token });
+fn credentials(environment: &Environment, url: &DaemonUrl) -> Result<Credentials, CommandError> {
+    if let (Ok(Some(key)), false) = (&environment.key, url.is_https()) {
+        return Ok(Credentials {
+            key: Some(key.tls()),
+            ..Credentials::default()
+        });
     }
     let header = |token: &String| {
         let value = HeaderValue::from_str(&format!("Bearer {token}"));
@@ -140,11 +176,14 @@ fn credentials(environment: &Environment) -> Result<Credentials, CommandError> {
         Ok::<_, CommandError>(value)
     };
     let token = environment.token.as_ref().map(header).transpose()?;
-    Ok(Credentials { key: None, token })
+    Ok(Credentials {
+        token,
+        ..Credentials::default()
+    })
 }
 
-fn read_url(name: &'static str, text: &str) -> Result<Url, CommandError> {
-    Url::lenient(text).map_err(|invalid| CommandError::Setting {
+fn read_url(name: &'static str, text: &str) -> Result<DaemonUrl, CommandError> {
+    DaemonUrl::parse(text).map_err(|invalid| CommandError::Setting {
         name,
         why: one_line(invalid.reason()),
     })

@@ -6,7 +6,7 @@ use argh::SubCommands;
 use std::ffi::OsString;
 
 /// What people type who know other programs, and the command here.
-const COMMANDS: [(&str, &str); 35] = [
+const COMMANDS: [(&str, &str); 34] = [
     (
         "forget",
         "forget --client NAME, or for a dead node mesh forget NAME",
@@ -24,7 +24,6 @@ const COMMANDS: [(&str, &str); 35] = [
     ("agent", "agents list"),
     ("agents ls", "agents list"),
     ("agents get", "agents list"),
-    ("models list", "models"),
     ("models ls", "models"),
     ("model", "models"),
     ("mesh list", "mesh nodes"),
@@ -115,8 +114,12 @@ pub(crate) fn hint(arguments: &[OsString]) -> Option<CommandError> {
         typed.all(|(word, place)| words.get(place) == Some(&word))
     };
     let (name, why) = match words.as_slice() {
-        ["mesh", "leave" | "join", _, ..] => {
-            let why = "a node leaves and joins from its own machine: run the command there, without a name";
+        ["join", _, ..] | ["mesh", "join", _, ..] => {
+            let why = "a new node joins when it starts: astromeshd --seed ADDRESS, or astromeshd --join CODE; astromeshctl mesh join only undoes mesh leave";
+            ("join", why.to_owned())
+        }
+        ["mesh", "leave", _, ..] => {
+            let why = "a node leaves from its own machine: run the command there, without a name";
             ("mesh", why.to_owned())
         }
         [word, ..] => match COMMANDS.iter().find(|(typed, _)| is_typed(typed)) {

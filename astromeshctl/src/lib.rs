@@ -5,6 +5,7 @@
 
 mod commands;
 mod context;
+mod help;
 mod hints;
 mod output;
 mod terminal;
@@ -29,13 +30,22 @@ pub fn main() -> ExitCode {
 }
 
 fn run() -> CommandResult {
-    let line = match parse(std::env::args_os().skip(1).collect())? {
+    let usual = help::usual_form(std::env::args_os().skip(1).collect());
+    let line = match parse(usual.arguments)? {
         Parsed::Run(line) => line,
-        Parsed::Say(text) => return Ok(CommandOutput::done(text)),
+        Parsed::Say(text) => {
+            let mut output = CommandOutput::done(help::with_groups(text, usual.lacks_command));
+            // A script whose command is empty by mistake must not go on.
+            if usual.lacks_command {
+                output.exit = Exit::Usage;
+            }
+            return Ok(output);
+        }
     };
     // figment loads the profile and the variables as it does for the daemon, which gives the address and the key of the local node.
     let context = Context {
         url: line.url,
+        ca_cert: line.ca_cert,
         timeout: line.timeout,
         json: line.json,
         environment: Environment::of_process(),
@@ -80,6 +90,7 @@ mod tests {
         let address = silent.local_addr().expect("it is bound");
         let context = Context {
             url: Some(format!("http://{address}")),
+            ca_cert: None,
             timeout: Some(TIMEOUT),
             json: false,
             environment: Environment {
@@ -87,6 +98,7 @@ mod tests {
                 port: None,
                 key: Ok(None),
                 token: None,
+                ca_cert: None,
                 local: None,
             },
         };

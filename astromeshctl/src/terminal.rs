@@ -1,6 +1,7 @@
 //! What depends on the operating system: the terminal, and the pipe behind stdout.
 
 pub(crate) mod event_lines;
+pub(crate) mod health;
 pub(crate) mod table;
 pub(crate) mod text;
 

@@ -7,7 +7,7 @@ fn global_options_are_accepted_in_any_position() {
     let daemon = FakeDaemon::with_status(&five_nodes());
     let url = daemon.url();
     for line in [
-        format!("--url {url} --json --timeout 9 mesh status"),
+        format!("--url {url} --json --timeout 9s mesh status"),
         format!("--url={url} mesh --json status --timeout=9"),
         format!("mesh --timeout 9 --url {url} status --json"),
         format!("mesh status --json --check --url={url}"),
@@ -22,12 +22,6 @@ fn global_options_are_accepted_in_any_position() {
 #[test]
 fn a_wrong_command_line_exits_with_2_and_names_the_mistake() {
     for (line, words) in [
-        (
-            "",
-            "must be present: mesh agents models pull usage forget run batch yield key doctor log-level healthcheck service completion status peers services providers metrics;",
-        ),
-        ("mesh", "status"),
-        ("agents", "list"),
         ("mesg status", "unexpected \"mesg\" (did you mean mesh?)"),
         ("mesh statsu", "(did you mean status?)"),
         ("mesh nods", "(did you mean nodes?)"),
@@ -64,7 +58,7 @@ fn a_wrong_command_line_exits_with_2_and_names_the_mistake() {
         ("completion tcsh", "\"fish\", found \"tcsh\""),
         (
             "mesh status --timeout soon",
-            "--timeout: expected seconds from 0.001 to 86400, found",
+            "--timeout: expected seconds from 0.001 to 86400, or a time such as 5s or 2m, found",
         ),
         ("mesh status --timeout 0", "expected seconds"),
         ("mesh status --timeout=-3", "expected seconds"),
@@ -73,7 +67,7 @@ fn a_wrong_command_line_exits_with_2_and_names_the_mistake() {
         ("mesh status --timeout 1e9", "expected seconds"),
         ("mesh status --url", "--url"),
         (
-            "mesh status --url https://a:1",
+            "mesh status --url ftp://a:1",
             "--url: expected http://host:port",
         ),
         ("mesh status --url http://a", "--url: expected a port"),
@@ -99,6 +93,13 @@ fn a_wrong_command_line_exits_with_2_and_names_the_mistake() {
         ("forget --client a --agent b", "expected --client NAME, or"),
         ("undrain m2", "the command is astromeshctl mesh undrain"),
         ("invite", "the command is astromeshctl mesh invite"),
+        ("join a:1", "astromeshd --seed ADDRESS"),
+        ("mesh join a:1", "astromeshd --seed ADDRESS"),
+        (
+            "mesh nodes --status ded",
+            "--status: expected one or more of alive,",
+        ),
+        ("mesh nodes m2 --role worker", "but not both"),
         ("mesh leave m2", "from its own machine"),
         ("run echo hi --session", "--session"),
     ] {
@@ -136,6 +137,8 @@ fn help_and_version_exit_with_0() {
     for (line, words) in [
         ("-h", "healthcheck"),
         ("--help", "ASTROMESH_URL"),
+        ("help", "--ca-cert"),
+        ("help mesh nodes", "--role"),
         ("mesh -h", "leave"),
         ("mesh status --help", "--wait"),
         ("-h mesh nodes", "nodes"),
@@ -149,9 +152,30 @@ fn help_and_version_exit_with_0() {
             "{line}: {output:?}"
         );
     }
-    for line in ["-V", "--version", "mesh status -V"] {
+    for line in ["-V", "--version", "version", "mesh status -V"] {
         let expected = format!("astromeshctl {}\n", env!("CARGO_PKG_VERSION"));
         assert_eq!(run_cli(line).stdout, expected, "{line}");
+    }
+}
+
+#[test]
+fn without_a_command_the_help_is_printed_and_the_exit_code_stays_2() {
+    let output = run_cli("");
+    assert_eq!((output.code, output.stderr.as_str()), (2, ""));
+    let place = |text| output.stdout.find(text).expect(text);
+    assert!(place("\nSee what works and what fails:\n  status ") < place("\n  yield "));
+    assert!(place("\n  yield ") < place("\nExamples:\n  astromeshctl status"));
+    assert!(!output.stdout.contains("Commands:"), "{output:?}");
+    for (group, command) in [
+        ("mesh", "undrain"),
+        ("key", "client"),
+        ("service", "install"),
+    ] {
+        let output = run_cli(group);
+        assert!(
+            output.code == 2 && output.stdout.contains(command),
+            "{output:?}"
+        );
     }
 }
 
@@ -197,7 +221,7 @@ fn the_url_option_overrides_the_variables_for_url_and_port() {
     for (name, value, words) in [
         (
             "ASTROMESH_URL",
-            "https://a:1",
+            "ftp://a:1",
             "ASTROMESH_URL: expected http://host:port",
         ),
         (

@@ -103,10 +103,8 @@ async fn status_agents_and_run_work_in_a_mesh() {
         )),
         "{output:?}"
     );
-    assert!(
-        output.stdout.ends_with("Load      0 requests running\n"),
-        "{output:?}"
-    );
+    let end = "Load      0 requests running\nAgents    1 healthy\nModels    none\n";
+    assert!(output.stdout.ends_with(end), "{output:?}");
 
     let output = run_cli(&gateway, "mesh nodes").await;
     let lines: Vec<&str> = output.stdout.lines().collect();
@@ -131,8 +129,8 @@ async fn status_agents_and_run_work_in_a_mesh() {
 
     let output = run_cli(&gateway, "agents list").await;
     let expected = "\
-AGENT  NODES
-echo   worker-1, worker-2
+AGENT  STATE    HEALTHY  NODES
+echo   healthy      2/2  worker-1, worker-2
 
 Agent files (*.agent.yaml) are read from /nowhere/worker-1/agents, /nowhere/worker-2/agents
 
@@ -287,10 +285,8 @@ async fn without_a_mesh_only_mesh_commands_exit_with_5() {
         );
     }
     let output = run_cli(&daemon, "agents list").await;
-    assert!(
-        output.stdout.starts_with("AGENT  NODES\necho   alone\n"),
-        "{output:?}"
-    );
+    let table = "AGENT  STATE    HEALTHY  NODES\necho   healthy      1/1  alone\n";
+    assert!(output.stdout.starts_with(table), "{output:?}");
     let output = run_cli(&daemon, "run echo hi").await;
     assert_eq!(
         (output.code, output.stdout.as_str()),
@@ -422,7 +418,9 @@ async fn run_asks_a_model_if_there_is_no_such_agent() {
     let answer = run_cli(&daemon, "run nothing hello").await;
     assert_eq!(answer.code, 1, "{answer:?}");
     assert!(
-        answer.stderr.contains("and there is no such model"),
+        answer
+            .stderr
+            .contains("\nno provider has a model \"nothing\"\n"),
         "{answer:?}"
     );
     daemon.kill().await;

@@ -150,12 +150,15 @@ fn an_error_response_exits_with_1_and_shows_its_reason() {
         let daemon = FakeDaemon::with_response(status, body);
         for line in COMMANDS {
             for line in [line.to_owned(), format!("{line} --json")] {
-                assert_failed(
-                    &daemon.run_cli(&line),
-                    1,
-                    &[&words[..], &[daemon.url().as_str()]].concat(),
-                    &line,
-                );
+                let mut output = daemon.run_cli(&line);
+                if status == 404 && line.starts_with("run") {
+                    // The further lines say that there is no such model either, and what to do.
+                    let (error, advice) = output.stderr.split_once('\n').expect("a line");
+                    assert!(advice.contains("list the names"), "{line}: {output:?}");
+                    output.stderr = error.to_owned();
+                }
+                let url = daemon.url();
+                assert_failed(&output, 1, &[&words[..], &[url.as_str()]].concat(), &line);
             }
         }
         assert_failed(&daemon.run_cli("healthcheck"), 1, &words, "healthcheck");

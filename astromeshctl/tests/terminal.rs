@@ -336,7 +336,10 @@ fn run_without_a_query_is_a_conversation_with_a_model() {
 
 #[test]
 fn a_conversation_with_an_agent_is_one_session() {
-    let daemon = FakeDaemon::new(|_| {
+    let daemon = FakeDaemon::new(|call| {
+        if call == "GET /v1/agents" {
+            return crate::stage::http(200, br#"{"agents":[{"name":"m"}]}"#);
+        }
         let event = r#"data: {"answer":"yes","session_id":"7","node":"mini"}"#;
         [EVENTS, event.as_bytes(), b"\n\ndata: [DONE]\n\n"].concat()
     });
@@ -345,6 +348,7 @@ fn a_conversation_with_an_agent_is_one_session() {
     assert_eq!(
         daemon.requests(),
         [
+            "GET /v1/agents",
             r#"POST /v1/agents/m/run {"query":"a","stream":true}"#,
             r#"POST /v1/agents/m/run {"query":"b","session_id":"7","stream":true}"#,
         ]
@@ -352,5 +356,22 @@ fn a_conversation_with_an_agent_is_one_session() {
     let (_, output) = converse(&daemon, "--session 9", &["c\n", "/bye\n"]);
     assert_eq!(output.code, 0, "{output:?}");
     let last = r#"POST /v1/agents/m/run {"query":"c","session_id":"9","stream":true}"#;
-    assert_eq!(daemon.requests()[2], last);
+    assert_eq!(daemon.requests()[4], last);
+}
+
+#[test]
+fn no_conversation_begins_with_a_name_that_nobody_has() {
+    let daemon = FakeDaemon::new(|call| {
+        let body = match call {
+            "GET /v1/agents" => r#"{"agents":[{"name":"coder"}]}"#,
+            _ => r#"{"object":"list","data":[],"has_more":false}"#,
+        };
+        crate::stage::http(200, body.as_bytes())
+    });
+    let (screen, output) = converse(&daemon, "", &[]);
+    assert_eq!((screen.as_str(), output.code), ("", 1));
+    assert!(
+        output.stderr.contains("there is no agent or model \"m\""),
+        "{output:?}"
+    );
 }

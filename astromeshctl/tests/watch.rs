@@ -143,7 +143,7 @@ async fn watch_prints_one_line_for_each_event() {
     );
     let bob = node("bob", 0, &[&ana]).await;
     watch
-        .wait_for_stdout(&["  bob  joined, at http://127.0.0.1:"])
+        .wait_for_stdout(&["  bob  joined at http://127.0.0.1:"])
         .await;
     bob.kill().await;
     let suspect = watch.wait_for_stdout(&["  bob  is suspect after "]).await;

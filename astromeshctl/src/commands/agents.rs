@@ -1,19 +1,23 @@
-//! The command `agents list`: all agents, and the nodes that host them.
+//! The command `agents list`: all agents with their health, and the nodes that host them.
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
+use crate::terminal::health;
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::terminal_width;
 use crate::terminal::text::{list, style, styled};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
+use astromesh_client::daemon_url::DaemonUrl;
 use astromesh_client::member_views;
 use astromesh_core::agent::FILE_SUFFIX;
-use astromesh_core::api::{AgentList, AgentStatus, Carrier, UnavailableAgent, Withheld};
+use astromesh_core::api::{
+    AgentList, AgentStatus, Carrier, MeshHealth, ReplicaHealth, ReplicaState, ServiceHealth,
+    ServiceKind, UnavailableAgent, Withheld,
+};
 use astromesh_core::mesh_summary::{by_number, count};
 use astromesh_core::text::one_line;
-use maia::Url;
 use std::collections::BTreeSet;
 
 /// The built-in agent.
@@ -36,13 +40,14 @@ enum AgentsCommand {
     List(AgentsList),
 }
 
-/// Lists all agents, and the nodes that host them.
+/// Lists all agents with their health, and the nodes that host them.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "list",
     help_triggers("-h", "--help"),
-    note = "With --json, the command prints the response of `GET /v1/agents`."
+    note = "`agents` alone does the same. The requests, the errors and the median latency (P50) are those of the last ten minutes.",
+    note = "With --json, the command prints the response of `GET /v1/agents`. `GET /v1/mesh/health` has the health."
 )]
 struct AgentsList {}
 
@@ -60,7 +65,9 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         true => Vec::new(),
         false => agent_folders(daemon).await,
     };
-    Ok(CommandOutput::done(render(agents, &folders, daemon.url())))
+    let health = daemon.service_health().await;
+    let text = render(agents, &health, &folders, daemon.url());
+    Ok(CommandOutput::done(text))
 }
 
 /// Returns the folders from which the nodes read agent files, as far as they can be asked.
@@ -74,11 +81,20 @@ async fn agent_folders(daemon: &DaemonClient) -> Vec<String> {
 }
 
 /// Formats the agents. `folders` are those from which agent files are read, if there are none.
-fn render(agents: AgentList, folders: &[String], url: &Url) -> String {
-    let mut warnings: Vec<String> = agents.withheld.iter().map(withheld).collect();
+fn render(agents: AgentList, health: &MeshHealth, folders: &[String], url: &DaemonUrl) -> String {
+    let services: Vec<&ServiceHealth> = health.of_kind(ServiceKind::Agent).collect();
+    // The line of a service says where it is unavailable.
+    let is_unsaid = |name: &str| {
+        let service = health.service(ServiceKind::Agent, name);
+        service.is_none_or(|service| !service.has(ReplicaState::Unavailable))
+    };
+    let own = agents.withheld.iter().filter(|it| is_unsaid(&it.name));
+    let mut warnings: Vec<String> = own.map(withheld).collect();
     warnings.extend(agents.rejected_files.iter().map(rejected_file));
-    warnings.extend(agents.unavailable.iter().map(unavailable));
-    let mut agents = agents.agents;
+    if services.is_empty() {
+        warnings.extend(agents.unavailable.iter().map(unavailable));
+    }
+    let agents = agents.agents;
     let advice = match folders {
         [] => String::new(),
         folders => format!(
@@ -86,25 +102,22 @@ fn render(agents: AgentList, folders: &[String], url: &Url) -> String {
             list(folders, ", ")
         ),
     };
-    if agents.is_empty() && warnings.is_empty() {
+    if agents.is_empty() && services.is_empty() && warnings.is_empty() {
         return format!("{advice}No agents, as {url} sees it");
     }
-    agents.sort_by_cached_key(|agent| (reach(agent), agent.name.clone()));
-    let widest = agents
-        .iter()
-        .map(|agent| one_line(&agent.name).chars().count());
-    let name_width = widest.max().unwrap_or(0).max(5) + 2;
-    let width = terminal_width().map(|width| width.saturating_sub(name_width));
-    let rows = agents
-        .iter()
-        .map(|agent| row(agent, width.unwrap_or(usize::MAX)));
-    let rows: Vec<TableRow> = rows.collect();
     let mut parts = Vec::new();
-    if !rows.is_empty() {
-        let columns = [Column::left("AGENT"), Column::left("NODES")];
-        parts.push(table::render(&columns, &rows));
+    if !services.is_empty() {
+        parts.push(table_of(
+            services.iter().copied().map(Row::of_service).collect(),
+        ));
+        warnings.extend(services.iter().filter_map(|service| health::line(service)));
+    } else if !agents.is_empty() {
+        // The daemon has an earlier release, or the token may not read the health.
+        let mut agents = agents;
+        agents.sort_by_cached_key(|agent| (reach(agent), agent.name.clone()));
+        parts.push(table_of(agents.iter().map(Row::of_agent).collect()));
+        warnings.extend(agents.iter().filter_map(warning));
     }
-    warnings.extend(agents.iter().filter_map(warning));
     if !warnings.is_empty() {
         parts.push(warnings.join("\n"));
     }
@@ -134,17 +147,67 @@ fn reach(agent: &AgentStatus) -> AgentReach {
     }
 }
 
-/// Formats an agent, with as many of its nodes as fit into `width`.
-fn row(agent: &AgentStatus, width: usize) -> TableRow {
-    let mut nodes: Vec<String> = agent.nodes.iter().map(node_name).collect();
-    nodes.sort_by_cached_key(|name| by_number(name));
-    TableRow {
-        cells: vec![one_line(&agent.name), first_of(&nodes, width)],
-        style: style(match reach(agent) {
-            AgentReach::Nowhere => "dead",
-            AgentReach::Partly => "suspect",
-            AgentReach::Everywhere => "alive",
-        }),
+/// An agent in the table.
+struct Row<'a> {
+    name: &'a str,
+    health: Option<&'a ServiceHealth>,
+    nodes: Vec<String>,
+    style: Style,
+}
+
+impl<'a> Row<'a> {
+    fn of_service(service: &'a ServiceHealth) -> Self {
+        Self {
+            name: &service.name,
+            health: Some(service),
+            nodes: service.replicas.iter().map(replica_name).collect(),
+            style: health::row_style(service.state),
+        }
+    }
+
+    fn of_agent(agent: &'a AgentStatus) -> Self {
+        let mut nodes: Vec<String> = agent.nodes.iter().map(node_name).collect();
+        nodes.sort_by_cached_key(|name| by_number(name));
+        Self {
+            name: &agent.name,
+            health: None,
+            nodes,
+            style: style(match reach(agent) {
+                AgentReach::Nowhere => "dead",
+                AgentReach::Partly => "suspect",
+                AgentReach::Everywhere => "alive",
+            }),
+        }
+    }
+}
+
+/// Formats the agents, each with as many of its nodes as fit into the terminal.
+fn table_of(rows: Vec<Row<'_>>) -> String {
+    let mut columns = vec![Column::left("AGENT")];
+    columns.extend(health::COLUMNS);
+    let cells = rows.iter().map(|row| TableRow {
+        cells: [one_line(row.name)]
+            .into_iter()
+            .chain(health::cells(row.health))
+            .collect(),
+        style: row.style,
+    });
+    let mut cells: Vec<TableRow> = cells.collect();
+    table::remove_unknown(&mut columns, &mut cells);
+    let used = table::width(&columns, &cells) + 2;
+    let room = terminal_width().map_or(usize::MAX, |width| width.saturating_sub(used));
+    columns.push(Column::left("NODES"));
+    for (cells, row) in cells.iter_mut().zip(rows) {
+        cells.cells.push(first_of(&row.nodes, room));
+    }
+    table::render(&columns, &cells)
+}
+
+fn replica_name(replica: &ReplicaHealth) -> String {
+    match (replica.state, replica.slots_used) {
+        (ReplicaState::Healthy, 0) => replica.node.clone(),
+        (ReplicaState::Healthy, running) => format!("{} ({running} running)", replica.node),
+        (state, _) => format!("{} ({state})", replica.node),
     }
 }
 

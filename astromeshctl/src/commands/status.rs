@@ -3,10 +3,13 @@
 use crate::commands::mesh::status::{self as mesh_status, node_count};
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandError, CommandOutput, CommandResult};
+use crate::terminal::health::count_lines;
+use crate::terminal::text::problem_line;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::error::ClientError;
-use astromesh_core::api::SystemStatus;
-use astromesh_core::mesh_summary::{age, count};
+use astromesh_core::api::{MeshHealth, SystemStatus};
+use astromesh_core::health::summarize;
+use astromesh_core::mesh_summary::{age, count, service_problems};
 use astromesh_core::text::one_line;
 
 /// Shows the same as `mesh status`, and also works on a node without a mesh.
@@ -19,7 +22,7 @@ use astromesh_core::text::one_line;
     note = "With --json, the command prints the response of `GET /v1/system/status`."
 )]
 pub(crate) struct Options {
-    /// exit with 4 unless the node has joined the mesh, is reachable, and sees all members alive
+    /// exit with 4 unless the node has joined the mesh, is reachable, sees all members alive, and knows no server that is down and no agent or model whose replicas all fail
     #[argh(switch)]
     check: bool,
     /// wait until at least this number of nodes is alive, and with --check until that check passes; exit with 4 after --timeout
@@ -38,28 +41,37 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let needs_mesh = options.check || options.wait.is_some();
     match mesh_status::run(&of_mesh, context).await {
         Err(CommandError::Client(ClientError::MeshOff { .. })) if !needs_mesh => {
-            let seen = context.client(DEFAULT_TIMEOUT)?.status().await?;
+            let daemon = context.client(DEFAULT_TIMEOUT)?;
+            let seen = daemon.status().await?;
             Ok(CommandOutput::done(match context.json {
                 true => seen.json,
-                false => render_without_mesh(&seen.status),
+                false => render_without_mesh(&seen.status, &daemon.service_health().await),
             }))
         }
         result => result,
     }
 }
 
-fn render_without_mesh(status: &SystemStatus) -> String {
+fn render_without_mesh(status: &SystemStatus, health: &MeshHealth) -> String {
     let node = &status.node;
     let [name, role, url] = [&node.name, &node.role, &node.url].map(|text| one_line(text));
     let peers = count(status.peers.len() as u64, "static peer");
     let running = count(status.requests.active.into(), "request");
-    [
+    let mut lines = vec![
         format!("Mesh      off; {peers}"),
         format!(
             "Here      {name} (role {role}, {url}, up {})",
             age(node.uptime_seconds)
         ),
         format!("Load      {running} running"),
-    ]
-    .join("\n")
+    ];
+    if !health.services.is_empty() {
+        lines.extend(count_lines(&summarize(health)));
+    }
+    let problems = service_problems(&health.services);
+    if !problems.is_empty() {
+        lines.push(String::new());
+        lines.extend(problems.iter().map(problem_line));
+    }
+    lines.join("\n")
 }

@@ -64,7 +64,8 @@ impl Printer {
 fn style_of(kind: &str) -> Style {
     match kind {
         "suspect" | "dead" => style(kind),
-        "conflict" | "quorum" | "seed_failed" | "ejected" => style("suspect"),
+        "failing" | "unavailable" => style("dead"),
+        "conflict" | "quorum" | "seed_failed" | "ejected" | "degraded" => style("suspect"),
         _ => Style::new(),
     }
 }

@@ -54,8 +54,9 @@ pub(crate) fn render_within(
     while self::width(&columns, &rows) > width
         && let Some(title) = spare.next()
     {
-        let place = columns.iter().position(|column| column.title == *title);
-        let place = place.expect("the column is there");
+        let Some(place) = columns.iter().position(|column| column.title == *title) else {
+            continue;
+        };
         columns.remove(place);
         for row in &mut rows {
             row.cells.remove(place);
@@ -64,24 +65,23 @@ pub(crate) fn render_within(
     render(&columns, &rows)
 }
 
-fn width(columns: &[Column], rows: &[TableRow]) -> usize {
+/// Returns how many columns of the terminal a table takes.
+pub(crate) fn width(columns: &[Column], rows: &[TableRow]) -> usize {
     let widths = lay_out(columns, rows).column_max_content_widths();
     let gaps = 2 * columns.len().saturating_sub(1);
     widths.into_iter().map(usize::from).sum::<usize>() + gaps
 }
 
-/// Formats a table without the columns that have no value in any row.
-pub(crate) fn render_known(columns: &[Column], mut rows: Vec<TableRow>) -> String {
-    let mut columns = columns.to_vec();
-    for place in (0..columns.len()).rev() {
+/// Removes the columns that have no value in any row. The first one stays, because it has the names.
+pub(crate) fn remove_unknown(columns: &mut Vec<Column>, rows: &mut [TableRow]) {
+    for place in (1..columns.len()).rev() {
         if rows.iter().all(|row| row.cells[place] == "-") {
             columns.remove(place);
-            for row in &mut rows {
+            for row in &mut *rows {
                 row.cells.remove(place);
             }
         }
     }
-    render(&columns, &rows)
 }
 
 /// Formats a table with all columns.

@@ -32,17 +32,19 @@ pub(crate) fn styled(style: Style, text: &str) -> String {
 
 /// Returns a line for each problem, with its cause and what happens next.
 pub(crate) fn warnings(mesh: &MeshStatus) -> Vec<String> {
-    let line = |problem: &Problem| {
-        let text = one_line(&problem.text);
-        match problem.severity {
-            Severity::Error => styled(style("dead"), &format!("! {text}")),
-            Severity::Warning => styled(style("suspect"), &format!("! {text}")),
-            Severity::Resolved | Severity::Intended => {
-                styled(Style::new().dimmed(), &format!("  {text}"))
-            }
+    problems(mesh).iter().map(problem_line).collect()
+}
+
+/// Formats a problem in the colour of its severity.
+pub(crate) fn problem_line(problem: &Problem) -> String {
+    let text = one_line(&problem.text);
+    match problem.severity {
+        Severity::Error => styled(style("dead"), &format!("! {text}")),
+        Severity::Warning => styled(style("suspect"), &format!("! {text}")),
+        Severity::Resolved | Severity::Intended => {
+            styled(Style::new().dimmed(), &format!("  {text}"))
         }
-    };
-    problems(mesh).iter().map(line).collect()
+    }
 }
 
 /// Returns the style for a member with this status.

@@ -3,18 +3,18 @@
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
-use astromesh_client::status::{find_member, mesh_of};
+use astromesh_client::status::{find_departed, find_member, mesh_of};
 use astromesh_core::text::one_line;
 
-/// Removes a dead member from the node's member list at once.
+/// Takes a node that is dead, has left or is asleep off the list of `mesh nodes`.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "forget",
     help_triggers("-h", "--help"),
     example = "astromeshctl mesh forget worker-2",
-    note = "Without this command, a dead member is removed after 60 s. The other nodes keep their own member lists.",
-    note = "No member calls its address again, so the machine can join another mesh. This also works for a node that stopped within the last day.",
+    note = "Without this command, a node that is dead or has left is listed for a day. The other nodes keep their own lists.",
+    note = "No member calls its address again, so the machine can join another mesh.",
     note = "A member that is still running returns. To revoke the access of a machine, use `mesh remove`.",
     note = r#"With --json, the command prints `{{"forgotten":true,"name":"…","node_id":"…","url":"…"}}`."#
 )]
@@ -29,9 +29,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
     let seen = daemon.status().await?;
     let (who, mesh) = (&options.who, mesh_of(&seen, daemon)?);
-    let is_member = mesh.members.iter().any(|member| member.name == *who);
-    let mut departed = mesh.departed.iter();
-    let id = match departed.find(|node| node.node_id == *who || node.name == *who && !is_member) {
+    let id = match find_departed(who, mesh) {
         Some(node) => &node.node_id,
         None => &find_member(who, &seen, daemon)?.node_id,
     };

@@ -1,18 +1,22 @@
 //! The command `mesh nodes`: a table with the problems below it, or the details of one node.
 
+mod details;
+mod filter;
+
 use crate::context::{Context, DEFAULT_TIMEOUT};
-use crate::output::{CommandOutput, CommandResult};
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::terminal_width;
 use crate::terminal::text::{list, style, styled, warnings};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
-use astromesh_client::status::{find_member, mesh_of};
-use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus, NodeServers, NodeStatus};
+use astromesh_client::status::{find_departed, find_member, mesh_of};
+use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus, NodeStatus};
 use astromesh_core::mesh_summary::{
-    age, count, departures, has_load, has_machine_load, order, shown_status, status_age,
+    age, departures, has_load, has_machine_load, order, shown_status, status_age,
 };
 use astromesh_core::text::one_line;
+use filter::NodeFilter;
 
 const COLUMNS: [Column; 9] = [
     Column::left("  NAME"),
@@ -49,51 +53,85 @@ const ALL_COLUMNS: [Column; 10] = [
     name = "nodes",
     help_triggers("-h", "--help"),
     example = "astromeshctl mesh nodes --wide",
+    example = "astromeshctl mesh nodes --status suspect,dead --role worker",
     example = "astromeshctl mesh nodes worker-2",
     note = "Nodes with problems come first.",
-    note = "With --json, the command prints the response of `GET /v1/system/status`, or the entry of the named node in it."
+    note = "With --json, the command prints the response of `GET /v1/system/status`, or the entry of the named node in it. With a filter, `members` and `departed` have only the nodes that pass."
 )]
 pub(crate) struct Options {
     /// show all columns, which is the default without a terminal
     #[argh(switch)]
     wide: bool,
+    /// show only nodes with one of these statuses: `alive`, `suspect`, `dead`, `ejected`, `drained`, `draining`, `left` or `asleep`
+    #[argh(option, arg_name = "status,…", from_str_fn(filter::statuses))]
+    status: Option<filter::Choices>,
+    /// show only nodes with one of these roles: `gateway`, `worker`, `inference`, `full` or `custom`
+    #[argh(option, arg_name = "role,…", from_str_fn(filter::roles))]
+    role: Option<filter::Choices>,
     /// show all details of the node with this name or id
     #[argh(positional, arg_name = "name|id")]
     who: Option<String>,
 }
 
 pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
+    let filter = NodeFilter {
+        statuses: options.status.as_ref(),
+        roles: options.role.as_ref(),
+    };
+    if options.who.is_some() && !filter.is_empty() {
+        return Err(CommandError::Setting {
+            name: "mesh nodes",
+            why: "expected the name of a node, or --status and --role, but not both".to_owned(),
+        });
+    }
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
     let seen = daemon.status().await?;
     let mesh = mesh_of(&seen, daemon)?;
-    if let Some(who) = &options.who {
-        let member = find_member(who, &seen, daemon)?;
-        if context.json {
-            let member = serde_json::to_string(member).expect("a member makes JSON");
-            return Ok(CommandOutput::done(member));
-        }
-        let mut nodes = daemon.servers_or_empty().await.nodes.into_iter();
-        let servers = nodes.find(|node| node.node_id == member.node_id);
-        let text = render_one(member, &servers.unwrap_or_default());
-        return Ok(CommandOutput::done(text));
-    }
     let width = terminal_width().filter(|_| !options.wide);
-    Ok(CommandOutput::done(match context.json {
-        true => seen.json.clone(),
-        false => render(&seen.status.node, mesh, width),
-    }))
+    let Some(who) = &options.who else {
+        return Ok(CommandOutput::done(match context.json {
+            true => filter.apply_to_json(&seen.json, mesh),
+            false => render(&seen.status.node, mesh, &filter, width),
+        }));
+    };
+    if let Some(node) = find_departed(who, mesh) {
+        return Ok(CommandOutput::done(match context.json {
+            true => serde_json::to_string(node).expect("a node makes JSON"),
+            false => details::of_departed(node),
+        }));
+    }
+    let member = find_member(who, &seen, daemon)?;
+    if context.json {
+        let member = serde_json::to_string(member).expect("a member makes JSON");
+        return Ok(CommandOutput::done(member));
+    }
+    let mut nodes = daemon.servers_or_empty().await.nodes.into_iter();
+    let servers = nodes.find(|node| node.node_id == member.node_id);
+    let health = daemon.service_health().await;
+    let text = details::of_member(member, &servers.unwrap_or_default(), &health);
+    Ok(CommandOutput::done(text))
 }
 
-/// Formats all members as `node` sees them, with the columns that fit into `width`, or with all if it is `None`.
-fn render(node: &NodeStatus, mesh: &MeshStatus, width: Option<usize>) -> String {
-    let mut members: Vec<&MemberStatus> = mesh.members.iter().collect();
+/// Formats the nodes that pass the filter as `node` sees them, with the columns that fit into `width`, or with all if it is `None`.
+fn render(
+    node: &NodeStatus,
+    mesh: &MeshStatus,
+    filter: &NodeFilter<'_>,
+    width: Option<usize>,
+) -> String {
+    let members = mesh.members.iter();
+    let mut members: Vec<_> = members.filter(|it| filter.has_member(it)).collect();
+    let departed: Vec<&DepartedNode> = match filter.is_empty() {
+        true => departures(mesh).collect(),
+        false => (mesh.departed.iter().filter(|it| filter.has_departed(it))).collect(),
+    };
     members.sort_by_cached_key(|member| order(member));
     let rows = |cells: fn(&MemberStatus) -> Vec<String>, columns: &[Column]| {
         let row = |member: &&MemberStatus| TableRow {
             cells: cells(member),
             style: style(shown_status(member)),
         };
-        let departed = departures(mesh).map(|node| TableRow {
+        let departed = departed.iter().map(|node| TableRow {
             cells: columns.iter().map(|it| departed_cell(node, it)).collect(),
             style: Style::new().dimmed(),
         });
@@ -111,77 +149,12 @@ fn render(node: &NodeStatus, mesh: &MeshStatus, width: Option<usize>) -> String 
         None => table::render(&ALL_COLUMNS, &rows(all_cells, &ALL_COLUMNS)),
     }];
     let warnings = warnings(mesh);
-    if !warnings.is_empty() {
+    // The problems are those of the whole mesh.
+    if !warnings.is_empty() && filter.is_empty() {
         parts.push(warnings.join("\n"));
     }
     parts.push(styled(Style::new().dimmed(), &footer(node, mesh)));
     parts.join("\n\n")
-}
-
-/// Formats all details of one member and its servers.
-fn render_one(member: &MemberStatus, servers: &NodeServers) -> String {
-    let mut status = format!("{} for {}", shown_status(member), age(status_age(member)));
-    let reason = match shown_status(member) {
-        "drained" => member.drain.as_ref().map(|drain| &drain.reason),
-        "ejected" => member.routing.reason.as_ref(),
-        "alive" | "draining" => None,
-        _ => member.reason.as_ref(),
-    };
-    let reason = reason.filter(|reason| !reason.is_empty());
-    for part in [reason, member.next.as_ref()].into_iter().flatten() {
-        status = format!("{status}; {part}");
-    }
-    let machine = match has_machine_load(member) {
-        true => format!(
-            "; its machine uses {:.0}% CPU, {:.0}% memory",
-            member.cpu_percent, member.memory_percent
-        ),
-        false => String::new(),
-    };
-    let load = match has_load(member) {
-        true => format!("{} requests running{machine}", member.active_requests),
-        false => "-".to_owned(),
-    };
-    let lines = [
-        ("Name", member.name.clone()),
-        ("Id", member.node_id.clone()),
-        ("URL", member.url.clone()),
-        ("Status", status),
-        ("Heartbeat", format!("{} ago", age(member.silent_seconds))),
-        ("Role", known(member.role.as_ref())),
-        ("Version", known(member.version.as_ref())),
-        ("Services", list(&member.services, ", ")),
-        ("Agents", list(&member.agents, ", ")),
-        ("Load", load),
-        ("Failures", format!("{} requests", member.routing.failures)),
-    ];
-    let agents = servers.agents.iter().map(|agent| {
-        let text = server(&agent.name, agent.trouble.as_ref(), agent.active_requests);
-        ("Agent", text)
-    });
-    let models = servers.models.iter().map(|provider| {
-        let name = match provider.name.as_str() {
-            "" => "all servers",
-            name => name,
-        };
-        let models = count(provider.models.len() as u64, "model");
-        let text = server(name, provider.trouble.as_ref(), provider.active_requests);
-        ("Models", format!("{text}; {models}"))
-    });
-    let lines = lines.into_iter().chain(agents).chain(models);
-    let lines = lines.map(|(title, text)| format!("{title:<9}  {}", one_line(&text)));
-    lines.collect::<Vec<_>>().join("\n")
-}
-
-/// Describes an agent or a model server: `coder: 2 requests running`.
-fn server(name: &str, trouble: Option<&String>, active_requests: u32) -> String {
-    match trouble {
-        Some(trouble) => format!("{name}: {trouble}"),
-        None => format!(
-            "{name}: {} running",
-            count(active_requests.into(), "request")
-        ),
-    }
 }
 
 fn cells(member: &MemberStatus) -> Vec<String> {

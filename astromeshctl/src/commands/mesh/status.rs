@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The default of `--timeout`. With `--wait`, nodes may still be starting.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Shows the number of nodes, the leader, and all problems.
+/// Shows the number of nodes, the leader, the health of agents and models, and all problems.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
@@ -23,11 +23,12 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
     help_triggers("-h", "--help"),
     example = "astromeshctl mesh status",
     example = "astromeshctl mesh status --wait 3 --check",
+    note = "An agent or a model passes --check again with its first success, or a minute after its last failure.",
     note = "With --wait, the default of --timeout is 60 s.",
     note = "With --json and without --all, the command prints the response of `GET /v1/system/status`."
 )]
 pub(crate) struct Options {
-    /// exit with 4 unless the node has joined the mesh, is reachable, and sees all members alive
+    /// exit with 4 unless the node has joined the mesh, is reachable, sees all members alive, and knows no server that is down and no agent or model whose replicas all fail
     #[argh(switch)]
     pub(crate) check: bool,
     /// wait until at least this number of nodes is alive, and with --check until that check passes; exit with 4 after --timeout

@@ -13,6 +13,9 @@ use astromesh_core::text::{excerpt, one_line, printable};
 use percent_encoding::percent_decode;
 use serde::de::IgnoredAny;
 
+/// What to do after a name that is neither an agent nor a model.
+pub(super) const WHERE_NAMES_ARE: &str = "astromeshctl agents and astromeshctl models list the names, and astromeshctl pull MODEL downloads a model";
+
 /// Runs an agent, or asks a model if there is no such agent. The conversation goes on with the next call.
 ///
 /// # Errors
@@ -72,9 +75,7 @@ pub(super) async fn ask(
         };
         let errors = errors_elsewhere(&conversation.agent, daemon).await;
         *detail += &match errors.is_empty() {
-            true => format!(
-                ", and there is no such model: {no_model} (astromeshctl pull MODEL gets one)"
-            ),
+            true => format!("\n{no_model}\n{WHERE_NAMES_ARE}"),
             false => errors,
         };
     }

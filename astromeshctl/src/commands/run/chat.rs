@@ -4,6 +4,8 @@ use crate::commands::run::conversation::Conversation;
 use crate::commands::run::{agent, screen};
 use crate::output::{CommandError, CommandOutput, CommandResult, print_output};
 use astromesh_client::client::DaemonClient;
+use astromesh_core::api::is_same_model;
+use astromesh_core::suggest::did_you_mean;
 use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::signal::ctrl_c;
 use tokio::task::spawn_blocking;
@@ -16,12 +18,15 @@ pub(super) fn is_wanted(query: &[String], json: bool) -> bool {
 /// Answers questions until the end of the input. A failed answer is reported, and the next question can be asked.
 ///
 /// # Errors
-/// If the terminal cannot be read.
+/// If there is no such agent or model, or the terminal cannot be read.
 pub(super) async fn hold(
     mut conversation: Conversation,
     explain: bool,
     daemon: &DaemonClient,
 ) -> CommandResult {
+    if let Some(why) = missing(&conversation.agent, daemon).await {
+        return Err(CommandError::Failed { why });
+    }
     // If stderr is closed, nobody reads this.
     let _ = writeln!(io::stderr(), "/bye ends the conversation");
     while let Some(query) = next_question().await? {
@@ -36,6 +41,32 @@ pub(super) async fn hold(
         }
     }
     Ok(CommandOutput::silent())
+}
+
+/// Says that no agent and no model has this name. `None` if one has, or may have: the first question then finds out.
+async fn missing(name: &str, daemon: &DaemonClient) -> Option<String> {
+    let agents = daemon.agents().await.ok()?.parse().ok()?;
+    let unusable = agents.withheld.iter().chain(&agents.rejected_files);
+    let mut known: Vec<&str> = unusable.map(|agent| agent.name.as_str()).collect();
+    known.extend(agents.unavailable.iter().map(|agent| agent.name.as_str()));
+    known.extend(agents.agents.iter().map(|agent| agent.name.as_str()));
+    if known.contains(&name) {
+        return None;
+    }
+    let models = daemon.models().await.ok()?.parse().ok()?;
+    let is_meant = |model: &str| {
+        // Some services take variants that they do not list, such as `NAME:nitro`.
+        is_same_model(model, name) || name.rsplit_once(':').is_some_and(|(it, _)| it == model)
+    };
+    let has_prefix = models.prefixes.iter().any(|it| name.starts_with(it));
+    if models.incomplete || has_prefix || models.data.iter().any(|it| is_meant(&it.id)) {
+        return None;
+    }
+    known.extend(models.data.iter().map(|model| model.id.as_str()));
+    let (suggestion, advice) = (did_you_mean(name, &known), agent::WHERE_NAMES_ARE);
+    Some(format!(
+        "there is no agent or model {name:?}{suggestion}\n{advice}"
+    ))
 }
 
 /// Reads a question: a line, or several between `"""`. `None` at the end of the conversation.

@@ -1,5 +1,6 @@
 //! The output of `mesh status`: a summary, then a line for each problem.
 
+use crate::terminal::health::count_lines;
 use crate::terminal::text::warnings;
 use astromesh_core::api::{LeaderStatus, MemberStatus, MeshStatus, NodeStatus, SystemStatus};
 use astromesh_core::mesh_summary::{age, count, has_load, tally};
@@ -15,6 +16,7 @@ pub(super) fn render(status: &SystemStatus, mesh: &MeshStatus) -> String {
         format!("Here      {}", here(node, mesh)),
         format!("Load      {} running", count(running(mesh), "request")),
     ];
+    lines.extend(mesh.health.iter().flat_map(count_lines));
     for (place, batch) in status.batches.iter().enumerate() {
         let title = if place == 0 { "Batches" } else { "" };
         let client = one_line(&batch.client);
