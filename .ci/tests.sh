@@ -59,7 +59,7 @@ part_tools() {
     step 'the routing rules can be switched off' env HOUSE_COUNT=2 HOUSE_SEEDS=2 tests/house.py pauses
     if apt_tools chromium; then
         step 'compilation of the programs' cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromesh-node
-        step 'the pictures of the web page' env LOAD_SECONDS=45 MANY=3 tests/pictures.py "$scratch"
+        step 'the pictures of the web page' env LOAD_SECONDS=5 MANY=20 tests/pictures.py "$scratch"
     else
         not_run 'the pictures of the web page: they need chromium'
     fi

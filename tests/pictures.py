@@ -1,165 +1,93 @@
 #!/usr/bin/env python3
-"""Makes the pictures of the web page: a mesh under load with one dead and one drained node, and a large one.
+"""Makes the screenshots of the dashboard: a healthy mesh under load, the same with a dead node and a failing agent, and 200 nodes.
 
     cargo build && tests/pictures.py [FOLDER]
 
-writes page.png, page-phone.png, many.png and many-phone.png to FOLDER, by default target/. The first two are in astromeshd/ for the
-documents. It needs chromium.
+writes each scene at the widths of a desktop and a phone to FOLDER. Without a folder, it writes them to target/pictures, and copies those of the
+manual to docs/images. It needs chromium, and takes twelve minutes, because the charts show ten. LOAD_SECONDS=30 makes it quicker.
+
+The nodes of the small mesh are real, with stand-ins for their agents and models. Of the large mesh, only the node that shows the page is real.
 """
 
-import http.server
-import json
 import os
 import shutil
-import socket
-import subprocess
 import sys
-import tempfile
 import threading
 import time
-import urllib.request
+from contextlib import closing
+from pathlib import Path
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-PROGRAMS = os.path.join(ROOT, "target/debug")
-# Long enough for a line through the requests in flight.
-LOAD_SECONDS = int(os.environ.get("LOAD_SECONDS", "100"))
-MANY = int(os.environ.get("MANY", "20"))
+from scenes import invented_members
+from scenes.browser import DESKTOP, PHONE, Browser
+from scenes.invented_members import Member
+from scenes.nodes import Mesh, StandIn, request, send_requests, wait_until
 
-
-class Agent(http.server.BaseHTTPRequestHandler):
-    """Answers after a second, like a small model."""
-
-    def do_POST(self):
-        self.rfile.read(int(self.headers.get("content-length", 0)))
-        time.sleep(1)
-        body = json.dumps({"answer": "done"}).encode()
-        self.send_response(200)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+ROOT = Path(__file__).resolve().parents[1]
+LOAD_SECONDS = int(os.environ.get("LOAD_SECONDS", "560"))
+MANY = int(os.environ.get("MANY", "200"))
+FOR_THE_MANUAL = ["dashboard", "dashboard-phone", "dashboard-agent", "dashboard-200-nodes"]
+AGENTS = ["billing", "coder", "research", "support"]
+MODELS = ["llama3.3:70b", "qwen3:32b"]
 
 
-def free_port():
-    with socket.socket() as found:
-        found.bind(("127.0.0.1", 0))
-        return found.getsockname()[1]
+def photograph(browser: Browser, url: str, file: Path, height: int = 1300, scheme: str = "light") -> None:
+    browser.photograph(url, file.with_name(f"{file.name}.png"), DESKTOP, height, scheme)
+    browser.photograph(url, file.with_name(f"{file.name}-phone.png"), PHONE, 1100, scheme)
 
 
-class Mesh:
-    """Nodes on free ports of this machine, which end with it."""
+def small_mesh(browser: Browser, stand_in: StandIn, folder: Path) -> None:
+    stop = threading.Event()
+    with closing(Mesh(stand_in)) as mesh:
+        gateways = [mesh.start(f"gateway-{number}", "gateway") for number in (1, 2)]
+        hosted = [["billing", "coder"], ["coder", "research"], ["research", "support"], ["coder", "support"]]
+        for number, agents in enumerate(hosted, 1):
+            mesh.start(f"worker-{number}", "worker", agents=agents)
+        mesh.start("gpu-1", "inference", models=MODELS)
+        mesh.start("gpu-2", "inference", models=MODELS[1:])
+        wait_until("all nodes are alive", lambda: mesh.count("alive") == len(mesh.urls))
+        send_requests(gateways, AGENTS * 2 + ["coder"] * 2, MODELS + MODELS[1:] * 3, stop)
+        time.sleep(LOAD_SECONDS)
+        photograph(browser, gateways[0], folder / "dashboard-healthy")
 
-    def __init__(self, agent_port):
-        self.folder, self.agent_port, self.nodes = tempfile.mkdtemp(), agent_port, {}
-
-    def start(self, name, role, agents=()):
-        folder, port = os.path.join(self.folder, name), free_port()
-        os.makedirs(folder + "/agents")
-        for agent in agents:
-            with open(f"{folder}/agents/{agent}.agent.yaml", "w") as file:
-                file.write(
-                    f"apiVersion: astromesh/v1\nkind: Agent\nmetadata: {{name: {agent}}}\n"
-                    f"spec: {{http: {{url: 'http://127.0.0.1:{self.agent_port}/'}}}}\n"
-                )
-        seeds = [f"http://127.0.0.1:{node[1]}" for node in list(self.nodes.values())[:1]]
-        services = "agents: false, inference: false" if role == "gateway" else ""
-        with open(folder + "/runtime.yaml", "w") as file:
-            file.write(
-                f"apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {{name: {role}}}\nspec:\n"
-                f"  api: {{host: 127.0.0.1, port: {port}}}\n  services: {{{services}}}\n"
-                f"  mesh: {{enabled: true, node_name: {name}, seeds: {json.dumps(seeds)}}}\n"
-            )
-        environment = {"PATH": os.environ["PATH"], "ASTROMESH_ROLE": role}
-        log = open(folder + "/log", "w")
-        process = subprocess.Popen([PROGRAMS + "/astromeshd", "--config", folder], env=environment, cwd=folder, stdout=log, stderr=log)
-        self.nodes[name] = (process, port)
-        return port
-
-    def wait(self, name):
-        until = time.time() + 60
-        while time.time() < until:
-            try:
-                with urllib.request.urlopen(f"http://127.0.0.1:{self.nodes[name][1]}/v1/system/status", timeout=5) as answer:
-                    members = json.load(answer)["mesh"]["members"]
-                if sum(member["status"] == "alive" for member in members) == len(self.nodes):
-                    return
-            except OSError:
-                pass
-            time.sleep(0.2)
-        raise SystemExit("the nodes did not find each other; see " + self.folder)
-
-    def end(self):
-        for process, _ in self.nodes.values():
-            process.kill()
-            process.wait()
-        shutil.rmtree(self.folder, ignore_errors=True)
+        mesh.processes["worker-4"].kill()
+        stand_in.broken.add("billing")
+        wait_until("a node is dead", lambda: mesh.count("dead") == 1)
+        time.sleep(5)  # Otherwise the page says "dead for 0s".
+        photograph(browser, gateways[0], folder / "dashboard")
+        photograph(browser, gateways[0] + "/?agent=billing", folder / "dashboard-agent")
+        photograph(browser, gateways[0] + "/?node=worker-1", folder / "dashboard-node")
+        photograph(browser, gateways[0], folder / "dashboard-dark", height=2000, scheme="dark")
+        stop.set()
 
 
-def send_load(port, agents, until):
-    def client(number):
-        while time.time() < until:
-            # More and fewer clients by turns.
-            if int(time.time() / 15) % 4 >= number % 5:
-                request = urllib.request.Request(
-                    f"http://127.0.0.1:{port}/v1/agents/{agents[number % len(agents)]}/run",
-                    json.dumps({"query": "hello"}).encode(), {"content-type": "application/json"},
-                )
-                try:
-                    urllib.request.urlopen(request, timeout=30).read()
-                except OSError:
-                    time.sleep(0.5)
-            else:
-                time.sleep(0.5)
-
-    threads = [threading.Thread(target=client, args=(number,), daemon=True) for number in range(10)]
-    for thread in threads:
-        thread.start()
-    return threads
+def large_mesh(browser: Browser, stand_in: StandIn, folder: Path) -> None:
+    with closing(Mesh(stand_in)) as mesh:
+        gateway = mesh.start("gateway-1", "gateway")
+        version = request(gateway + "/healthz")["version"]
+        members = [Member(f"gateway-{number}", "gateway", [], [], version) for number in (2, 3)]
+        members += [Member(f"gpu-{number + 1}", "inference", [], [MODELS[number % 2]], version) for number in range(MANY // 4)]
+        numbers = range(MANY - 1 - len(members))
+        workers = [Member(f"worker-{number + 1}", "worker", [AGENTS[number % 4], AGENTS[(number + 1) % 4]], [], version) for number in numbers]
+        workers[0].failing_agent = "billing"
+        invented_members.start(members + workers, gateway)
+        wait_until("all nodes are alive", lambda: mesh.count("alive") == MANY)
+        workers[len(workers) // 2].is_dead = members[-1].is_dead = True
+        wait_until("two nodes are dead", lambda: mesh.count("dead") == 2)
+        photograph(browser, gateway, folder / "dashboard-200-nodes")
+        photograph(browser, gateway + "/?view=nodes", folder / "dashboard-nodes", height=900)
 
 
-def take(port, file, width, height):
-    with tempfile.TemporaryDirectory() as profile:
-        subprocess.run(
-            ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--force-device-scale-factor=1.5",
-             f"--user-data-dir={profile}", "--timeout=4000", f"--window-size={width},{height}", f"--screenshot={file}",
-             f"http://127.0.0.1:{port}/"],
-            check=True, timeout=60, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-        )
-    print(file)
+def main() -> None:
+    folder = Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/pictures").resolve()
+    folder.mkdir(parents=True, exist_ok=True)
+    stand_in = StandIn()
+    with closing(Browser()) as browser:
+        small_mesh(browser, stand_in, folder)
+        large_mesh(browser, stand_in, folder)
+    if len(sys.argv) == 1:
+        for name in FOR_THE_MANUAL:
+            shutil.copy(folder / f"{name}.png", ROOT / "docs/images")
 
 
-def main():
-    folder = os.path.abspath(sys.argv[1] if len(sys.argv) > 1 else os.path.join(ROOT, "target"))
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Agent)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    small, large = Mesh(server.server_port), Mesh(server.server_port)
-    try:
-        port = small.start("gateway", "gateway")
-        for name, agents in [("worker-1", ["coder"]), ("worker-2", ["coder", "writer"]), ("worker-3", ["writer"]), ("worker-4", ["coder"])]:
-            small.start(name, "worker", agents)
-        small.wait("gateway")
-        many = large.start("gateway", "gateway")
-        for number in range(1, MANY):
-            large.start(f"box{number}", "worker", ["coder"])
-        large.wait("gateway")
-        until = time.time() + LOAD_SECONDS
-        threads = send_load(port, ["coder", "writer"], until + 10) + send_load(many, ["coder"], until + 10)
-        time.sleep(LOAD_SECONDS - 45)
-        small.nodes["worker-4"][0].kill()
-        drain = [PROGRAMS + "/astromeshctl", "mesh", "drain", "--reason", "new disk", "--url", f"http://127.0.0.1:{small.nodes['worker-3'][1]}"]
-        subprocess.run(drain, check=True, stdout=subprocess.DEVNULL)
-        time.sleep(45)
-        for mesh, names, sizes in [(port, ["page", "page-phone"], [(1120, 980), (360, 780)]), (many, ["many", "many-phone"], [(1120, 980), (360, 780)])]:
-            for name, (width, height) in zip(names, sizes):
-                take(mesh, f"{folder}/{name}.png", width, height)
-        for thread in threads:
-            thread.join(40)
-    finally:
-        small.end()
-        large.end()
-
-
-main()
+if __name__ == "__main__":
+    main()
