@@ -79,7 +79,8 @@ class Chart(unittest.TestCase):
             with self.subTest(name), tempfile.TemporaryDirectory() as folder:
                 pathlib.Path(folder, "runtime.yaml").write_text(objects[f"ConfigMap/{name}"]["data"]["runtime.yaml"])
                 pathlib.Path(folder, "agents").mkdir()
-                for file, text in objects["ConfigMap/maia-agents"]["data"].items():
+                # The chart mounts the agents only for the roles that run them.
+                for file, text in objects["ConfigMap/maia-agents"]["data"].items() if agents != "none" else []:
                     pathlib.Path(folder, "agents", file).write_text(text)
                 result = subprocess.run([DAEMON, "--config", folder, "--check"], env={}, capture_output=True, text=True, check=False)
                 self.assertEqual((result.returncode, result.stderr), (0, ""))

@@ -14,6 +14,14 @@
 {{- end }}
 {{- $spec = mergeOverwrite $spec (deepCopy $node.config) }}
 
+{{- /* A node warns of settings for a service that it lacks. That is right for those of its role, but not for the common ones. */}}
+{{- $common := .root.Values.config | default dict }}
+{{- range $key, $service := dict "providers" "inference" "find_servers" "inference" "memory" "agents" }}
+{{- if and (not (dig "services" $service true $spec)) (deepEqual (get $spec $key) (get $common $key)) }}
+{{- $spec = omit $spec $key }}
+{{- end }}
+{{- end }}
+
 {{- with $node.modelServer }}
 {{- if .image }}
 {{- $url := printf "http://127.0.0.1:%d%s" (int .port) (eq .type "openai" | ternary "/v1" "") }}
