@@ -173,7 +173,12 @@ EOF
 )
     # Prometheus scrapes every 5 s, and a rate needs two samples.
     while IFS= read -r query; do
-        within 30 has_series "$query" 1
+        if [[ $query =~ astromesh_(model_cached_tokens|provider_slots) ]]; then
+            # The model `echo` has neither a prompt cache nor slots, so this only shows that Prometheus accepts the query.
+            count_series "$query" >/dev/null || fail "Prometheus rejects $query"
+        else
+            within 30 has_series "$query" 1
+        fi
     done <<<"$queries"
 }
 
