@@ -6,7 +6,7 @@
 #![allow(clippy::print_stderr, reason = "prints measurements with --nocapture")]
 
 use lab::{
-    DaemonProcess, PATIENCE, all_alive, eventually, free_port, memory_bytes, spec,
+    DaemonProcess, PATIENCE, all_alive, eventually, free_port, memory_bytes, search_size, spec,
     wait_for_members, within,
 };
 use maia::Url;
@@ -163,12 +163,12 @@ fn unused_url(n: usize) -> String {
     )
 }
 
-/// A million ids, four requests at a time.
+/// Up to a million ids, four requests at a time.
 #[tokio::test]
-async fn a_million_forged_ids_use_little_memory_and_displace_no_member() {
+async fn a_flood_of_forged_ids_uses_little_memory_and_displaces_no_member() {
     let _lock = ATTACK_LOCK.lock().await;
-    const IDS: usize = 1_000_000;
     const IDS_PER_REQUEST: usize = 25_000;
+    let ids = search_size(100_000, 1_000_000);
     let mut nodes = mesh(program(), "").await;
     let url = nodes[0].url.clone();
     let before = memory_bytes(nodes[0].pid(), "VmHWM");
@@ -180,7 +180,7 @@ async fn a_million_forged_ids_use_little_memory_and_displace_no_member() {
         senders.spawn(async move {
             loop {
                 let first = next.fetch_add(IDS_PER_REQUEST, Ordering::Relaxed);
-                if first >= IDS {
+                if first >= ids {
                     return;
                 }
                 let body = forged(first..first + IDS_PER_REQUEST, unused_url, "");
@@ -196,13 +196,16 @@ async fn a_million_forged_ids_use_little_memory_and_displace_no_member() {
     wait_for_members(&nodes).await;
     let cost = memory_bytes(nodes[0].pid(), "VmHWM").saturating_sub(before);
     eprintln!(
-        "a million forged ids: {took:?}, peak memory grew by {} KiB",
+        "{ids} forged ids: {took:?}, peak memory grew by {} KiB",
         cost / 1_024
     );
     assert!(cost <= 64 * 1_024 * 1_024, "memory grew by {cost} bytes");
     let counters = nodes[0].mesh().await.counters;
     let rejected = counters["rationed"] + counters["crowded_out"];
-    assert!(rejected >= 900_000, "{rejected} ids were rejected");
+    assert!(
+        rejected >= ids as u64 / 10 * 9,
+        "{rejected} ids were rejected"
+    );
 }
 
 /// A parsed body takes more memory than its text. The test sends the worst cases, four requests at a time.
