@@ -2,7 +2,7 @@
 
 use crate::support::backend::Backend;
 use crate::support::browser::Browser;
-use crate::support::{PATIENCE, QUICK, eventually, get, start_node};
+use crate::support::{PATIENCE, STEADY, eventually, get, start_node};
 use astromeshd::Daemon;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -47,7 +47,7 @@ async fn rejections(node: &Daemon, limit: &str) -> u64 {
 async fn no_page_in_a_real_browser_can_administer_a_node() {
     let server = Backend::with_response(ATTACK).await;
     for (origins, statuses, rejected) in [("", "blocked,blocked", 4), (&server.url, "200,403", 2)] {
-        let spec = format!("mesh: {{enabled: true, {QUICK}}}\napi: {{origins: [{origins}]}}");
+        let spec = format!("mesh: {{enabled: true, {STEADY}}}\napi: {{origins: [{origins}]}}");
         let node = start_node("node.example.com", &spec).await;
         let mut browser = Browser::start().await;
         let page = format!("{}/?{}", server.url, node.url());

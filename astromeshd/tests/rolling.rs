@@ -1,7 +1,7 @@
 //! Tests that a rolling restart of worker processes under load loses no request.
 
 use crate::program;
-use crate::support::QUICK;
+use crate::support::STEADY;
 use lab::{DaemonProcess, RequestLoad, eventually, free_port, spec, wait_for_members};
 use maia::key::Key;
 use std::time::Instant;
@@ -23,7 +23,7 @@ async fn node(
 ) -> DaemonProcess {
     let seeds: Vec<_> = seeds.iter().map(|seed| &seed.url).collect();
     let api = format!("host: 127.0.0.1, port: {port}");
-    let spec = spec(name, &api, services, QUICK, &seeds);
+    let spec = spec(name, &api, services, STEADY, &seeds);
     let other = variables.iter().find(|(name, _)| *name == OTHER_PROGRAM);
     let mut program = other.map_or_else(program, |(_, path)| lab::program(path));
     program.envs(variables.iter().copied());

@@ -3,7 +3,7 @@
 use crate::program;
 use crate::support;
 use crate::support::dns::Dns;
-use crate::support::{QUICK, alive, eventually, get, run, settings, wait_for_members};
+use crate::support::{QUICK, STEADY, alive, eventually, get, run, settings, wait_for_members};
 use astromesh_core::api::{Readiness, SeedStatus, SystemStatus};
 use astromeshd::Daemon;
 use lab::{DaemonProcess, free_port, ok_if, wrap};
@@ -232,7 +232,7 @@ async fn nodes_that_advertise_the_name_of_their_machine_find_each_other() {
         let mut command = with_hosts(&program());
         command.env("ASTROMESH_ADVERTISE", &own);
         let api = format!("host: {HOST}, port: {port}");
-        let spec = lab::spec(name, &api, "", QUICK, &Vec::from_iter(&seeds));
+        let spec = lab::spec(name, &api, "", STEADY, &Vec::from_iter(&seeds));
         let url = format!("http://{HOST}:{port}");
         nodes.push(DaemonProcess::start(command, name, &url, &spec).await);
         seeds.push(Url::new(&own).unwrap());
