@@ -103,6 +103,28 @@ async fn all_know_each_other(members: &[&Member]) {
     eventually("all know each other", || members.iter().all(knows_all)).await;
 }
 
+#[tokio::test]
+async fn a_burst_of_jobs_also_goes_to_a_member_that_has_one() {
+    let (folders, log) = (Folders::new("burst"), Log::default());
+    let ana = Member::start("ana", &folders, None, &log).await;
+    let bob = Member::start("bob", &folders, Some(ana.mesh.me().url()), &log).await;
+    all_know_each_other(&[&ana, &bob]).await;
+    ana.jobs.add("0 600000").await.expect("it is stored");
+    let mut adding = JoinSet::new();
+    for number in 1..20 {
+        let jobs = ana.jobs.clone();
+        adding.spawn(async move { jobs.add(format!("{number} 600000")).await });
+    }
+    assert!(adding.join_all().await.iter().all(Result::is_ok));
+    let begun = || log.lock().expect("no panic").clone();
+    eventually("all have begun", || begun().len() >= 20).await;
+    for name in ["ana", "bob"] {
+        // A job counts twice for a moment, when the store has just got it.
+        let count = begun().iter().filter(|(member, _)| member == name).count();
+        assert!(count >= 4, "{name} has {count} jobs");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn each_job_is_done_although_members_die() {
     let (folders, log) = (Folders::new("deaths"), Log::default());
