@@ -1,7 +1,6 @@
 //! Lists of prompts: OpenAI's files and batches, and what nodes exchange of them.
 
-use crate::api::call::{Call, HandlerResult};
-use crate::api::handler::FromNonMember;
+use crate::api::call::{Call, FromNonMember, HandlerResult};
 use crate::api::models;
 use crate::app::App;
 use astromesh_batches::{BackgroundRun, Batches, RunOptions, RunRequest};
@@ -22,13 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
-
-/// Says why this node has no batches.
-pub(crate) fn no_folder(app: &App) -> String {
-    const OTHER_CAUSE: &str = "this node has no folder in which it could keep batches: see its log, and give each node of a machine its own name and a home folder";
-    let problem = app.settings.folder_problem();
-    problem.unwrap_or_else(|| OTHER_CAUSE.to_owned())
-}
 
 /// Says why this node cannot use its folder for batches, if it has one.
 pub(crate) fn problem(app: &App) -> Option<String> {
@@ -96,13 +88,13 @@ pub(crate) async fn begin_run(app: &Arc<App>, agent: &Label, request: Request<By
             let (head, body) = request.into_parts();
             batches.begin_run(agent, &head.headers, &body).await
         }
-        None => error_response(StatusCode::SERVICE_UNAVAILABLE, no_folder(app)),
+        None => error_response(StatusCode::SERVICE_UNAVAILABLE, app.why_no_batches()),
     }
 }
 
 /// Answers `/v1/files` and `/v1/batches`, and what is below.
 pub(crate) async fn files_and_batches(call: Call<'_>) -> HandlerResult {
-    let missing = || common_error(StatusCode::SERVICE_UNAVAILABLE, &no_folder(call.app));
+    let missing = || common_error(StatusCode::SERVICE_UNAVAILABLE, &call.app.why_no_batches());
     let batches = call.app.batches.as_ref().ok_or_else(missing)?;
     // The name of its client is not believed, so each object would seem to be that of another one.
     if call.request.extensions().get::<FromNonMember>().is_some() {

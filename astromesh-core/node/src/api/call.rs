@@ -22,6 +22,10 @@ pub(crate) struct Call<'a> {
     pub(crate) request: Request<Body>,
 }
 
+/// Marks a request of a node that takes itself for a member, and is none here: it has just left, started or been cut off.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FromNonMember;
+
 impl Call<'_> {
     pub(crate) fn headers(&self) -> &HeaderMap {
         self.request.headers()

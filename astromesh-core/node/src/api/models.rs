@@ -1,6 +1,5 @@
 //! The APIs for models. Chat programs know nothing else, so they find the agents among them: `agent/NAME`.
 
-use crate::api::batches::no_folder;
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::ModelList;
@@ -86,7 +85,7 @@ async fn list(app: &App, wanted: &ListRequest) -> Response {
 async fn begin_in_background(app: &App, call: &ModelCall) -> HandlerResult {
     let Some(batches) = &app.batches else {
         let format = ApiFormat::of(call.request.api);
-        let refusal = format.error(StatusCode::SERVICE_UNAVAILABLE, &no_folder(app));
+        let refusal = format.error(StatusCode::SERVICE_UNAVAILABLE, &app.why_no_batches());
         return Err(app.models.reject(refusal));
     };
     let checked = call.check_model().await;
