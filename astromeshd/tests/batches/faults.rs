@@ -251,3 +251,17 @@ async fn a_background_response_that_cannot_be_stored_reaches_no_model_server() {
     assert_eq!(refused.status, 503, "{}", refused.detail());
     assert!(mesh.model.requests().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_id_is_not_missing_while_one_member_may_only_be_cut_off() {
+    let (mesh, homes, mut nodes) = start::<3>(QUICK).await;
+    kill_and_wait(nodes.remove(2)).await;
+    let gateway = &nodes[0];
+    let path = format!("/v1/files/file-{:032}", 7);
+    let status = async || mesh.call("ana", gateway, Method::GET, &path).await.status;
+    // It is dead after 3 s.
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(status().await, 503);
+    let _back = mesh.start("n2", &homes[2], &[gateway]).await;
+    eventually("the id is unknown", async || status().await == 404).await;
+}

@@ -1,5 +1,5 @@
-//! Machines that have died together, and may have all replicas of an object. The member list forgets a dead member after a minute, which
-//! is shorter than a partition or a power failure.
+//! Dead machines, which may have all replicas of an object. Even a single one may: if it is only cut off, it takes all others for dead, and
+//! accepts objects with one copy. The member list forgets a dead member after a minute, which is shorter than a partition or a power failure.
 
 use super::Conditions;
 use crate::jobs::KeeperId;
@@ -10,7 +10,7 @@ use std::time::Duration;
 /// After this time, the machines are taken to be gone for good.
 const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// The machines that were dead at the same time, and have not come back.
+/// The machines that were dead, and have not come back.
 #[derive(Debug, Default)]
 pub(super) struct Absences {
     machines: BTreeSet<KeeperId>,
@@ -25,9 +25,7 @@ impl Absences {
             self.listed_at = now;
         }
         self.machines.retain(|it| !conditions.members.contains(it));
-        // An object has two replicas as soon as there are two machines, so one dead machine among living ones hides none.
-        let is_harmless = self.machines.len() == 1 && !conditions.members.is_empty();
-        if is_harmless || now.since(self.listed_at) >= TIMEOUT {
+        if now.since(self.listed_at) >= TIMEOUT {
             self.machines.clear();
         }
     }
@@ -59,17 +57,20 @@ mod tests {
     }
 
     #[test]
-    fn machines_that_died_together_hide_objects_until_they_are_back_or_an_hour_is_over() {
-        let back = hidden(&[(0, &[1], &[2, 3]), (30, &[1], &[]), (31, &[1, 2], &[])]);
-        assert_eq!(back, [true, true, false]);
-        assert_eq!(
-            hidden(&[(0, &[], &[1]), (59, &[], &[]), (60, &[], &[])]),
-            back
-        );
+    fn dead_machines_hide_objects_until_all_are_back() {
+        let steps: [(_, &[_], &[_]); 4] = [
+            (0, &[1], &[2, 3]),
+            (30, &[1], &[]),
+            (31, &[1, 2], &[]),
+            (32, &[1, 2, 3], &[]),
+        ];
+        assert_eq!(hidden(&steps), [true, true, true, false]);
     }
 
     #[test]
-    fn machines_that_die_one_after_the_other_hide_nothing() {
-        assert_eq!(hidden(&[(0, &[1, 3], &[2]), (5, &[1], &[3])]), [false; 2]);
+    fn one_dead_machine_among_living_ones_hides_objects_for_an_hour() {
+        let steps: [(_, &[_], &[_]); 3] =
+            [(0, &[1, 3], &[2]), (59, &[1, 3], &[]), (60, &[1, 3], &[])];
+        assert_eq!(hidden(&steps), [true, true, false]);
     }
 }
