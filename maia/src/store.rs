@@ -181,6 +181,15 @@ impl Store {
             || absences.hide_objects()
     }
 
+    /// What another machine is told that asks for an object which this one lacks. It may have started later, and know fewer machines, so
+    /// this is [`io::ErrorKind::NotFound`] only if no absent machine may have the object.
+    pub fn lack_of_object(&self, conditions: &Conditions) -> io::ErrorKind {
+        match self.may_miss_objects(conditions) {
+            true => io::ErrorKind::NotConnected,
+            false => io::ErrorKind::NotFound,
+        }
+    }
+
     /// The one check before a client's object is stored. Write the object with [`Input::Submit`], and then call
     /// [`confirm`](Self::confirm).
     pub fn admit(self: &Arc<Self>, conditions: &Conditions) -> Result<Ticket, Refusal> {

@@ -41,10 +41,14 @@ impl Batches {
             return error_response(status, reason);
         }
         match serde_json::from_slice(&body) {
-            Ok(call) => {
-                let not_here = |_| error_response(StatusCode::NOT_FOUND, "the list is not here");
-                self.answer_call(call).await.unwrap_or_else(not_here)
-            }
+            Ok(call) => match self.answer_call(call).await {
+                Ok(response) => response,
+                Err(error) if error.kind() == ErrorKind::NotConnected => error_response(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "the list is not here, and nodes that may have it do not answer",
+                ),
+                Err(_) => error_response(StatusCode::NOT_FOUND, "the list is not here"),
+            },
             Err(error) => error_response(StatusCode::BAD_REQUEST, error.to_string()),
         }
     }
@@ -57,7 +61,8 @@ impl Batches {
                 json(StatusCode::OK, &())
             }
             NodeCall::Head { list } => {
-                let head = self.head(list).ok_or(ErrorKind::NotFound)?;
+                let lack = || self.store.lack_of_object(&self.conditions());
+                let head = self.head(list).ok_or_else(lack)?;
                 json(StatusCode::OK, &*head)
             }
             NodeCall::Lines { list } => {

@@ -258,10 +258,17 @@ async fn an_unknown_id_is_not_missing_while_one_member_may_only_be_cut_off() {
     kill_and_wait(nodes.remove(2)).await;
     let gateway = &nodes[0];
     let path = format!("/v1/files/file-{:032}", 7);
-    let status = async || mesh.call("ana", gateway, Method::GET, &path).await.status;
+    let status = async |node: &Daemon| mesh.call("ana", node, Method::GET, &path).await.status;
     // It is dead after 3 s.
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(status().await, 503);
+    assert_eq!(status(gateway).await, 503);
+
+    // This one has never heard of it.
+    let home = TempDir::new().unwrap();
+    let new = mesh.start("new", &home, &[gateway]).await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(status(&new).await, 503);
+
     let _back = mesh.start("n2", &homes[2], &[gateway]).await;
-    eventually("the id is unknown", async || status().await == 404).await;
+    eventually("the id is unknown", async || status(&new).await == 404).await;
 }
