@@ -5,6 +5,7 @@
 mod copies;
 mod deletion;
 mod health;
+mod model_name;
 mod removal;
 mod run_answer;
 mod servers;
@@ -12,12 +13,13 @@ mod sleep;
 mod slots;
 mod usage;
 
-pub use copies::{PullProgress, PullRequest, is_same_model, model_copies, single_copies, size};
+pub use copies::{PullProgress, PullRequest, model_copies, single_copies, size};
 pub use deletion::{DataToDelete, DeletionReceipt, DeletionRequest, NodeDeletion};
 pub use health::{
     HealthSummary, Latency, MeshHealth, QueuedRequests, ReplicaError, ReplicaHealth, ReplicaReport,
     ReplicaState, ServiceHealth, ServiceKind, ServiceState, StateCounts, Traffic,
 };
+pub use model_name::is_same_model;
 pub use removal::{KeyChange, RemainingMachine, Removal, RemovalRequest};
 pub use run_answer::{RunAnswer, incomplete_reason};
 pub use servers::{

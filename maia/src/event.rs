@@ -1,7 +1,7 @@
 //! Events: changes in the mesh, as this node sees them.
 
 use crate::address::Url;
-use crate::election::quorum::QuorumProblem;
+use crate::election::quorum_problem::QuorumProblem;
 use crate::error::Invalid;
 use crate::id::{MeshNames, Name, NodeId};
 use std::fmt;

@@ -4,7 +4,7 @@
 //! The request to leave is answered when those members have answered. A node that rejoins begins a new incarnation.
 
 use crate::address::Url;
-use crate::election::quorum::QuorumCheck;
+use crate::election::quorum_problem::QuorumCheck;
 use crate::event::Reason;
 use crate::gossip;
 use crate::id::NodeId;

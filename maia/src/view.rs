@@ -5,7 +5,7 @@
 
 use crate::address::Url;
 use crate::election::lease::Lease;
-use crate::election::quorum::QuorumProblem;
+use crate::election::quorum_problem::QuorumProblem;
 use crate::event::{Event, Reason};
 use crate::id::{Label, Name, NodeId};
 use crate::identity::{Identity, Load, Metadata};

@@ -2,6 +2,7 @@
 //! several machines.
 
 use super::NodeServers;
+use super::model_name::{is_same_model, short_name};
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,17 +121,6 @@ pub fn single_copies<'a>(
         }
     }
     single
-}
-
-/// Whether two names mean the same model of Ollama.
-pub fn is_same_model(one: &str, other: &str) -> bool {
-    short_name(one) == short_name(other)
-}
-
-/// The usual tag is `latest`, and upper and lower case are the same.
-fn short_name(name: &str) -> String {
-    let name = name.strip_suffix(":latest").unwrap_or(name);
-    name.to_ascii_lowercase()
 }
 
 /// A number of bytes for people: `5.2 GB`.

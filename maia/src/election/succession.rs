@@ -12,14 +12,13 @@
 //!
 //! None of this is needed for the safety of leases, which rests on `voter.rs` and `voting.rs` alone.
 
+use super::succession_state::{Answer, Polling, Succession};
 use crate::id::NodeId;
 use crate::membership::member::MemberState;
 use crate::message::{MeshRequest, Reply, Status};
 use crate::node::Node;
 use crate::node::pending::Purpose;
 use crate::record::Record;
-use crate::time::Instant;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,58 +27,6 @@ const FRESH_ROUNDS: u32 = 3;
 
 /// The polls that a member must leave unanswered to count as out of reach.
 const UNANSWERED_POLLS: u32 = 3;
-
-/// The state of the succession, as this node sees it.
-#[derive(Debug, Default)]
-pub(crate) struct Succession {
-    /// This node while it claims to lead, and otherwise the candidate that has its vote. `None` in a vacancy.
-    incumbent: Option<NodeId>,
-    /// When the incumbent changed last.
-    changed_at: Instant,
-    /// The candidate that the rule names. `None` if this node may not lead, and so need not know.
-    favourite: Option<NodeId>,
-    /// The candidates that have had their turn in this vacancy.
-    passed_over: BTreeSet<NodeId>,
-    /// When the turn of the favourite ends.
-    turn_ends: Option<Instant>,
-    polling: Option<Polling>,
-    /// The last answer of each member to a poll or to a request for a vote.
-    answers: BTreeMap<NodeId, Answer>,
-    /// When the vote of this node expires.
-    vote_expires: Option<Instant>,
-    /// When the lease for which this node has the votes begins.
-    lease_begins: Option<Instant>,
-    /// When this node last lost its votes, or failed to get them.
-    pub(super) failed_at: Instant,
-    /// This node does not poll before this moment.
-    waits_until: Instant,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Polling {
-    began: Instant,
-    next: Instant,
-}
-
-#[derive(Debug)]
-struct Answer {
-    arrived: Instant,
-    /// The candidate that the member supports; `None` if its vote is free.
-    supports: Option<NodeId>,
-}
-
-impl Succession {
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        let next_poll = self.polling.map(|polling| polling.next);
-        let deadlines = [
-            self.turn_ends,
-            next_poll,
-            self.vote_expires,
-            self.lease_begins,
-        ];
-        deadlines.into_iter().flatten().min()
-    }
-}
 
 impl Node {
     /// The time for which each candidate has the turn.

@@ -13,7 +13,7 @@ use super::campaign::Ballot;
 use super::candidacy::{self, Candidacy};
 use super::leadership::Mode;
 use super::lease::Lease;
-use super::succession::Succession;
+use super::succession_state::Succession;
 use crate::address::Url;
 use crate::config::MAX_VOTE_DURATION;
 use crate::error::Invalid;

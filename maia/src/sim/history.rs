@@ -1,6 +1,5 @@
 //! What the checks of the guarantees remember of a run.
 
-use super::liveness::Liveness;
 use crate::id::NodeId;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,4 +45,14 @@ impl History {
         let (_, highest) = seen.find(|(since, _)| now.since(*since) >= KNOWN_FOR)?;
         self.terms.range(..=highest).next_back().copied()
     }
+}
+
+/// What the check of liveness remembers.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    pub(super) next_check: Instant,
+    /// The machines of a connected majority, and since when it has been connected while no node had a lease.
+    pub(super) waiting: Option<(Vec<usize>, Instant)>,
+    /// The longest lease that a node of this run has had in its settings.
+    pub(super) longest_lease: Duration,
 }

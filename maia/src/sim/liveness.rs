@@ -8,7 +8,6 @@ use super::world::World;
 use crate::election::leadership::Mode;
 use crate::message::Status;
 use crate::node::Node;
-use crate::time::Instant;
 use std::time::Duration;
 
 /// The time between two searches for a connected majority.
@@ -16,15 +15,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leases that may pass without a leader: the votes for the last one expire, and so do those for a candidate outside the group.
 const LEASES: u32 = 3;
-
-#[derive(Debug, Default)]
-pub(super) struct Liveness {
-    next_check: Instant,
-    /// The machines of a connected majority, and since when it has been connected while no node had a lease.
-    waiting: Option<(Vec<usize>, Instant)>,
-    /// The longest lease that a node of this run has had in its settings.
-    longest_lease: Duration,
-}
 
 impl World {
     /// Checks the liveness after an input of the process on this machine.

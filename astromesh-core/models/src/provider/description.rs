@@ -151,7 +151,7 @@ impl Provider {
         ModelServer {
             trouble_is_partial: (trouble.as_ref())
                 .is_some_and(|it| self.history.is_about_model(it)),
-            health: Some(self.reports(&server)),
+            health: Some(self.logs.reports(&server)),
             refused: names.clone().filter_map(refused).collect(),
             paused: names.filter(is_paused).cloned().collect(),
             pauses: Some(self.history.published(now)),

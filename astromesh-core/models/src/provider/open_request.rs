@@ -220,7 +220,7 @@ impl Provider {
         let fit = self.fit(&request.wanted(), now);
         let is_listed = fit.is_some_and(|fit| fit.name != NameMatch::Unlisted);
         let try_id = request.try_id();
-        let run = self.begin_run(&request.model);
+        let run = self.logs.begin_run(&self.server.load(), &request.model);
         let renamed;
         let request = match self.settings.aliases.get(&request.model) {
             Some(name) => {

@@ -1,6 +1,5 @@
 //! The health of each model of one server, by how its requests have ended.
 
-use super::Provider;
 use crate::fit::names::{self, NameMatch};
 use crate::fit::verdict::{Ending, Verdict};
 use astromesh_core::api::{ModelServer, ReplicaReport};
@@ -16,17 +15,16 @@ const MAX_MODELS: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct ModelLogs(Mutex<BTreeMap<String, Arc<ReplicaLog>>>);
 
-impl Provider {
+impl ModelLogs {
     /// Begins to count a request for the model `name`. `None` if it is not known which model of the server answers it.
-    pub(super) fn begin_run(&self, name: &str) -> Option<ReplicaRun> {
-        let server = self.server.load();
-        let name = match (names::find(&server, name)?, server.models.as_slice()) {
+    pub(super) fn begin_run(&self, server: &ModelServer, name: &str) -> Option<ReplicaRun> {
+        let name = match (names::find(server, name)?, server.models.as_slice()) {
             // llama.cpp answers for any name with its one model.
             ((NameMatch::Unlisted, _), [only]) => only.id.as_str(),
             ((NameMatch::Unlisted, _), _) => return None,
             ((_, listed), _) => listed,
         };
-        let mut logs = self.logs.0.lock();
+        let mut logs = self.0.lock();
         if let Some(log) = logs.get(name) {
             return Some(log.begin());
         }
@@ -40,7 +38,7 @@ impl Provider {
     /// The reports of the models that `server` still has.
     pub(super) fn reports(&self, server: &ModelServer) -> BTreeMap<String, ReplicaReport> {
         let is_there = |name: &str| names::find(server, name) == Some((NameMatch::Listed, name));
-        let logs = self.logs.0.lock();
+        let logs = self.0.lock();
         let present = logs.iter().filter(|(name, _)| is_there(name));
         let reports = present.filter_map(|(name, log)| Some((name.clone(), log.report()?)));
         reports.collect()
