@@ -2,7 +2,7 @@
 //!
 //! Other gateways may have had the earlier runs, so a gateway that does not know the session asks the ejected node.
 
-use crate::session_copies::SESSION_PATH;
+use crate::session_copies::{HistoryQuery, SESSION_PATH};
 use crate::{Agents, SessionKey};
 use astromesh_core::session_owner::SessionOwner;
 use astromesh_router::{Session, json_post};
@@ -10,18 +10,11 @@ use hyper::HeaderMap;
 use maia::Label;
 use maia::selector::Candidates;
 use maia::view::Member;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// How long a run waits for the answer, which is `true` or `false`.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_ANSWER_BYTES: usize = 64;
-
-/// Asks a node whether it has the history of a session.
-#[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct HistoryQuery {
-    pub(crate) history_of: SessionKey,
-}
 
 impl Agents {
     /// Returns the session with this `name` of the client whose run has these headers, and its node among `nodes`.
