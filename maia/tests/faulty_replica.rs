@@ -5,7 +5,7 @@
 #![allow(clippy::print_stdout, reason = "the manual cites the figures")]
 
 use maia::selector::{
-    Candidate, LeastConnections, LoadTracker, Outcome, ReplicaRequest, RequestGuard, RequestInfo,
+    BoundedAffinity, Candidate, LoadTracker, Outcome, ReplicaRequest, RequestGuard, RequestInfo,
     RoutingTable, Selection,
 };
 use maia::view::{Capability, Member, View};
@@ -76,6 +76,8 @@ struct Scenario {
     clients: Clients,
     fault: Option<Fault>,
     bad_requests: BadRequests,
+    /// Each second request belongs to one session, and gets this answer after this time from any replica.
+    session: Option<(Answer, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -143,12 +145,14 @@ fn simulate(scenario: &Scenario, rule: Rule, seed: u64) -> Figures {
         }
         match event {
             Event::Request if sent < REQUESTS => {
+                let in_session = scenario.session.filter(|_| sent % 2 == 1);
                 let (place, outcome) = if rule == Rule::RoundRobin {
                     (sent as usize % members.len(), None)
                 } else {
-                    let request = RequestInfo::default();
+                    let affinity_key = in_session.map(|_| "session");
+                    let request = RequestInfo { affinity_key };
                     let mut selection =
-                        Selection::new(LeastConnections, Rng::from_seed(rng.draw()));
+                        Selection::new(BoundedAffinity::default(), Rng::from_seed(rng.draw()));
                     let chosen = selection
                         .next(&candidates, &request, |_| true)
                         .expect("there are members");
@@ -172,6 +176,7 @@ fn simulate(scenario: &Scenario, rule: Rule, seed: u64) -> Figures {
                     _ if is_bad => (Answer::Refusal, 1),
                     _ => (Answer::Success, USUAL / 2 + rng.draw() % USUAL),
                 };
+                let (answer, took) = in_session.unwrap_or((answer, took));
                 figures.failed += u64::from(answer != Answer::Success && !is_bad);
                 let in_flight = members[place].load.begin();
                 plan(
@@ -240,6 +245,7 @@ fn scenarios(
             clients,
             fault,
             bad_requests,
+            session: None,
         })
     });
     (1..).zip(all)
@@ -304,6 +310,7 @@ fn a_replica_that_refuses_everything_costs_few_requests() {
         clients: Clients::Waiting(6),
         fault: Some(QUICK_REFUSAL),
         bad_requests: BadRequests::None,
+        session: None,
     };
     for rule in [Rule::RoundRobin, Rule::IgnoreRefusals, Rule::HoldRefusals] {
         println!(
@@ -327,6 +334,22 @@ fn bad_requests_eject_no_replica() {
         .chain([2, 3, 4, 8].map(BadRequests::OneOf))
     {
         for (seed, scenario) in scenarios(None, bad_requests) {
+            let figures = simulate(&scenario, Rule::Replicas, seed);
+            assert!(!figures.was_any_ejected, "{scenario:?}");
+        }
+    }
+}
+
+#[test]
+fn a_session_that_is_slow_or_fails_everywhere_ejects_no_replica() {
+    for session in [
+        (Answer::Success, 10 * USUAL),
+        (Answer::Error, 1),
+        (Answer::Error, 10 * USUAL),
+        (Answer::Silence, CLIENT_TIMEOUT),
+    ] {
+        for (seed, mut scenario) in scenarios(None, BadRequests::None) {
+            scenario.session = Some(session);
             let figures = simulate(&scenario, Rule::Replicas, seed);
             assert!(!figures.was_any_ejected, "{scenario:?}");
         }
