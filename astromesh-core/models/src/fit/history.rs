@@ -40,8 +40,6 @@ struct Ended {
     last_answer: Option<Instant>,
     /// The clients that have left without an answer since then.
     left: Vec<LeftClient>,
-    /// How many that were, however long ago.
-    unanswered: u32,
     /// The model of the last request.
     model: Option<String>,
     /// When it took the place of another one, until it answers.
@@ -235,7 +233,6 @@ impl ServerHistory {
         if runs_model(wanted.api) {
             ended.last_answer = Some(now);
             ended.left.clear();
-            ended.unanswered = 0;
         }
         if ended.has_model(&wanted.model)
             && let Some(changed) = ended.changed.take()
@@ -274,7 +271,6 @@ impl ServerHistory {
         if ended.last_answer.is_some_and(|answered| answered >= start) {
             return;
         }
-        ended.unanswered = ended.unanswered.saturating_add(1);
         let left = &mut ended.left;
         left.retain(|client| client.try_id != try_id && client.is_recent(now));
         if left.len() >= MAX_LEFT {
@@ -294,12 +290,12 @@ impl ServerHistory {
         left.any(|client| client.try_id == try_id && client.is_recent(now))
     }
 
-    /// Whether such requests have failed here and not worked since, or several clients in a row have left without an answer. A server that
-    /// fails or hangs has free slots, so it should get no requests that wait for other servers.
+    /// Whether such requests have failed here and not worked since. A server that fails has free slots, so it should get no requests that
+    /// wait for other servers.
     pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
         let ended = self.0.lock();
         let has_failed = |pause: &Pause| pause.cause == Cause::Failure && pause.covers(wanted);
-        ended.pauses.iter().any(has_failed) || ended.unanswered > 1
+        ended.pauses.iter().any(has_failed)
     }
 
     /// The server answers health checks. Returns whether it could not be reached until now.
