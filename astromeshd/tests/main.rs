@@ -85,6 +85,7 @@ mod slot_metrics;
 mod slow_connections;
 mod slow_networks;
 mod smuggling;
+mod stalls;
 mod stopping;
 mod support;
 mod tls;

@@ -14,6 +14,7 @@ mod ledger;
 mod persons;
 mod plainest;
 mod servers;
+mod stalls;
 
 use conversation::Person;
 use futures_util::future::{join, join_all};
@@ -21,9 +22,16 @@ use gateways::{House, Policy};
 use houses::Plan;
 use ledger::{Ending, Question};
 use std::fmt::Write;
+use std::future::pending;
 
 /// Lets all people of a house live, and returns their questions.
 async fn simulate(plan: &Plan, policy: Policy, seed: u64) -> Vec<Question> {
+    let house = live(plan, policy, seed, async |_| pending().await).await;
+    house.servers.ledger.questions()
+}
+
+/// Lets all people of a house live, at most until `end` returns. Returns the house.
+async fn live(plan: &Plan, policy: Policy, seed: u64, end: impl AsyncFn(&House)) -> House {
     let house = House::new(plan.gateways, &plan.servers, policy);
     let people = plan.people.iter().enumerate().map(async |(place, habit)| {
         let person = Person {
@@ -36,9 +44,10 @@ async fn simulate(plan: &Plan, policy: Policy, seed: u64) -> Vec<Question> {
     tokio::select! {
         biased;
         _ = join_all(people) => {}
+        () = end(&house) => {}
         _ = join(house.check_health(), house.servers.restart()) => {}
     }
-    house.servers.ledger.questions()
+    house
 }
 
 /// Writes the ledgers of many houses into the file `HOUSE_LEDGER`, for `tests/house.py`. `HOUSE_ONLY=hangs|errors` selects houses by

@@ -11,13 +11,16 @@ mod lists;
 pub(crate) mod model_list;
 mod model_states;
 pub(crate) mod open_request;
+mod probe;
+mod progress_check;
 mod replicas;
 pub(crate) mod rest_of_answer;
 mod slots;
+mod stall;
 pub(crate) mod stream_usage;
 pub(crate) mod trace_names;
 
-use crate::fit::history::{NewPause, ServerHistory};
+use crate::fit::history::{NewPause, PauseState, ServerHistory};
 use crate::fit::names::NameMatch;
 use crate::fit::verdict::{self, Ending, ErrorWords};
 use crate::fit::{REPLACING, ServerFit};
@@ -27,6 +30,7 @@ use crate::provider::model_list::KnownModels;
 use crate::provider::model_states::ModelStates;
 use crate::provider::replicas::ModelLogs;
 use crate::provider::slots::Slots;
+use crate::provider::stall::StallDetector;
 use crate::request::{ModelRequest, Wanted};
 use arc_swap::ArcSwap;
 use astromesh_core::api::ModelServer;
@@ -63,6 +67,8 @@ pub(crate) struct Provider {
     secrets: SecretFilter,
     /// How earlier requests ended.
     pub(crate) history: ServerHistory,
+    /// Whether its engine makes progress.
+    stalls: StallDetector,
     /// Whether it knows the option for the tokens of streams. Empty until an answer says it.
     knows_usage_option: OnceLock<bool>,
     /// The requests that it runs, and those that wait for it.
@@ -101,6 +107,7 @@ impl Provider {
             knows_usage_option: OnceLock::new(),
             settings,
             history: ServerHistory::default(),
+            stalls: StallDetector::default(),
             server: ArcSwap::default(),
             known_models: KnownModels::default(),
             states: ModelStates::default(),
@@ -187,8 +194,12 @@ impl Provider {
         // A service of others has room for all its models.
         let is_private = self.is_private.get() == Some(&true);
         let is_silent = is_private && fit.swap > 0 && !self.states.is_known();
+        let mut pause = fit.pause.max(self.history.state(&wanted, now));
+        if self.stalls.is_avoided(&wanted) {
+            pause = pause.max(PauseState::Paused);
+        }
         Some(ServerFit {
-            pause: fit.pause.max(self.history.state(&wanted, now)),
+            pause,
             swap: match is_private && fit.swap > 0 {
                 true => self.history.swap(&wanted.model),
                 false => 0,

@@ -372,6 +372,12 @@ impl Providers {
         }
     }
 
+    /// Whether another server than `provider` lists the model of a request, and is ready for it.
+    pub(crate) fn has_other_server(&self, provider: &Arc<Provider>, wanted: &Wanted) -> bool {
+        let mut ready = self.ready(wanted, NameMatch::Variant);
+        ready.any(|(other, _)| !Arc::ptr_eq(other, provider))
+    }
+
     /// The servers that are ready for a request.
     fn ready(
         &self,

@@ -7,6 +7,8 @@ use crate::fit::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::client::{ProviderClient, SimulatedNetwork};
 use crate::providers::{Terms, selection};
+use crate::request::Wanted;
+use crate::request::conversation::makes_text;
 use crate::{Halt, ModelRequest, Providers};
 use astromesh_core::client_name::ClientName;
 use astromesh_core::http::read_bounded;
@@ -18,6 +20,7 @@ use astromesh_telemetry::usage::UsageTable;
 use futures_util::future::join_all;
 use hyper::header::HeaderMap;
 use maia::{Label, Rng};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -43,6 +46,8 @@ pub(super) struct House {
     policy: Policy,
     usage: Arc<UsageTable>,
     pub(super) start: Instant,
+    /// When a gateway first took each server for stalled, by the place of the server.
+    pub(super) alarms: Mutex<BTreeMap<usize, Duration>>,
 }
 
 impl House {
@@ -56,6 +61,7 @@ impl House {
             policy,
             usage: Arc::new(UsageTable::open(None)),
             start: Instant::now(),
+            alarms: Mutex::default(),
         }
     }
 
@@ -71,7 +77,9 @@ impl House {
         mut rng: Rng,
     ) -> Result<Instant, ()> {
         let request = ModelRequest::read(api, None, headers, body.to_string().into());
-        let request = request.expect("it names a model");
+        let mut request = request.expect("it names a model");
+        // The servers stream all texts. A field for that would change which requests are long.
+        (request.is_stream, request.includes_usage) = (makes_text(api), Some(true));
         let (gateway, plainest) = &self.gateways[rng.below(self.gateways.len())];
         if self.policy == Policy::Plainest {
             let answer = timeout(patience, plainest.send(&self.servers, &request, rng));
@@ -112,6 +120,12 @@ impl House {
         let check = async |(gateway, place): (&Providers, usize)| loop {
             gateway.servers.review(start.elapsed());
             let (provider, is_busy) = gateway.checks().nth(place).expect("it is one of them");
+            let can_move = |wanted: &Wanted| gateway.has_other_server(&provider, wanted);
+            if provider.check_progress(&gateway.client, can_move)
+                && (provider.status().trouble).is_some_and(|it| it.starts_with("has stalled"))
+            {
+                (self.alarms.lock().entry(place)).or_insert_with(|| start.elapsed());
+            }
             provider.check_health(&gateway.client, is_busy).await;
             sleep(CHECK_INTERVAL).await;
         };

@@ -5,7 +5,7 @@ use crate::provider::client::SimulatedNetwork;
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{Body, ConnectError, HttpError};
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
+use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use hyper::header::RETRY_AFTER;
@@ -17,10 +17,11 @@ use serde_json::{Value, json as value};
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// A request with this word crashes the server that runs it.
 pub(super) const DEADLY: &str = "deadly";
@@ -30,6 +31,20 @@ pub(super) const MINUTE: Duration = Duration::from_secs(60);
 
 /// How long a server is down after a crash.
 const RESTART: Duration = Duration::from_secs(15);
+
+/// When an engine [stalls](Trait::Stalls), and when it works again.
+pub(super) const STALL: Range<Duration> = MINUTE..Duration::from_secs(240);
+
+/// The time between two tokens of a server that falls silent. Each token costs processor time, so the answers of others have only as many as
+/// show their speed.
+const TOKEN_GAP: Duration = Duration::from_millis(100);
+const FEW_TOKENS: u32 = 16;
+
+/// How much slower a server reads prompts that [prefills](Trait::Prefills).
+const PREFILL_TIMES: u32 = 10;
+
+/// How long a server [buffers](Trait::Buffers) a part of an answer.
+const BUFFERING: Duration = Duration::from_secs(45);
 
 /// A request with more bytes of text is long.
 const LONG: usize = 1_500;
@@ -77,6 +92,12 @@ pub(super) enum Trait {
     Always,
     /// Accepts requests and never answers.
     Hangs,
+    /// Its engine hangs after a minute, for three minutes. It still lists its models.
+    Stalls,
+    /// Is silent for 45 s in each second answer, as during hidden reasoning or a tool call.
+    Buffers,
+    /// Needs ten times as long for a prompt, and writes no token meanwhile, as llama.cpp without a GPU.
+    Prefills,
     /// Says nothing for two minutes, as a machine that sleeps. It still ends the answers that it has begun.
     Sleeps,
     /// Starts after a minute.
@@ -133,8 +154,13 @@ pub(super) struct Server {
     places: BTreeMap<&'static str, Arc<Semaphore>>,
     loading: tokio::sync::Mutex<()>,
     crashed: Notify,
+    engine: Arc<Engine>,
     state: Mutex<State>,
 }
+
+/// When a server writes no tokens for any request.
+#[derive(Debug)]
+struct Engine(Mutex<Range<Instant>>);
 
 #[derive(Debug)]
 struct State {
@@ -150,7 +176,8 @@ struct State {
 #[derive(Deserialize)]
 struct Fields<'a> {
     model: &'a str,
-    house: Task,
+    /// A probe has none.
+    house: Option<Task>,
 }
 
 impl SimulatedNetwork for Servers {
@@ -215,9 +242,12 @@ impl Servers {
 
     async fn run(&self, server: &Server, body: &[u8]) -> Response {
         let fields: Fields<'_> = serde_json::from_slice(body).expect("a request of the house");
-        let (name, task) = (fields.model, fields.house);
+        let name = fields.model;
         let Some(model) = server.model(name) else {
             return error(404, &format!("model '{name}' not found"));
+        };
+        let Some(task) = fields.house else {
+            return self.answer_probe(server, model).await;
         };
         let note = |change: fn(&mut Question)| self.ledger.note(task.question, change);
         note(|question| question.arrivals += 1);
@@ -230,7 +260,7 @@ impl Servers {
         if !server.is_free(model) && self.all.iter().any(|other| other.is_free(name)) {
             note(|question| question.was_free_elsewhere = true);
         }
-        let place = self.load(server, model, &task).await;
+        let place = (self.load(server, model, || note(|question| question.loads += 1))).await;
         let is_cached = server.remember(task.conversation);
         let has_cached = |other: &Server| other.state().cache.contains(&task.conversation);
         let mut others = self
@@ -241,7 +271,7 @@ impl Servers {
             note(|question| question.is_cold = true);
         }
         server
-            .work(if is_cached { task.cached } else { task.fresh })
+            .read_prompt(if is_cached { task.cached } else { task.fresh })
             .await;
         if memchr::memmem::find(body, DEADLY.as_bytes()).is_some() {
             server.crash();
@@ -251,16 +281,19 @@ impl Servers {
         self.ledger.note(task.question, |question| {
             question.got = if is_variant { question.wanted } else { model };
         });
-        let frame = || Ok(Frame::data(Bytes::from_static(b"word ")));
-        let rest = sleep(server.takes(task.answer));
-        let rest = stream::once(async move {
-            rest.await;
-            drop(place);
-            frame()
-        });
-        Response::new(Body::new(StreamBody::new(
-            stream::iter([frame()]).chain(rest),
-        )))
+        Response::new(server.answer(&task, place))
+    }
+
+    /// Answers a request for one token, which needs a place as any other does.
+    async fn answer_probe(&self, server: &Server, model: &'static str) -> Response {
+        assert!(!server.is_paid(), "a probe would cost money");
+        if server.is == Trait::Hangs {
+            return pending().await;
+        }
+        let _place = self.load(server, model, || ()).await;
+        server.work(30).await;
+        server.engine.wait().await;
+        json(StatusCode::OK, &value!({}))
     }
 
     /// The answer to a request that the server does not run.
@@ -311,7 +344,7 @@ impl Servers {
         &self,
         server: &Server,
         model: &'static str,
-        task: &Task,
+        count_load: impl Fn(),
     ) -> OwnedSemaphorePermit {
         loop {
             if server.state().memory.contains(&model) {
@@ -342,8 +375,7 @@ impl Servers {
                 state.cache.clear();
                 drop(all);
             }
-            self.ledger
-                .note(task.question, |question| question.loads += 1);
+            count_load();
             let is_small = matches!(model, "e" | "s");
             server.work(if is_small { 1_500 } else { 6_000 }).await;
             server.state().memory.push(model);
@@ -368,6 +400,10 @@ impl Server {
             places: models.iter().map(model_places).collect(),
             loading: tokio::sync::Mutex::default(),
             crashed: Notify::new(),
+            engine: Arc::new(Engine(Mutex::new(match is {
+                Trait::Stalls => now + STALL.start..now + STALL.end,
+                _ => now..now,
+            }))),
             state: Mutex::new(State {
                 memory,
                 cache: Vec::new(),
@@ -465,6 +501,45 @@ impl Server {
         sleep(self.takes(millis)).await;
     }
 
+    async fn read_prompt(&self, millis: u64) {
+        self.engine.wait().await;
+        if self.is == Trait::Prefills {
+            let now = Instant::now();
+            *self.engine.0.lock() = now..now + PREFILL_TIMES * self.takes(millis);
+        }
+        self.work(millis).await;
+        self.engine.wait().await;
+    }
+
+    /// The tokens of an answer. The `place` is free after the last one.
+    fn answer(&self, task: &Task, place: OwnedSemaphorePermit) -> Body {
+        let takes = self.takes(task.answer);
+        let tokens = match self.is {
+            Trait::Stalls | Trait::Buffers | Trait::Prefills => {
+                (takes.div_duration_f32(TOKEN_GAP) as u32).max(1)
+            }
+            _ => FEW_TOKENS,
+        };
+        let buffers = self.is == Trait::Buffers && task.answer.is_multiple_of(2);
+        let buffers_at = buffers.then_some(tokens * 3 / 4);
+        let state = (0, Arc::clone(&self.engine), place);
+        let frames = stream::unfold(state, move |(sent, engine, place)| async move {
+            if sent > tokens {
+                return None;
+            }
+            if buffers_at == Some(sent) {
+                sleep(BUFFERING).await;
+            }
+            if sent > 0 {
+                sleep(takes / tokens).await;
+                engine.wait().await;
+            }
+            let frame = Ok(Frame::data(Bytes::from_static(b"word ")));
+            Some((frame, (sent + 1, engine, place)))
+        });
+        Body::new(StreamBody::new(frames))
+    }
+
     fn crash(&self) {
         let mut state = self.state();
         state.up_at = Instant::now() + RESTART;
@@ -478,6 +553,19 @@ impl Server {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+}
+
+impl Engine {
+    /// Waits until it works.
+    async fn wait(&self) {
+        loop {
+            let pause = self.0.lock().clone();
+            if !pause.contains(&Instant::now()) {
+                return;
+            }
+            sleep_until(pause.end).await;
+        }
     }
 }
 

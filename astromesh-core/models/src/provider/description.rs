@@ -2,7 +2,7 @@
 
 use super::Provider;
 use crate::provider::model_list::{self, ListError};
-use astromesh_core::api::{Model, ModelServer, ProviderStatus};
+use astromesh_core::api::{Model, ModelServer, PauseScope, ProviderStatus};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_servers::Product;
 use astromesh_core::settings::ProviderKind;
@@ -120,7 +120,9 @@ impl Provider {
         let failure = self
             .history
             .failure(Instant::now(), is_recent && !is_checked);
-        failure.or(list_error.filter(|_| is_needed))
+        // A server that answers nothing at all has more than a stalled engine.
+        let stall = self.stalls.reason().filter(|_| !is_checked);
+        stall.or(failure).or(list_error.filter(|_| is_needed))
     }
 
     /// The state of the provider, for `/v1/system/status`.
@@ -135,6 +137,24 @@ impl Provider {
             assumed_parallel: self.slots.assumed(self.queue()),
             requests: self.counters.snapshot(),
         }
+    }
+
+    /// The requests that other nodes should send elsewhere first.
+    fn published_pauses(&self, now: Instant) -> Vec<PauseScope> {
+        let mut pauses = self.history.published(now);
+        pauses.extend(self.stalls.avoided());
+        // A pause has the server's own name of a model, and clients may use another.
+        let for_alias = |(alias, name): (&String, &String)| {
+            let is_named = |it: &&PauseScope| it.model.as_ref() == Some(name);
+            let renamed = pauses.iter().filter(is_named).map(|pause| PauseScope {
+                model: Some(alias.clone()),
+                ..pause.clone()
+            });
+            renamed.collect::<Vec<_>>()
+        };
+        let for_aliases: Vec<_> = self.settings.aliases.iter().flat_map(for_alias).collect();
+        pauses.extend(for_aliases);
+        pauses
     }
 
     /// The server as other nodes and people see it, with so many requests in flight.
@@ -154,7 +174,7 @@ impl Provider {
             health: Some(self.logs.reports(&server)),
             refused: names.clone().filter_map(refused).collect(),
             paused: names.filter(is_paused).cloned().collect(),
-            pauses: Some(self.history.published(now)),
+            pauses: Some(self.published_pauses(now)),
             trouble,
             active_requests,
             parallel,

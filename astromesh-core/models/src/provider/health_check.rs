@@ -87,6 +87,7 @@ impl Provider {
             let is_back = self.history.reached();
             if is_back {
                 self.slots.forget();
+                self.stalls.forget();
                 self.prompts.lock().clear();
                 log::info!("provider {} answers again", self.name());
             }

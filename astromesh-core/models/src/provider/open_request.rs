@@ -8,6 +8,7 @@ use crate::fit::verdict::{self, Ending, Now, Verdict};
 use crate::provider::client::ProviderClient;
 use crate::provider::replicas::end_run;
 use crate::provider::slots::Places;
+use crate::provider::stall::progress::ProgressReporter;
 use crate::provider::stream_usage::{UnwantedUsage, asking_for_usage, without_option};
 use crate::request::{ModelRequest, Wanted};
 use astromesh_core::http::local_address::{CHECK_INTERVAL, LocalAddress};
@@ -39,7 +40,8 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// its port, and waits until its clients close their connections.
 const STOPPED_FOR: Duration = Duration::from_secs(5);
 
-/// How long a server fails health checks until such an answer is given up, although the server accepts connections. It may only be slow.
+/// How long a server fails health checks or is stalled until such an answer is given up, although the server accepts connections. It may
+/// only be slow.
 const HANGS_FOR: Duration = Duration::from_secs(30);
 
 /// Why a provider has not answered a request.
@@ -79,7 +81,9 @@ impl NoAnswer {
 /// An open request. If it is dropped, the client has left.
 pub(crate) struct OpenRequest {
     provider: Arc<Provider>,
-    wanted: Wanted,
+    wanted: Arc<Wanted>,
+    /// `None` if the server is not watched for stalls, or the answer has ended.
+    progress: Option<ProgressReporter>,
     try_id: u64,
     start: Instant,
     is_over: bool,
@@ -93,9 +97,20 @@ impl OpenRequest {
         }
     }
 
+    /// The next part of the answer has come, or its end.
+    fn received(&mut self, frame: Option<&Frame<Bytes>>, is_last: bool) {
+        self.answered();
+        if let (Some(progress), Some(data)) = (&self.progress, frame.and_then(Frame::data_ref)) {
+            progress.received(data);
+        }
+        if let Some(progress) = self.progress.take_if(|_| is_last) {
+            progress.finished();
+        }
+    }
+
     /// The answer has ended early. The next requests for the model go elsewhere first, by each API: the rest may be asked for by another.
     fn broke_off(&mut self) {
-        self.is_over = true;
+        (self.is_over, self.progress) = (true, None);
         let pause = NewPause::of_model(&self.wanted, Cause::Failure, verdict::FAILURE);
         self.provider.pause(pause, "broke off an answer".to_owned());
     }
@@ -232,17 +247,22 @@ impl Provider {
         if !self.offers(request.api) {
             return Err(NoAnswer::without_response(Now::NextWithApi, String::new()));
         }
-        let wanted = request.wanted();
+        let wanted = Arc::new(request.wanted());
+        if let Some(reason) = self.stalls.reason_for(&wanted) {
+            return Err(NoAnswer::without_response(Now::Next, reason));
+        }
         if let Some((cause, left)) = self.history.exclusion(&wanted, now) {
             return Err(self.excluded(request.api, cause, left));
         }
         let has_failed = self.history.begin(&wanted, now);
-        if fit.is_some_and(|fit| fit.warm_up > 0) {
+        let must_load = fit.is_some_and(|fit| fit.warm_up > 0);
+        if must_load {
             self.states.begin_loading(&wanted.model, wanted.window);
             self.update_description();
         }
         let open = OpenRequest {
             provider: Arc::clone(self),
+            progress: self.follow_progress(request, &wanted, must_load),
             wanted,
             try_id,
             start: now,
@@ -252,18 +272,26 @@ impl Provider {
             .then(|| request.any_prompt())
             .flatten()
             .map(|prompt| NewPrefixes::insert(self, prompt));
-        let answer = match request.continues {
-            Some(tokens) => {
-                let rest = self.exchange_rest(client, request, headers, tokens);
-                rest.boxed().await
+        let answer = async {
+            match request.continues {
+                Some(tokens) => {
+                    let rest = self.exchange_rest(client, request, headers, tokens);
+                    rest.boxed().await
+                }
+                None => self.exchange(client, request, headers).await,
             }
-            None => self.exchange(client, request, headers).await,
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = answer => answer,
+            // The request itself may be the reason, as if it had crashed the server.
+            reason = self.stalls.wait_for_stall(&open.wanted, Duration::ZERO) => Err((Ending::Broken, reason)),
         };
         let (ending, response, reason) = match answer {
             Ok(response) if response.status().is_success() => {
                 self.counters.count("answered");
                 remembered.into_iter().for_each(NewPrefixes::keep);
-                let Wanted { model, window, .. } = &open.wanted;
+                let Wanted { model, window, .. } = &*open.wanted;
                 if self.states.must_load(model) {
                     // While Ollama loads a model, its list does not have it yet, and an idle server is not asked again soon.
                     self.states.begin_loading(model, *window);
@@ -362,7 +390,7 @@ impl Provider {
         NoAnswer::without_response(Now::Next, reason)
     }
 
-    /// Waits until the server has shown for some time that it does not work on a request any more.
+    /// Waits until the server has shown for some time that it does not respond any more.
     async fn wait_until_stopped(&self) {
         tokio::select! {
             () = repeated(&self.closed, STOPPED_FOR) => {}
@@ -395,7 +423,7 @@ async fn repeated(sign: &Notify, lasts: Duration) {
 }
 
 /// The body of an answer. It counts as in flight until it is dropped. It breaks off if there is no use in waiting for the rest: the server
-/// no longer responds, or is stopped in case that no server could continue the answer, or this node stops to run models.
+/// no longer responds or has stalled, or is stopped in case that no server could continue the answer, or this node stops to run models.
 struct AnswerBody {
     body: Body,
     /// `None` when this node has stopped to run models.
@@ -427,7 +455,7 @@ impl AnswerBody {
         let (local, halt) = (response.extensions().get().cloned(), client.halt.clone());
         // Nobody reads an empty body.
         if response.body().is_end_stream() {
-            open.answered();
+            open.received(None, true);
         }
         response.map(|body| {
             Body::new(Self {
@@ -449,16 +477,22 @@ impl AnswerBody {
 /// Waits during the pause of an answer that began at `start` until its server is given up, and returns why.
 async fn give_up(
     provider: Arc<Provider>,
-    api: ModelApi,
+    wanted: Arc<Wanted>,
     limit: Duration,
     local: LocalAddress,
     start: Instant,
 ) -> String {
+    let can_continue = provider.can_continue(wanted.api);
     let lost = async {
-        match provider.can_continue(api) {
+        match can_continue {
             true => provider.wait_until_lost(start).await,
             false => provider.wait_until_stopped().await,
         }
+    };
+    let grace = if can_continue {
+        Duration::ZERO
+    } else {
+        HANGS_FOR
     };
     tokio::select! {
         biased;
@@ -469,6 +503,7 @@ async fn give_up(
             reason
         }
         () = lost => "the model server no longer responds".to_owned(),
+        _ = provider.stalls.wait_for_stall(&wanted, grace) => "the model server has stalled".to_owned(),
     }
 }
 
@@ -522,14 +557,17 @@ impl hyper::body::Body for AnswerBody {
                     (this.body, this.open) = (empty(), None);
                     return Poll::Ready(Some(Err(reason.into())));
                 }
-                let start = *this.paused.get_or_insert_with(Instant::now);
+                let start = *this.paused.get_or_insert_with(|| {
+                    open.progress.iter().for_each(ProgressReporter::awaits);
+                    Instant::now()
+                });
                 let due = start + SHORT_PAUSE.min(this.limit);
                 ready!(poll_until(&mut this.alarm, due, context));
                 let pause = this.long_pause.get_or_insert_with(|| {
-                    let (provider, api) = (Arc::clone(&open.provider), open.wanted.api);
+                    let (provider, wanted) = (Arc::clone(&open.provider), Arc::clone(&open.wanted));
                     Box::pin(give_up(
                         provider,
-                        api,
+                        wanted,
                         this.limit,
                         this.local.clone(),
                         start,
@@ -540,9 +578,10 @@ impl hyper::body::Body for AnswerBody {
             }
         };
         (this.paused, this.long_pause) = (None, None);
-        match frame {
+        match &frame {
+            Some(Ok(frame)) => open.received(Some(frame), this.body.is_end_stream()),
             Some(Err(_)) => open.broke_off(),
-            _ => open.answered(),
+            None => open.received(None, true),
         }
         Poll::Ready(frame)
     }
