@@ -7,7 +7,6 @@ use crate::{Router, headers};
 use astromesh_core::api::BROKEN_HEADER;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
-use astromesh_core::settings::Service;
 use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
 use astromesh_telemetry::traces::Span;
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
@@ -19,42 +18,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// An attempt that has ended, as [`Router::record_attempt`] gets it.
-#[derive(Clone, Copy, Debug)]
-pub struct EndedAttempt<'a> {
-    /// The node that was to run the request.
-    pub node: &'a NodeId,
-    /// Whether that is this node, whichever node the client has called.
-    pub is_local: bool,
-    /// Whether the request is for an agent or for a model.
-    pub service: Service,
-    /// The name of the agent or the model, as the client wrote it.
-    pub target: &'a str,
-    /// How it ended.
-    pub outcome: &'a Outcome,
-    /// The time until the response began, without the time in queues. `None` if the node ran nothing, or did not respond.
-    pub latency: Option<Duration>,
-}
-
-impl Router {
-    /// Counts an attempt. The gateway and the node that runs the request each do so once, when the body of the response has ended.
-    fn record_attempt(&self, attempt: &EndedAttempt<'_>) {
-        self.metrics.count_attempt(attempt.outcome.name());
-    }
-}
-
 /// An attempt in progress. If it is dropped without an outcome, its client has left.
 pub(crate) struct AttemptRecord {
     router: Arc<Router>,
     node: NodeId,
-    service: Service,
-    target: String,
     /// `None` if the node was not chosen among others, or the outcome says nothing about its health.
     replica: Option<ReplicaRequest>,
     /// What operators see of the replica on this node that has begun to answer.
     run: Option<ReplicaRun>,
     /// Only an attempt at another node has one that records anything.
     pub(crate) span: Span,
+    /// The time until the response began, without the time in queues.
     latency: Option<Duration>,
     has_ended: bool,
 }
@@ -63,15 +37,11 @@ impl AttemptRecord {
     pub(crate) fn new(
         router: &Arc<Router>,
         node: &NodeId,
-        service: Service,
-        target: &str,
         replica: Option<ReplicaRequest>,
     ) -> Self {
         Self {
             router: Arc::clone(router),
             node: node.clone(),
-            service,
-            target: target.to_owned(),
             replica,
             run: None,
             span: Span::default(),
@@ -124,14 +94,7 @@ impl AttemptRecord {
         self.update_health(outcome);
         self.update_span(outcome);
         self.end_run(outcome, || outcome.to_string());
-        self.router.record_attempt(&EndedAttempt {
-            node: &self.node,
-            is_local: self.is_local(),
-            service: self.service,
-            target: &self.target,
-            outcome,
-            latency: self.latency,
-        });
+        self.router.metrics.count_attempt(outcome.name());
     }
 
     fn is_local(&self) -> bool {

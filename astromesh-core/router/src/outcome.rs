@@ -90,11 +90,6 @@ impl Outcome {
         }
     }
 
-    /// Whether the whole answer has arrived.
-    pub fn is_success(&self) -> bool {
-        *self == Self::Success
-    }
-
     /// Whether the node, its agent or its model has failed. Other outcomes are caused by the client or the load, or may be.
     pub fn is_failure(&self) -> bool {
         matches!(
