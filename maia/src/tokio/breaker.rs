@@ -64,7 +64,10 @@ impl<T: Read + Unpin> Read for Breakable<T> {
             if state.is_broken {
                 return Poll::Ready(Err(member_has_ended()));
             }
-            state.reader = Some(context.waker().clone());
+            let waker = context.waker();
+            if !state.reader.as_ref().is_some_and(|it| it.will_wake(waker)) {
+                state.reader = Some(waker.clone());
+            }
         }
         read
     }

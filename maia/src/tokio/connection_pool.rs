@@ -75,7 +75,7 @@ impl ConnectionPool {
             Version::HTTP_10 | Version::HTTP_11 => {}
             #[cfg(feature = "http2")]
             Version::HTTP_2 => {
-                return Box::pin(self.http2.send(&self.transport, to, request)).await;
+                return self.http2.send(&self.transport, to, request).await;
             }
             version => {
                 return Err(invalid(format!(

@@ -7,16 +7,21 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::HeaderMap;
 use hyper::body::{Body, Bytes, Frame, SizeHint};
+use std::any::Any;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 /// A body for several attempts. When this is dropped, the last attempt goes on, and keeps no further frames.
 #[derive(Debug)]
-pub struct ReplayBody(
-    /// `None` for an empty body.
-    Option<Arc<Mutex<Buffer>>>,
-);
+pub struct ReplayBody(Kept);
+
+#[derive(Debug)]
+enum Kept {
+    /// A body that was in memory from the start needs no buffer.
+    Whole(Full<Bytes>),
+    Shared(Arc<Mutex<Buffer>>),
+}
 
 /// The body of one attempt, from its beginning.
 #[derive(Debug)]
@@ -59,13 +64,18 @@ enum KeptFrame {
 
 impl ReplayBody {
     /// A body that can be sent again until more than `replay_bytes` of it have been read.
-    pub fn new<B>(body: B, replay_bytes: usize) -> Self
+    pub fn new<B>(mut body: B, replay_bytes: usize) -> Self
     where
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
         if body.is_end_stream() {
-            return Self(None);
+            return Self(Kept::Whole(Full::default()));
+        }
+        if body.size_hint().lower() <= replay_bytes as u64 {
+            if let Some(whole) = take_whole(&mut body) {
+                return Self(Kept::Whole(whole));
+            }
         }
         let body = body.map_err(Into::into).boxed_unsync();
         Self::limited(body, replay_bytes, usize::MAX)
@@ -77,7 +87,7 @@ impl ReplayBody {
         replay_bytes: usize,
         max_bytes: usize,
     ) -> Self {
-        Self(Some(Arc::new(Mutex::new(Buffer {
+        Self(Kept::Shared(Arc::new(Mutex::new(Buffer {
             body,
             frames: Vec::new(),
             read_bytes: 0,
@@ -93,8 +103,9 @@ impl ReplayBody {
     /// The body from its beginning, or `None` if it has failed or a part that was sent is no longer there. The bodies of earlier attempts
     /// end with an error.
     pub fn start(&self) -> Option<AttemptBody> {
-        let Some(shared) = &self.0 else {
-            return Some(Full::default().into());
+        let shared = match &self.0 {
+            Kept::Whole(body) => return Some(body.clone().into()),
+            Kept::Shared(buffer) => buffer,
         };
         let mut buffer = lock(shared);
         if !buffer.is_whole() {
@@ -112,24 +123,39 @@ impl ReplayBody {
 
     /// Whether [`ReplayBody::start`] would return a body now.
     pub fn can_start(&self) -> bool {
-        self.0.as_ref().is_none_or(|it| lock(it).is_whole())
+        self.buffer().is_none_or(|it| it.is_whole())
     }
 
     /// Whether the body has turned out to be longer than its limit.
     pub fn is_too_long(&self) -> bool {
-        self.0.as_ref().is_some_and(|it| lock(it).is_too_long())
+        self.buffer().is_some_and(|it| it.is_too_long())
     }
 
     /// The error with which the body has ended, if it has.
     pub fn failure(&self) -> Option<String> {
-        lock(self.0.as_ref()?).failure.clone()
+        self.buffer()?.failure.clone()
+    }
+
+    fn buffer(&self) -> Option<MutexGuard<'_, Buffer>> {
+        match &self.0 {
+            Kept::Whole(_) => None,
+            Kept::Shared(buffer) => Some(lock(buffer)),
+        }
+    }
+}
+
+/// Takes the content out of `body`, if it is of one of the two usual types that are in memory.
+fn take_whole(body: &mut dyn Any) -> Option<Full<Bytes>> {
+    match body.downcast_mut::<String>() {
+        Some(text) => Some(std::mem::take(text).into()),
+        None => body.downcast_mut().map(std::mem::take),
     }
 }
 
 impl Drop for ReplayBody {
     fn drop(&mut self) {
-        if let Some(buffer) = &self.0 {
-            lock(buffer).replay_bytes = 0;
+        if let Some(mut buffer) = self.buffer() {
+            buffer.replay_bytes = 0;
         }
     }
 }
@@ -266,7 +292,7 @@ mod tests {
     use super::*;
 
     fn text(bytes: usize) -> ReplayBody {
-        ReplayBody::new("x".repeat(bytes), 1_024)
+        ReplayBody::new("x".repeat(bytes).boxed(), 1_024)
     }
 
     async fn length(body: Option<AttemptBody>) -> usize {

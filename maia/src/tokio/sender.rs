@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// A request follows the member list only after this time. Most requests are shorter, and need no more than one timer.
-const WATCH_AFTER: Duration = Duration::from_millis(100);
+const WATCH_AFTER: Duration = Duration::from_secs(1);
 
 /// Longer timeouts could overflow the clock.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
