@@ -172,7 +172,7 @@ def until(what, holds, seconds=PATIENCE):
 def close_laptop(home, name):
     """NetworkManager ends a connection by Wi-Fi before systemd runs its scripts."""
     home.type(name, "echo no >preparing; ./network-pre-down eth0 pre-down; echo done", "done")
-    assert "about to sleep" not in home.running[name][-1].text.rpartition("is awake")[2], "it only changes its network"
+    assert "about to sleep" not in home.running[name][-1].text.rpartition("is awake")[2], f"it only changes its network:\n{home.running[name][-1].text[-2000:]}"
     # The packets get lost, and the routes stay for the rest of this test.
     home.type(name, "echo yes >preparing; ./network-pre-down eth0 pre-down; iptables -A OUTPUT -o eth0 -j DROP && echo done", "done")
     home.fall_asleep(name)

@@ -163,6 +163,9 @@ async fn a_machine_that_its_user_needs_is_free_until_it_is_given_back() {
 
     let drained = member.post::<Value>(&url, "/v1/mesh/drain", &give_back);
     assert_eq!(drained.await.unwrap()["drain"], false);
+    let health: Value = member.get(&url, "/v1/mesh/health").await.unwrap();
+    let health = health.to_string();
+    assert!(!health.contains("broke off"), "{health}");
     second.lists(&["other"]);
     first.respond_with(rest());
     let got = read(ask(&talk.gateway, &json!({})).await).await;

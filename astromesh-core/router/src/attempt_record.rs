@@ -3,7 +3,7 @@
 use crate::forward::CutOff;
 use crate::outcome::Outcome;
 use crate::stream_end::StreamEnd;
-use crate::{Router, headers};
+use crate::{Phase, Router, headers};
 use astromesh_core::api::BROKEN_HEADER;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
@@ -195,6 +195,10 @@ impl RecordedBody {
 
     fn broke_off(&mut self, error: &BoxError) {
         let reason = if self.record.is_local() {
+            // A node ends its answers itself when its machine sleeps or is needed. That is no fault of the replica.
+            if self.record.router.lifecycle.phase() != Phase::Running {
+                self.record.run = None;
+            }
             format!("its answer broke off: {}", chain(&**error))
         } else if error.is::<CutOff>() {
             error.to_string()
