@@ -65,7 +65,7 @@ struct Probe {
 struct Finding {
     /// The requests that need the silent engine.
     scope: PauseScope,
-    /// What people are told, as a text that continues after the name of the provider. `None` while the server is only avoided.
+    /// The message for operators, which follows the name of the provider. `None` while the server is only avoided.
     stall: Option<String>,
     /// Whether its requests end.
     is_given_up: bool,

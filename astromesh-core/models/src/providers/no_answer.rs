@@ -22,7 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// How many servers one request may break, before it counts as the reason.
 const MAX_BROKEN: u32 = 2;
 
-/// An extension of a response: why the providers before the one that gave it have not answered.
+/// Why the earlier attempts at other providers have failed. It is an extension of the response.
 #[derive(Clone, Debug)]
 pub(crate) struct RetryCauses(pub(crate) Vec<String>);
 

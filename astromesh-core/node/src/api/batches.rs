@@ -96,7 +96,7 @@ pub(crate) async fn begin_run(app: &Arc<App>, agent: &Label, request: Request<By
 pub(crate) async fn files_and_batches(call: Call<'_>) -> HandlerResult {
     let missing = || common_error(StatusCode::SERVICE_UNAVAILABLE, &call.app.why_no_batches());
     let batches = call.app.batches.as_ref().ok_or_else(missing)?;
-    // The name of its client is not believed, so each object would seem to be that of another one.
+    // A non-member may not name its client, so the owner check would fail and give a false 404.
     if call.request.extensions().get::<FromNonMember>().is_some() {
         let detail = "the node that has forwarded this request is not in the member list of this one: ask again";
         return Err(common_error(StatusCode::SERVICE_UNAVAILABLE, detail));

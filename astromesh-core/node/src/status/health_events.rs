@@ -17,7 +17,7 @@ struct Subject {
     agent: Option<String>,
     model: Option<String>,
     provider: Option<String>,
-    /// Whether the problem is that of the health check. An agent can have both at once.
+    /// Whether the health check fails, as opposed to the requests. An agent can have both problems at once.
     is_outage: bool,
 }
 

@@ -36,7 +36,7 @@ pub(crate) enum Capacity {
 pub(super) struct Silence<'a> {
     pub(super) requests: &'a [Progress],
     pub(super) since: Instant,
-    /// Whether its last sign of life was the answer to a probe.
+    /// Whether the server's last activity was the response to a probe.
     pub(super) follows_probe: bool,
     pub(super) capacity: Capacity,
     /// Whether it is known to begin a stream with its first token. Other servers may buffer a whole answer.
@@ -161,7 +161,7 @@ impl Silence<'_> {
     }
 }
 
-/// Whether the server may be loading a model for `request`. It has that of a stream that has flowed, such as perhaps `probed`.
+/// Whether the server may be loading a model for `request`. A model is loaded if one of its streams has sent tokens, which `probed` may have.
 fn may_load(request: &Progress, probed: &Progress) -> bool {
     let (wanted, other) = (&request.wanted, &probed.wanted);
     let is_same = names::is_same(&wanted.model, &other.model) && wanted.window == other.window;

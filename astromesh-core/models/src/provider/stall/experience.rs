@@ -14,8 +14,10 @@ const TIMEOUT_GAPS: u32 = 20;
 /// Two tokens came in the same moment if they are within this time and two gaps.
 const MOMENT: Duration = Duration::from_millis(500);
 
-/// The gap between two tokens as long as none is known, and the shortest one that counts: parts may arrive in bursts.
+/// The gap between two tokens that is assumed until one has been measured.
 const USUAL_GAP: Duration = Duration::from_millis(100);
+
+/// The shortest gap that counts, because tokens may arrive in bursts.
 const MIN_GAP: Duration = Duration::from_millis(10);
 
 /// The time for a token of a prompt, in gaps: with a fast GPU, on most servers at most, and without a GPU.
@@ -23,7 +25,7 @@ const FASTEST_PREFILL: f64 = 1.0 / 200.0;
 const USUAL_PREFILL: f64 = 1.0 / 20.0;
 const SLOWEST_PREFILL: f64 = 1.0 / 2.0;
 
-/// The same if not even the gap is known: that of a large model without a GPU.
+/// The prefill time for each token if not even the gap is known. A large model without a GPU needs so long.
 const UNKNOWN_PREFILL: Duration = Duration::from_millis(250);
 
 /// A prompt may take so many times as long for each token as the slowest one so far, because long prompts are slower.

@@ -22,7 +22,7 @@ const TIER_NAMES: [&str; 3] = ["Gateways", "Workers", "Model servers"];
 #[derive(Template)]
 #[template(path = "mesh_map.html")]
 pub(super) struct MeshMap<'a> {
-    /// Those that have nodes.
+    /// The tiers that are not empty.
     tiers: Vec<Tier<'a>>,
 }
 
@@ -61,7 +61,7 @@ impl<'a> MeshMap<'a> {
     }
 }
 
-/// The place of a node in [`TIER_NAMES`]. A node whose role can do everything stands with those that do what it does.
+/// The place of a node in [`TIER_NAMES`]. A node with all services is placed by the agents and models that it hosts.
 fn tier_of(node: &Node, list: Option<&NodeServers>) -> usize {
     let has_agents = |list: &NodeServers| list.agents.iter().any(|agent| agent.name != ECHO);
     let has_models = |list: &NodeServers| list.models.iter().any(|server| server.name != ECHO);
