@@ -123,6 +123,23 @@ async fn sessions_stay_on_their_node_when_another_node_joins() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_sessions_of_the_only_worker_stay_when_a_second_one_joins() {
+    let first = member("first", &[], "").await;
+    let gateway = gateway("gateway", &first).await;
+    wait_for_members(&[&first, &gateway]).await;
+    let sessions: Vec<_> = (0..20).map(|number| number.to_string()).collect();
+    for session in &sessions {
+        run(&gateway, Some(session)).await;
+    }
+    let second = member("second", &[&first], "").await;
+    wait_for_members(&[&first, &second, &gateway]).await;
+    for session in &sessions {
+        assert_eq!(run(&gateway, Some(session)).await.0, "first", "{session}");
+    }
+    kill_all([first, second, gateway]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_the_sessions_of_a_killed_node_move() {
     let (mut workers, gateway) = mesh().await;
     let mut nodes = Vec::new();
