@@ -116,6 +116,12 @@ impl AgentMemory {
         deletion
     }
 
+    /// Frees the memory of expired sessions and logs. It does not look at the others.
+    pub(crate) fn remove_expired(&self) {
+        self.sessions.remove_expired();
+        self.run_logs.remove_expired();
+    }
+
     /// The number of sessions and logs, and the bytes that they take. Expired ones are removed first.
     pub(crate) fn status(&self) -> SessionStatus {
         let ((sessions, bytes), (logs, log_bytes)) = (self.sessions.size(), self.run_logs.size());

@@ -472,9 +472,18 @@ impl SessionCache {
         turns.rev().take_while(fits).count()
     }
 
+    /// Frees the memory of expired sessions. The cache has no thread of its own for that.
+    pub(crate) fn remove_expired(&self) {
+        self.sessions.run_pending_tasks();
+    }
+
     /// The number of sessions in the memory of this node, and the bytes that they take. Expired sessions are removed first.
     pub(crate) fn size(&self) -> (usize, usize) {
-        self.sessions.run_pending_tasks();
+        self.remove_expired();
+        // An iterator visits all buckets, also of an empty cache.
+        if self.sessions.entry_count() == 0 {
+            return (0, 0);
+        }
         let sessions = self.sessions.iter();
         let sizes = sessions.map(|(key, session)| memory(&key, &session));
         sizes.fold((0, 0), |(sessions, sum), bytes| (sessions + 1, sum + bytes))
