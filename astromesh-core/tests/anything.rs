@@ -144,16 +144,8 @@ fn deep_nesting_and_repeated_aliases_are_rejected() {
     }
 }
 
-/// `.ci/run simulation` sets the variable.
-fn cases() -> u32 {
-    match std::env::var_os("EXHAUSTIVE") {
-        Some(_) => 1_000,
-        None => 150,
-    }
-}
-
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: wait::search_size(50, 1_000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn random_configuration_files_do_not_cause_a_panic(text in document(COMPLETE_FILE)) {

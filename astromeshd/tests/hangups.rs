@@ -153,14 +153,14 @@ async fn a_stream_to_a_half_closed_client_continues_until_it_disconnects() {
     .await;
 }
 
-/// The test sends about 1,000 requests. `benches` has a test with a million.
+/// The test sends up to 1,000 requests. `benches` has a test with a million.
 #[tokio::test]
 async fn no_request_stays_in_flight_after_its_connection_ends() {
     for threads in [1, 2] {
         for behavior in [Behavior::Silent, Behavior::Streams, Behavior::Disconnects] {
             let (url, open) = node(behavior).await;
             let gateway = gateway(threads, &url).await;
-            for number in 0..160_u64 {
+            for number in 0..lab::search_size(48, 160_u64) {
                 let request =
                     [COMPLETE, INCOMPLETE, INCOMPLETE_CHUNKS, INVALID_CHUNK][number as usize % 4];
                 let Ok(mut client) = TcpStream::connect(gateway.address()).await else {

@@ -4,6 +4,7 @@ use maia::sim::Sim;
 use maia::view::Status::Alive;
 use maia::{Config, Limits};
 use std::time::Duration;
+use wait::search_size;
 
 /// Nodes that run during the whole test.
 const PERMANENT: [&str; 3] = ["ana", "bob", "cid"];
@@ -107,9 +108,9 @@ fn repeated_joins_and_leaves_do_not_increase_the_cost() {
         },
         ..Config::default()
     });
-    mesh.run_to(1_000);
+    mesh.run_to(search_size(600, 1_000));
     let early = mesh.cost();
-    mesh.run_to(2_800);
+    mesh.run_to(search_size(1_000, 2_800));
     let late = mesh.cost();
     assert_same_cost(&early, &late);
     assert_eq!(late.remembered, 200, "as many as the limit allows");

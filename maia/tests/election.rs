@@ -8,6 +8,7 @@ use maia::{Config, Event, Identity, Instant, Name, NodeId, Rng, UnixTime};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -300,7 +301,7 @@ fn never_two_nodes_lead_alone() {
         expected_nodes: Some(FIVE.len()),
         ..Config::default()
     };
-    for seed in 0..20 {
+    for seed in 0..search_size(3, 20) {
         let mut mesh = Sim::empty(seed, config.clone());
         mesh.start("ana", &[]);
         for name in &FIVE[1..] {

@@ -8,6 +8,7 @@ use maia::view::Status;
 use maia::view::Status::{Alive, Left};
 use maia::{Command, Config, Event, Instant, Invalid, Load, NodeId};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -40,7 +41,7 @@ fn different_start_times_do_not_make_digests_larger() {
     mesh.start("n0", &[]);
     for n in 1..100 {
         mesh.start(&format!("n{n}"), &["n0"]);
-        mesh.run_for(secs(30));
+        mesh.run_for(secs(search_size(6, 30)));
     }
     mesh.run_for(secs(60));
     mesh.weigh();

@@ -1,11 +1,11 @@
 //! With `expected_nodes`, the lease moves when the votes of the leader expire, and a connected majority always gets one.
 
-use crate::search_size;
 use maia::election::{Election, LeaderCandidate, Sticky};
 use maia::proto::{Node, NodeBuilder};
 use maia::sim::{Sim, WALL_AT_START};
 use maia::{BuildError, Config, Event, Identity, Instant, NodeId, Rng};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)

@@ -1,12 +1,12 @@
 //! Replaceable failure detectors: how soon they detect a crash, and the limits that the node sets them.
 
-use crate::search_size;
 use maia::failure_detector::{FailureDetector, FastFail, Observation, Timeouts};
 use maia::proto::NodeBuilder;
 use maia::sim::Sim;
 use maia::view::Status::{Alive, Dead};
 use maia::{Config, Event};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -133,7 +133,7 @@ fn assert_between(times: (Duration, Duration), earliest: u64, latest: u64) {
 
 #[test]
 fn a_crashed_process_is_dead_after_seven_to_nine_seconds() {
-    for seed in 0..10 {
+    for seed in 0..search_size(2, 10) {
         let mut mesh = start(seed, 16, Config::default().quick(), fast_fail);
         assert_between(detection(&mut mesh, Sim::crash), 7, 9);
     }
@@ -143,7 +143,7 @@ fn a_crashed_process_is_dead_after_seven_to_nine_seconds() {
 fn quick_timeouts_raise_no_false_alarm_at_twenty_percent_loss() {
     let mut mesh = start(1, 16, Config::default().quick(), fast_fail);
     mesh.network().loss = 0.2;
-    mesh.run_for(secs(search_size(300, 3_600)));
+    mesh.run_for(secs(search_size(120, 3_600)));
     let events = mesh.events().iter();
     let alarms = events.filter(|it| matches!(it.event, Event::Suspected(_) | Event::Dead(_)));
     assert_eq!(

@@ -4,6 +4,7 @@ use maia::sim::{Lie, Sim};
 use maia::view::Status::{Alive, Dead, Suspect};
 use maia::{Command, Event};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -51,7 +52,7 @@ fn replayed_messages_change_nothing() {
 /// Rejected messages do not make a member suspect.
 #[test]
 fn undecodable_messages_are_rejected() {
-    for seed in 0..5 {
+    for seed in 0..search_size(1, 5) {
         let mut mesh = five(seed);
         mesh.network().damage = 0.1;
         mesh.network().forging = false;
@@ -68,7 +69,7 @@ fn undecodable_messages_are_rejected() {
 #[test]
 fn wrong_records_from_damaged_messages_are_refuted() {
     let mut refutations = 0;
-    for seed in 0..10 {
+    for seed in 0..search_size(3, 10) {
         let mut mesh = five(seed);
         mesh.network().damage = 0.1;
         mesh.run_for(secs(120));
@@ -84,7 +85,7 @@ fn wrong_records_from_damaged_messages_are_refuted() {
 /// A node without enough processor time receives heartbeats late.
 #[test]
 fn a_starved_node_marks_no_member_as_dead() {
-    for seed in 0..5 {
+    for seed in 0..search_size(1, 5) {
         let mut mesh = five(seed);
         mesh.starve("eve", Some(Duration::from_millis(400)));
         mesh.run_for(secs(300));

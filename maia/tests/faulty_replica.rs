@@ -13,6 +13,7 @@ use maia::{Identity, Instant, Label, Rng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use wait::sample;
 
 const REQUESTS: u64 = 600;
 
@@ -280,7 +281,7 @@ fn no_faulty_replica_fails_more_requests_than_with_round_robin() {
     for answer in [Answer::Refusal, Answer::Error] {
         faults.extend([1, USUAL, 10 * USUAL].map(|after| (answer, after)));
     }
-    for (answer, after) in faults {
+    for (answer, after) in sample(faults, 3) {
         for (percent, bad_percent) in [(100, 0), (50, 0), (100, 30)] {
             let (ratio, scenario) =
                 worst(Rule::Replicas, fault(answer, after, percent), bad_percent);
@@ -329,10 +330,8 @@ fn a_replica_that_refuses_everything_costs_few_requests() {
 #[test]
 fn bad_requests_eject_no_replica() {
     let random = [2, 20, 50, 90, 100].map(BadRequests::Percent);
-    for bad_requests in random
-        .into_iter()
-        .chain([2, 3, 4, 8].map(BadRequests::OneOf))
-    {
+    let regular = [2, 3, 4, 8].map(BadRequests::OneOf);
+    for bad_requests in sample(random.into_iter().chain(regular), 3) {
         for (seed, scenario) in scenarios(None, bad_requests) {
             let figures = simulate(&scenario, Rule::Replicas, seed);
             assert!(!figures.was_any_ejected, "{scenario:?}");

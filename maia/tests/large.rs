@@ -4,6 +4,7 @@ use maia::message::{MeshRequest, Reply};
 use maia::sim::{Sim, WALL_AT_START};
 use maia::{Config, Event, Instant, MemberEvent};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -56,8 +57,8 @@ fn all_nodes_join_through_one_seed(nodes: usize, rounds: u32) {
 }
 
 #[test]
-fn a_hundred_and_fifty_nodes_join_through_one_seed() {
-    all_nodes_join_through_one_seed(150, 3);
+fn many_nodes_join_through_one_seed() {
+    all_nodes_join_through_one_seed(search_size(80, 150), 3);
 }
 
 #[test]
@@ -104,8 +105,8 @@ fn all_nodes_detect_a_failure(nodes: usize) {
 }
 
 #[test]
-fn a_failure_is_detected_in_time_by_two_hundred_nodes() {
-    all_nodes_detect_a_failure(200);
+fn a_failure_is_detected_in_time_by_many_nodes() {
+    all_nodes_detect_a_failure(search_size(70, 200));
 }
 
 #[test]

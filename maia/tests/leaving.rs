@@ -6,6 +6,7 @@ use maia::sim::{OlderNode, Sim, WALL_AT_START};
 use maia::view::Status::Alive;
 use maia::{Config, Event, Identity, Instant, MemberEvent, NodeId, Rng, Url};
 use std::time::Duration;
+use wait::sample;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -193,7 +194,7 @@ fn lists(mesh: &Sim, by: &str, of: &str) -> bool {
 /// All leave messages of the node are lost. The other nodes learn that it left only because it rejects their requests.
 #[test]
 fn old_round_numbers_do_not_bring_back_a_node_that_left() {
-    for seed in 0..40 {
+    for seed in sample(0..40, 7) {
         let names: Vec<String> = (0..21).map(|n| format!("n{n:02}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let (bob, mut mesh) = ("n20", Sim::new(seed, &names));

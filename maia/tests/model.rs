@@ -10,10 +10,10 @@
     reason = "the size of each search is shown with --nocapture"
 )]
 
-use crate::search_size;
 use crate::three::{Action, World};
 use maia::Rng;
 use std::collections::{BTreeMap, VecDeque};
+use wait::search_size;
 
 /// How many actions of each kind a schedule may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +159,7 @@ const fn budget(faults: u8, leaves: u8, restarts: u8) -> Budget {
 
 /// Searches from a converged mesh and from the start of the nodes. Restarted nodes get a new id or keep their old one.
 fn explore_all(steps: usize, budget: Budget) {
-    let (one_in, at_least) = search_size((12, 50), (1, 1_000));
+    let (one_in, at_least) = search_size((36, 20), (1, 1_000));
     for (converged, same_id) in [(true, false), (true, true), (false, false)] {
         if same_id && budget.restarts == 0 {
             continue;

@@ -4,6 +4,7 @@ use maia::sim::Sim;
 use maia::view::Status::{Dead, Left};
 use maia::{Command, Config};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -40,7 +41,7 @@ fn a_two_minute_partition_heals_within_three_rounds() {
 /// The seed crashes before the partition and does not return.
 #[test]
 fn a_ten_minute_partition_heals_without_the_seed() {
-    for seed in 0..10 {
+    for seed in 0..search_size(2, 10) {
         let mut mesh = mesh_of_eight(seed);
         mesh.crash("n0");
         mesh.run_for(secs(120));

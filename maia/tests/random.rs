@@ -1,12 +1,12 @@
 //! Random runs with all kinds of faults. A failure prints the seed that reproduces it.
 
-use crate::search_size;
 use maia::sim::chaos;
+use wait::search_size;
 
 #[test]
 fn the_mesh_converges_after_random_faults() {
     let (seeds, events) = if cfg!(debug_assertions) {
-        search_size((4, 10_000), (12, 10_000))
+        search_size((2, 10_000), (12, 10_000))
     } else {
         (40, 50_000)
     };

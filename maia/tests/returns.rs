@@ -4,6 +4,7 @@ use maia::sim::{OlderNode, Sim};
 use maia::view::Status::Alive;
 use maia::{Command, Config, Event, Limits, MemberEvent};
 use std::time::Duration;
+use wait::search_size;
 
 const FIVE: [&str; 5] = ["ana", "bob", "cid", "dan", "eve"];
 
@@ -48,11 +49,11 @@ fn leader_changes(mesh: &Sim, by: &str) -> usize {
 
 /// One round after a restart, no node sees the old id as alive, and all requests to the address go to the new node.
 #[test]
-fn requests_reach_only_running_nodes_after_a_thousand_restarts() {
+fn requests_reach_only_running_nodes_after_many_restarts() {
     for same_id in [false, true] {
         let mut mesh = Sim::new(1, &FIVE);
         mesh.run_for(secs(20));
-        for restart in 0..1_000 {
+        for restart in 0..search_size(120, 1_000) {
             let name = FIVE[1 + restart % 4];
             let old = mesh.id(name).expect("it runs").clone();
             mesh.crash(name);

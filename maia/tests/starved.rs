@@ -4,6 +4,7 @@ use maia::message::{MemberList, MemberUpdate, MeshRequest, Reply};
 use maia::sim::Sim;
 use maia::{Event, NodeId};
 use std::time::Duration;
+use wait::search_size;
 
 const EIGHT: [&str; 8] = ["n0", "n1", "n2", "n3", "n4", "n5", "n6", "n7"];
 
@@ -36,7 +37,7 @@ fn suspicions(mesh: &Sim) -> Vec<String> {
 #[test]
 fn a_node_short_of_processor_time_suspects_no_member() {
     for period in [Duration::from_millis(100), secs(1), secs(10)] {
-        for seed in 0..3 {
+        for seed in 0..search_size(1, 3) {
             let mut mesh = Sim::new(seed, &EIGHT);
             mesh.run_for(secs(20));
             throttle(&mut mesh, "n7", period, secs(600));

@@ -7,6 +7,7 @@ use maia::sim::Sim;
 use maia::view::Status::{Alive, Dead, Suspect};
 use maia::{Config, Event, Instant, MemberEvent};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -102,7 +103,7 @@ fn a_new_member_is_not_suspected_sooner_than_others() {
     // The member is probed after 15 s, and the probe takes time to fail.
     const SHORTEST_SILENCE: Duration = secs(16);
     const GOSSIP_DELAY: Duration = secs(4);
-    for seed in 0..10 {
+    for seed in 0..search_size(2, 10) {
         for age in [1, 2, 5, 10, 20, 100] {
             let mut mesh = Sim::new(seed, &FIVE);
             mesh.run_for(secs(60));

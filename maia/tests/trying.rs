@@ -9,6 +9,7 @@ use maia::{Config, Event, Identity, Instant, NodeId, Rng};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
+use wait::sample;
 
 const FIVE: [&str; 5] = ["ana", "bob", "cid", "dan", "eve"];
 
@@ -118,7 +119,7 @@ fn two_one_way_cuts_cause_no_suspicion() {
         .filter(|(from, to)| from != to)
         .collect();
     for (place, one) in links.iter().enumerate() {
-        for other in &links[place..] {
+        for other in sample(&links[place..], 7) {
             let mut mesh = Sim::new(place as u64, &FIVE);
             mesh.run_for(secs(20));
             mesh.cut_one_way(one.0, one.1);

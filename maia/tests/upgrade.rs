@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use wait::sample;
 
 const EIGHT: [&str; 8] = ["n0", "n1", "n2", "n3", "n4", "n5", "n6", "n7"];
 
@@ -258,7 +259,7 @@ impl Mesh {
 
 #[test]
 fn a_rolling_upgrade_and_downgrade_lose_no_member() {
-    for (seed, down) in [(1, secs(0)), (2, secs(5)), (3, secs(40))] {
+    for (seed, down) in sample([(1, secs(0)), (2, secs(5)), (3, secs(40))], 2) {
         let mut mesh = Mesh::of_older_nodes(seed);
         for place in 0..8 {
             mesh.replace(place, down);

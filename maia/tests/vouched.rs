@@ -4,6 +4,7 @@ use maia::message::{MemberUpdate, MeshRequest};
 use maia::sim::Sim;
 use maia::{Config, Event, MemberEvent, NodeId, Reason};
 use std::time::Duration;
+use wait::search_size;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -49,13 +50,13 @@ fn direct_verifications(mesh: &Sim, member: &NodeId) -> usize {
 
 #[test]
 fn a_new_node_is_verified_directly_by_few_members() {
-    const NODES: usize = 256;
-    let mut mesh = mass_join(NODES);
+    let nodes = search_size(128, 256);
+    let mut mesh = mass_join(nodes);
     mesh.run_for(secs(20));
     mesh.start("late", &["n7"]);
     mesh.run_for(secs(6));
     let late = mesh.id("late").expect("it runs").clone();
-    assert!((0..NODES).all(|n| mesh.belief_in(&name(n), &late).is_some()));
+    assert!((0..nodes).all(|n| mesh.belief_in(&name(n), &late).is_some()));
     let verifications = direct_verifications(&mesh, &late);
     assert!(verifications <= 64 + 16, "{verifications} nodes");
 }

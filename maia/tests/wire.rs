@@ -1,11 +1,11 @@
 //! Encoding and decoding of recorded bodies of 0.40 nodes, and of invalid bodies.
 
-use crate::search_size;
 use maia::message::{MeshRequest, Reply, RequestError};
 use maia::view::Status;
 use maia::wire::Endpoint;
 use maia::wire::codec::{decode_reply, decode_request, encode_reply, encode_request};
 use serde_json::{Value, json};
+use wait::search_size;
 
 fn sample(name: &str, part: &str) -> Value {
     let text = match name {

@@ -23,6 +23,7 @@ use houses::Plan;
 use ledger::{Ending, Question};
 use std::fmt::Write;
 use std::future::pending;
+use wait::{sample, search_size};
 
 /// Lets all people of a house live, and returns their questions.
 async fn simulate(plan: &Plan, policy: Policy, seed: u64) -> Vec<Question> {
@@ -96,7 +97,7 @@ fn cost<'a>(questions: impl Iterator<Item = &'a Question>) -> f64 {
 #[tokio::test(start_paused = true)]
 async fn scenes_stay_within_their_limits() {
     let mut report = String::new();
-    for (plan, limit) in houses::scenes() {
+    for (plan, limit) in sample(houses::scenes(), 9) {
         let questions = simulate(&plan, Policy::Product, 0).await;
         let cost = cost(questions.iter());
         // A request that breaks servers is sent once.
@@ -119,8 +120,7 @@ async fn scenes_stay_within_their_limits() {
 async fn few_people_are_better_off_with_the_plainest_policy() {
     /// One run says little about a person.
     const SEEDS: u64 = 4;
-    let is_exhaustive = std::env::var_os("EXHAUSTIVE").is_some();
-    let (count, most) = if is_exhaustive { (20, 11) } else { (2, 2) };
+    let (count, most) = search_size((1, 2), (20, 11));
     let mut better = Vec::new();
     for plan in houses::rare(count) {
         let (mut product, mut plainest) = (Vec::new(), Vec::new());

@@ -42,9 +42,15 @@ pub(crate) fn http_agent(server: &MockServer, path: &str, more: &str) -> String 
     format!("http: {{url: '{}', {more}}}", server.url(path))
 }
 
-/// Waits until `gateway` knows so many members that offer `agent`.
+/// Waits until `gateway` has confirmed so many members that offer `agent`.
 pub(crate) async fn wait_for_replicas(gateway: &Daemon, agent: &str, count: usize) {
     let label = agent.parse().unwrap();
-    let is_so = || gateway.view().unwrap().with_agent(&label).count() == count;
+    let is_so = || {
+        let view = gateway.view().unwrap();
+        view.with_agent(&label)
+            .filter(|it| it.confirmed || it.is_local)
+            .count()
+            == count
+    };
     eventually(&format!("{count} members offer {agent}"), is_so).await;
 }

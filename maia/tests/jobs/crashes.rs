@@ -4,6 +4,7 @@ use super::house::House;
 use super::{assert_complete, secs};
 use maia::jobs::{KeeperId, ListId};
 use std::collections::BTreeSet;
+use wait::search_size;
 
 /// A mesh with these batches, and so many poison requests among them.
 fn with_poison(seed: u64, machines: u64, batches: &[u32], poison: usize) -> House {
@@ -62,7 +63,7 @@ fn open_requests(house: &House, place: usize) -> BTreeSet<(ListId, u32)> {
 
 #[test]
 fn each_poison_request_fails_after_at_most_three_crashes_and_no_other_does() {
-    for seed in 0..30 {
+    for seed in 0..search_size(6, 30) {
         let batches: &[u32] = if seed % 2 == 0 { &[300] } else { &[1; 13] };
         let mut house = with_poison(seed, 1 + seed % 5, batches, 1 + seed as usize % 3);
         supervise(&mut house, 500, House::start);
@@ -73,7 +74,7 @@ fn each_poison_request_fails_after_at_most_three_crashes_and_no_other_does() {
 
 #[test]
 fn crashes_are_counted_although_each_restart_has_an_empty_disk() {
-    for seed in 0..20 {
+    for seed in 0..search_size(4, 20) {
         let mut house = with_poison(seed, 3 + seed % 3, &[200], 0);
         house.run_for(secs(1));
         let batch = *house.lists.keys().next().expect("there is one");
@@ -101,7 +102,7 @@ fn a_poison_job_leaves_one_of_three_members_without_a_supervisor() {
 #[test]
 fn the_last_member_finishes_the_other_requests_and_waits_with_the_suspects() {
     let mut waits = 0;
-    for seed in 0..30 {
+    for seed in 0..search_size(8, 30) {
         let mut house = with_poison(seed, 3, &[300], 0);
         let batch = *house.lists.keys().next().expect("there is one");
         house.poison.insert((batch, 40), 0);
@@ -125,7 +126,7 @@ fn the_last_member_finishes_the_other_requests_and_waits_with_the_suspects() {
 
 #[test]
 fn a_poison_request_takes_three_members_of_a_larger_mesh_without_a_supervisor() {
-    for seed in 0..20 {
+    for seed in 0..search_size(4, 20) {
         let mut house = with_poison(seed, 6, &[200], 0);
         let batch = *house.lists.keys().next().expect("there is one");
         house.poison.insert((batch, 40), 0);
@@ -142,7 +143,7 @@ fn a_poison_request_takes_three_members_of_a_larger_mesh_without_a_supervisor() 
 
 #[test]
 fn repeated_power_cuts_fail_no_request() {
-    for seed in 0..20 {
+    for seed in 0..search_size(3, 20) {
         let mut house = with_poison(seed, 3, &[300], 0);
         for _ in 0..2 {
             house.run_for(secs(4));

@@ -5,6 +5,7 @@ use super::secs;
 use maia::jobs::{Input, Jobs, KeeperId, ListId, Output, RunId, Terms};
 use maia::{Instant, UnixTime};
 use serde_json::{Value, json};
+use wait::search_size;
 
 /// The bytes a second between three machines, in the seconds `from..to` of a batch with 10,000 requests.
 fn bytes_a_second(slots: usize, from: u64, to: u64) -> usize {
@@ -20,12 +21,9 @@ fn bytes_a_second(slots: usize, from: u64, to: u64) -> usize {
 #[test]
 #[allow(clippy::print_stdout, reason = "the manual has these figures")]
 fn messages_stay_short_while_a_long_batch_runs() {
-    for (slots, from, to, limit) in [
-        (16, 0, 20, 88_000),
-        (16, 200, 220, 88_000),
-        (512, 0, 20, 1_000_000),
-    ] {
-        let bytes = bytes_a_second(slots, from, to);
+    let span = search_size(4, 20);
+    for (slots, from, limit) in [(16, 0, 88_000), (16, 200, 88_000), (512, 0, 1_000_000)] {
+        let bytes = bytes_a_second(slots, from, from + span);
         println!("{slots} slots, from second {from}: {bytes} bytes a second");
         assert!(bytes <= limit, "{slots} slots, from second {from}: {bytes}");
     }

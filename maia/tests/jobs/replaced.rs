@@ -4,6 +4,7 @@ use super::house::House;
 use super::{assert_complete, secs};
 use maia::jobs::{End, KeeperId, ListId};
 use std::time::Duration;
+use wait::search_size;
 
 const MONTH: Duration = secs(31 * 24 * 60 * 60);
 
@@ -52,7 +53,7 @@ fn survive_deployments(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn batches_survive_the_replacement_of_all_machines() {
-    survive_deployments(0..14);
+    survive_deployments(0..search_size(4, 14));
 }
 
 #[test]
@@ -75,7 +76,7 @@ fn a_deployment_repeats_at_most_one_percent_of_ten_thousand_requests() {
 
 #[test]
 fn batches_survive_machines_that_die_for_ever_one_after_the_other() {
-    for seed in 0..10 {
+    for seed in 0..search_size(2, 10) {
         let mut house = with_batches(seed, 3 + seed % 5);
         for place in 0..house.machines.len() {
             house.kill(place);
@@ -197,7 +198,7 @@ fn replicas_move_slowly_unless_a_machine_waits_for_them() {
 
 #[test]
 fn both_sides_of_a_long_partition_end_with_three_equal_replicas() {
-    for seed in 0..6 {
+    for seed in 0..search_size(1, 6) {
         let mut house = with_batches(seed, 7);
         let pairs = (0..3).flat_map(|one| (3..7).map(move |other| (one, other)));
         house.cuts = pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect();

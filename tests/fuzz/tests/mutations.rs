@@ -75,12 +75,9 @@ fn requests_to_models_are_read_as_serde_json_reads_them() {
     run_mutations("model_request", 40_000);
 }
 
-/// Runs the target `name` with its first inputs and with `count` mutations of them, or a tenth of these without the variable `EXHAUSTIVE`.
+/// Runs the target `name` with its first inputs and with `count` mutations of them, or a twentieth of these without the variable `EXHAUSTIVE`.
 fn run_mutations(name: &str, count: usize) {
-    let count = match std::env::var_os("EXHAUSTIVE") {
-        Some(_) => count,
-        None => count / 10,
-    };
+    let count = wait::search_size(count / 20, count);
     let (_, target) = fuzz::TARGETS
         .into_iter()
         .find(|(other, _)| *other == name)

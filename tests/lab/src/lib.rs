@@ -22,7 +22,8 @@ pub use sockets::{connect, free_address, free_port, listen, listen_at};
 pub use virtual_network::VirtualNetwork;
 pub use virtual_time::{follow_test_clock, is_paused};
 pub use wait::{
-    Check, Outcome, PATIENCE, eventually, eventually_blocking, ok_if, throughout, within,
+    Check, Outcome, PATIENCE, eventually, eventually_blocking, ok_if, sample, search_size,
+    throughout, within,
 };
 
 use astromesh_core::clock;
@@ -41,12 +42,4 @@ impl fmt::Display for NotRun {
 /// Unix time in seconds, as in the member list.
 pub fn wall() -> f64 {
     clock::unix_time().as_secs_f64()
-}
-
-/// The size of a search: `quick`, or `exhaustive` if the variable `EXHAUSTIVE` is set, as by `.ci/run simulation`.
-pub fn search_size<T>(quick: T, exhaustive: T) -> T {
-    match std::env::var_os("EXHAUSTIVE") {
-        Some(_) => exhaustive,
-        None => quick,
-    }
 }

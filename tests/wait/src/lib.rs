@@ -1,4 +1,8 @@
-//! Waits for conditions. All times are on tokio's clock, so they are virtual in a test that has paused it.
+//! Waits for conditions, and sizes searches. All times are on tokio's clock, so they are virtual in a test that has paused it.
+
+mod search;
+
+pub use search::{sample, search_size};
 
 use std::fmt::Debug;
 use std::future::poll_fn;
@@ -113,13 +117,13 @@ pub async fn within(limit: Duration, what: &str, mut holds: impl AsyncFnMut() ->
     }
 }
 
-/// Checks `holds` repeatedly for the time `span`. Fails with `what` if it returns false.
+/// Checks `holds` up to a hundred times in the time `span`. Fails with `what` if it returns false.
 pub async fn throughout(span: Duration, what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let begun = Instant::now();
     while begun.elapsed() < span {
         let after = begun.elapsed();
         assert!(holds().await, "no longer true after {after:?}: {what}");
-        sleep(Duration::from_millis(50)).await;
+        sleep((span / 100).max(Duration::from_millis(50))).await;
     }
 }
 

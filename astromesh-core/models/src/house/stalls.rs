@@ -16,19 +16,12 @@ use super::servers::Trait::{self, *};
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::sleep;
+use wait::{sample, search_size};
 
 const MANY_CHATS: &[Habit] = &[Chat; 24];
 const SHORT_ANSWERS: &[Habit] = &[Script, Chat, Chat];
 const CHATS: &[Habit] = &[Chat; 6];
 const AGENTS: &[Habit] = &[Codex, Codex, ClaudeCode, Chat];
-
-fn size(usual: u64, exhaustive: u64) -> u64 {
-    if is_exhaustive() { exhaustive } else { usual }
-}
-
-fn is_exhaustive() -> bool {
-    std::env::var_os("EXHAUSTIVE").is_some()
-}
 
 /// A house with a server that has this trait, and a healthy one of the same kind.
 fn pair(kind: Kind, is: Trait, people: &[Habit], gateways: usize) -> Plan {
@@ -46,18 +39,20 @@ fn pair(kind: Kind, is: Trait, people: &[Habit], gateways: usize) -> Plan {
 
 #[tokio::test(start_paused = true)]
 async fn a_busy_engine_that_stalls_is_found() {
-    let mut plans = vec![pair(Vllm, Stalls, MANY_CHATS, 1)];
-    if is_exhaustive() {
-        let others = [(Vllm, CHATS), (Vllm, SHORT_ANSWERS), (LlamaCpp, CHATS)];
-        plans.extend(others.map(|(kind, people)| pair(kind, Stalls, people, 1)));
-    }
+    let houses = [
+        (Vllm, MANY_CHATS),
+        (Vllm, CHATS),
+        (Vllm, SHORT_ANSWERS),
+        (LlamaCpp, CHATS),
+    ];
+    let plans = houses.map(|(kind, people)| pair(kind, Stalls, people, 1));
     let end = async |house: &House| {
         while house.alarms.lock().is_empty() && house.start.elapsed() < STALL.end {
             sleep(Duration::from_secs(1)).await;
         }
     };
-    for plan in &plans {
-        let (seeds, mut seconds) = (size(2, 20), Vec::new());
+    for plan in sample(&plans, 4) {
+        let (seeds, mut seconds) = (search_size(1, 20), Vec::new());
         for seed in 0..seeds {
             let house = live(plan, Policy::Product, seed, end).await;
             let alarms = house.alarms.lock();
@@ -81,20 +76,18 @@ async fn no_working_engine_of_one_gateway_is_taken_for_stalled() {
     let mut plans = Vec::new();
     for kind in [LlamaCpp, Vllm, Unknown, Ollama(1), Silent(1), Paid] {
         for is in [Buffers, Prefills] {
-            plans.push(pair(kind, is, AGENTS, 1));
-            if is_exhaustive() {
-                plans.extend([pair(kind, is, CHATS, 1), pair(kind, is, CHATS, 2)]);
-            }
+            let people = [(AGENTS, 1), (CHATS, 1), (CHATS, 2)];
+            plans.extend(people.map(|(people, gateways)| pair(kind, is, people, gateways)));
         }
     }
-    plans.extend(houses::usual(size(2, 30)).chain(houses::rare(size(0, 10))));
+    plans.extend(houses::usual(30).chain(houses::rare(10)));
     // These servers really stop.
     plans.retain(|plan| !(plan.servers.iter()).any(|(.., is)| matches!(is, Hangs | Sleeps)));
     // Several gateways share the servers, and none sees the requests of the others.
     for is_shared in [false, true] {
         let (mut runs, mut requests, mut alarms) = (0, 0, Vec::new());
-        for plan in plans.iter().filter(|plan| is_shared == (plan.gateways > 1)) {
-            for seed in 0..size(1, 2) {
+        for plan in sample(&plans, 21).filter(|plan| is_shared == (plan.gateways > 1)) {
+            for seed in 0..search_size(1, 2) {
                 let house = live(plan, Policy::Product, seed, async |_| pending().await).await;
                 runs += 1;
                 requests += house.servers.ledger.questions().len();
