@@ -1,60 +1,27 @@
 //! Runs the program against real daemons: in a mesh, without a mesh, and after they stopped.
 
-use crate::stage::{CliOutput, program};
+use crate::stage::CliOutput;
+use crate::stage::daemons::{
+    environment, local_url, member_settings, run_cli_at, run_cli_with, settings_of, start,
+    start_member, wait_for_status,
+};
 use astromesh_core::api::{AgentList, RunAnswer, SystemStatus};
-use astromesh_core::settings::{Environment, Flags, Seed, Service, Settings};
+use astromesh_core::settings::{Environment, Service, Settings};
 use astromeshd::Daemon;
 use lab::{eventually, ok_if};
 use maia::Url;
 use maia::key::{Key, Keys, Scope};
-use std::net::Ipv4Addr;
+use maia::view::Status;
 use std::process::Command;
-use std::time::Duration;
-use tokio::task::spawn_blocking;
 
-/// Settings from the profile of `role`, with a free port on loopback. The files that the node looks for do not exist.
-fn settings(name: &str, role: &str, mesh: bool) -> Settings {
-    let environment = Environment::empty()
-        .with("ASTROMESH_ROLE", role)
-        .with(
-            "ASTROMESH_MESH_ENABLED",
-            if mesh { "true" } else { "false" },
-        )
-        .with("ASTROMESH_NODE_NAME", name)
-        .searching([format!("/nowhere/{name}/runtime.yaml")]);
-    let mut settings = Settings::load(&Flags::default(), &environment).expect("a profile");
-    (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
-    settings
-}
-
-/// Starts a node with a mesh that has short timeouts.
-async fn member(name: &str, role: &str, seeds: &[&Daemon]) -> Daemon {
-    let mut settings = settings(name, role, true);
-    let mesh = settings.mesh.as_mut().expect("a mesh");
-    mesh.seeds = seeds.iter().map(|seed| Seed::Place(url(seed))).collect();
-    let config = &mut mesh.config;
-    config.gossip_interval = Duration::from_millis(100);
-    config.failure_timeout = Duration::from_secs(3);
-    config.dead_timeout = Duration::from_secs(6);
-    Daemon::start(settings).await.expect("starts")
-}
-
-fn url(daemon: &Daemon) -> Url {
-    Url::new(&format!("http://{}", daemon.address())).expect("a URL")
+/// The settings of a node without a mesh.
+fn alone(name: &str, role: &str) -> Settings {
+    settings_of(&environment(name, role).with("ASTROMESH_MESH_ENABLED", "false"))
 }
 
 /// Runs the program against a daemon. The arguments are separated by spaces.
 async fn run_cli(daemon: &Daemon, line: &str) -> CliOutput {
-    run_cli_at(&url(daemon), line).await
-}
-
-async fn run_cli_at(url: &Url, line: &str) -> CliOutput {
-    let mut program = program();
-    program
-        .env("ASTROMESH_URL", url.as_str())
-        .args(line.split_whitespace());
-    let output = spawn_blocking(move || program.output());
-    output.await.expect("ends").expect("runs").into()
+    run_cli_at(&local_url(daemon), line).await
 }
 
 /// Runs the program repeatedly until `is_expected` returns true.
@@ -72,11 +39,7 @@ async fn run_cli_until(
 
 /// Waits until `mesh status --check` of a daemon shows this number of nodes and no problem.
 async fn wait_for_nodes(daemon: &Daemon, nodes: usize) {
-    let output = run_cli(
-        daemon,
-        &format!("mesh status --check --wait {nodes} --timeout 30"),
-    )
-    .await;
+    let output = run_cli(daemon, &format!("mesh status --check --wait {nodes}")).await;
     assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
     assert!(
         output
@@ -88,9 +51,9 @@ async fn wait_for_nodes(daemon: &Daemon, nodes: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_agents_and_run_work_in_a_mesh() {
-    let gateway = member("gateway", "gateway", &[]).await;
-    let one = member("worker-1", "worker", &[&gateway]).await;
-    let two = member("worker-2", "worker", &[&gateway]).await;
+    let gateway = start_member("gateway", "gateway", &[]).await;
+    let one = start_member("worker-1", "worker", &[&gateway]).await;
+    let two = start_member("worker-2", "worker", &[&gateway]).await;
     for node in [&gateway, &one, &two] {
         wait_for_nodes(node, 3).await;
     }
@@ -99,7 +62,7 @@ async fn status_agents_and_run_work_in_a_mesh() {
     assert!(
         output.stdout.contains(&format!(
             "Here      worker-1 (role worker, {}, up ",
-            url(&one)
+            local_url(&one)
         )),
         "{output:?}"
     );
@@ -169,7 +132,7 @@ As ";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mesh_join_fails_and_names_the_way_out_if_the_node_stays_alone() {
-    let alone = member("alone", "worker", &[]).await;
+    let alone = start_member("alone", "worker", &[]).await;
     let output = run_cli(&alone, "mesh join").await;
     assert_eq!(output.code, 1, "{output:?}");
     assert!(
@@ -183,16 +146,16 @@ async fn mesh_join_fails_and_names_the_way_out_if_the_node_stays_alone() {
 
 #[tokio::test]
 async fn a_node_that_left_returns_only_with_mesh_join() {
-    let gateway = member("gateway", "gateway", &[]).await;
-    let one = member("worker-1", "worker", &[&gateway]).await;
-    let two = member("worker-2", "worker", &[&gateway]).await;
+    let gateway = start_member("gateway", "gateway", &[]).await;
+    let one = start_member("worker-1", "worker", &[&gateway]).await;
+    let two = start_member("worker-2", "worker", &[&gateway]).await;
     wait_for_nodes(&gateway, 3).await;
 
     for _ in 0..2 {
         let output = run_cli(&one, "mesh leave").await;
         let expected = format!(
             "{0} has left the mesh; astromeshctl mesh join --url {0} brings it back\n",
-            url(&one)
+            local_url(&one)
         );
         assert_eq!(
             (output.code, output.stdout.as_str()),
@@ -213,11 +176,12 @@ async fn a_node_that_left_returns_only_with_mesh_join() {
     let output = run_cli(&one, "mesh status --check").await;
     assert_eq!(output.code, 4, "{output:?}");
     assert!(output.stdout.starts_with("Mesh      left\n"), "{output:?}");
-    // On a busy machine, the reason may come too late for the short timeout of this command.
-    let is_healthy = |output: &CliOutput| {
-        output.code == 0 && output.stdout.starts_with("healthy, not ready (left): ")
-    };
-    run_cli_until(&one, "healthcheck", is_healthy).await;
+    let output = run_cli(&one, "healthcheck").await;
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(
+        output.stdout.starts_with("healthy, not ready (left): "),
+        "{output:?}"
+    );
 
     let output = run_cli(&one, "mesh join").await;
     assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
@@ -225,46 +189,39 @@ async fn a_node_that_left_returns_only_with_mesh_join() {
     wait_for_nodes(&one, 3).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn mesh_status_check_reports_a_killed_node_as_suspect_then_dead() {
-    let gateway = member("gateway", "gateway", &[]).await;
-    let worker = member("worker-1", "worker", &[&gateway]).await;
-    wait_for_nodes(&gateway, 2).await;
+    let gateway = start_member("gateway", "gateway", &[]).await;
+    let worker = start_member("worker-1", "worker", &[&gateway]).await;
+    let id = worker.id().clone();
+    wait_for_status(&gateway, &id, Status::Alive).await;
     worker.kill().await;
 
-    let shows = |words: &'static str| {
-        move |output: &CliOutput| output.code == 4 && output.stdout.contains(words)
-    };
-    let output = run_cli_until(
-        &gateway,
-        "mesh status --check",
-        shows("1 alive, 1 suspect, 0 dead"),
-    )
-    .await;
-    assert!(
-        output.stdout.contains("\n! worker-1 suspect for ")
-            && output.stdout.contains("; becomes dead "),
-        "{output:?}"
-    );
-    assert_eq!(output.stderr, "astromeshctl: 1 of 2 members not alive\n");
-    let output = run_cli_until(
-        &gateway,
-        "mesh status --check",
-        shows("1 alive, 0 suspect, 1 dead"),
-    )
-    .await;
-    assert!(
-        output.stdout.contains("\n! worker-1 dead for ")
-            && output.stdout.contains("; forgotten in "),
-        "{output:?}"
-    );
+    for (status, tally, next) in [
+        (
+            Status::Suspect,
+            "1 alive, 1 suspect, 0 dead",
+            "; becomes dead ",
+        ),
+        (
+            Status::Dead,
+            "1 alive, 0 suspect, 1 dead",
+            "; forgotten in ",
+        ),
+    ] {
+        wait_for_status(&gateway, &id, status).await;
+        let output = run_cli(&gateway, "mesh status --check").await;
+        assert_eq!(output.code, 4, "{output:?}");
+        for words in [tally, &format!("\n! worker-1 {status} for "), next] {
+            assert!(output.stdout.contains(words), "{words}: {output:?}");
+        }
+        assert_eq!(output.stderr, "astromeshctl: 1 of 2 members not alive\n");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_mesh_only_mesh_commands_exit_with_5() {
-    let daemon = Daemon::start(settings("alone", "full", false))
-        .await
-        .expect("starts");
+    let daemon = start(alone("alone", "full")).await;
     for line in [
         "mesh status",
         "mesh nodes --json",
@@ -301,8 +258,8 @@ async fn without_a_mesh_only_mesh_commands_exit_with_5() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_exit_with_3_after_the_daemon_stopped() {
-    let daemon = member("gateway", "gateway", &[]).await;
-    let url = url(&daemon);
+    let daemon = start_member("gateway", "gateway", &[]).await;
+    let url = local_url(&daemon);
     assert_eq!(run_cli(&daemon, "mesh status").await.code, 0);
     daemon.stop().await;
     for line in [
@@ -334,40 +291,26 @@ async fn commands_exit_with_3_after_the_daemon_stopped() {
 async fn any_node_can_be_drained_with_the_key_of_the_mesh() {
     let key = Key::generate().expose();
     let node = async |name: &str, seeds: &[&Daemon]| {
-        let mut settings = settings(name, "worker", true);
-        let keys = Environment::empty().with("ASTROMESH_KEY", &key);
-        let with_key = Settings::load(&Flags::default(), &keys).expect("a profile");
-        settings.key = with_key.key;
-        let mesh = settings.mesh.as_mut().expect("a mesh");
-        mesh.seeds = seeds.iter().map(|seed| Seed::Place(url(seed))).collect();
-        mesh.config.gossip_interval = Duration::from_millis(100);
-        mesh.config.requires_key = true;
-        Daemon::start(settings).await.expect("starts")
+        let environment = environment(name, "worker").with("ASTROMESH_KEY", &key);
+        start(member_settings(environment, seeds)).await
     };
     let one = node("one", &[]).await;
     let two = node("two", &[&one]).await;
-    let run_cli_with_key = async |arguments: &[&str]| -> CliOutput {
-        let mut program = program();
-        program
-            .env("ASTROMESH_URL", url(&one).as_str())
-            .env("ASTROMESH_KEY", &key)
-            .args(arguments);
-        let output = spawn_blocking(move || program.output());
-        output.await.expect("ends").expect("runs").into()
-    };
-    let status = run_cli_with_key(&["mesh", "status", "--wait", "2", "--timeout", "30"]).await;
+    let run_cli_with_key =
+        async |line| run_cli_with(&local_url(&one), &[("ASTROMESH_KEY", &key)], line).await;
+    let status = run_cli_with_key("mesh status --wait 2").await;
     assert_eq!(status.code, 0, "{status:?}");
-    let drained = run_cli_with_key(&["mesh", "drain", "two", "--reason", "new disk"]).await;
+    let drained = run_cli_with_key("mesh drain two --reason repair").await;
     assert!(drained.stdout.starts_with("two is drained"), "{drained:?}");
     eventually("the status shows the drained node", async || {
-        let status = run_cli_with_key(&["mesh", "status"]).await.stdout;
+        let status = run_cli_with_key("mesh status").await.stdout;
         ok_if(
-            status.contains("  two drained for ") && status.contains(": new disk;"),
+            status.contains("  two drained for ") && status.contains(": repair;"),
             status,
         )
     })
     .await;
-    let back = run_cli_with_key(&["mesh", "undrain", "two"]).await;
+    let back = run_cli_with_key("mesh undrain two").await;
     assert_eq!(back.stdout, "two gets requests again\n", "{back:?}");
     for daemon in [two, one] {
         daemon.kill().await;
@@ -377,8 +320,8 @@ async fn any_node_can_be_drained_with_the_key_of_the_mesh() {
 /// `mesh undrain` without a name would end the drain of the node that answers, which has none.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_that_ends_a_drain_works_where_it_is_read() {
-    let one = member("one", "worker", &[]).await;
-    let two = member("two", "worker", &[&one]).await;
+    let one = start_member("one", "worker", &[]).await;
+    let two = start_member("two", "worker", &[&one]).await;
     for node in [&one, &two] {
         wait_for_nodes(node, 2).await;
     }
@@ -402,10 +345,10 @@ async fn the_command_that_ends_a_drain_works_where_it_is_read() {
 
 #[tokio::test]
 async fn run_asks_a_model_if_there_is_no_such_agent() {
-    let mut settings = settings("solo", "full", false);
+    let mut settings = alone("solo", "full");
     // The model `echo` remains.
     settings.services.remove(&Service::Agents);
-    let daemon = Daemon::start(settings).await.expect("starts");
+    let daemon = start(settings).await;
     let answer = run_cli(&daemon, "run echo hello").await;
     assert_eq!(
         (answer.code, answer.stdout.as_str()),
@@ -429,28 +372,15 @@ async fn run_asks_a_model_if_there_is_no_such_agent() {
 /// A shell runs the commands. A function in place of the daemon prints the variables, and the test starts a node with them.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_mesh_invite_start_a_full_node_in_the_mesh() {
-    let start = async |environment: &Environment| {
-        let settings = Settings::load(&Flags::default(), environment);
-        let mut settings = settings.expect("a node starts with these variables");
-        (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
-        Daemon::start(settings).await.expect("starts")
-    };
     let key = Key::generate().expose();
     let environment = Environment::empty()
         .with("ASTROMESH_MESH_ENABLED", "true")
         .with("ASTROMESH_MESH_NAME", "prod")
         .with("ASTROMESH_KEY", &key);
-    let one = start(&environment).await;
-    let run_cli_with_key = async |key: &str, line: &str| -> CliOutput {
-        let mut program = program();
-        program
-            .env("ASTROMESH_URL", url(&one).as_str())
-            .env("ASTROMESH_KEY", key)
-            .args(line.split_whitespace());
-        let output = spawn_blocking(move || program.output());
-        output.await.expect("ends").expect("runs").into()
-    };
-    let invitation = run_cli_with_key(&key, "mesh invite").await;
+    let one = start(settings_of(&environment)).await;
+    let run_cli_with_key =
+        async |line| run_cli_with(&local_url(&one), &[("ASTROMESH_KEY", &key)], line).await;
+    let invitation = run_cli_with_key("mesh invite").await;
     assert_eq!(invitation.code, 0, "{invitation:?}");
 
     let script = format!("astromeshd() {{ env; }}\n{}", invitation.stdout);
@@ -462,8 +392,8 @@ async fn the_commands_of_mesh_invite_start_a_full_node_in_the_mesh() {
     let environment = variables.fold(Environment::empty(), |all, (name, value)| {
         all.with(name, value)
     });
-    let two = start(&environment).await;
-    let status = run_cli_with_key(&key, "mesh status --wait 2 --timeout 30").await;
+    let two = start(settings_of(&environment)).await;
+    let status = run_cli_with_key("mesh status --wait 2").await;
     assert_eq!(status.code, 0, "{status:?}");
     let view = two.view().expect("a mesh");
     let services = view.me().expect("itself").services().len();
@@ -477,17 +407,10 @@ async fn a_client_without_the_key_can_use_a_token() {
         .with("ASTROMESH_ROLE", "gateway")
         .with("ASTROMESH_MESH_ENABLED", "true")
         .with("ASTROMESH_KEY", &key.expose());
-    let mut settings = Settings::load(&Flags::default(), &environment).expect("a profile");
-    (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
-    let daemon = Daemon::start(settings).await.expect("starts");
-    let url = url(&daemon);
-    let run_cli = async |name: &str, value: &str, line: &str| -> CliOutput {
-        let mut program = program();
-        program.env(name, value).env("ASTROMESH_URL", url.as_str());
-        program.args(line.split_whitespace());
-        let output = spawn_blocking(move || program.output());
-        output.await.expect("ends").expect("runs").into()
-    };
+    let daemon = start(settings_of(&environment)).await;
+    let url = local_url(&daemon);
+    let run_cli =
+        async |name: &str, value: &str, line| run_cli_with(&url, &[(name, value)], line).await;
     let token = Keys::from(key.clone()).sign_token("laptop", [Scope::Read]);
     let token = token.expect("a valid name");
     let none = run_cli("ASTROMESH_TOKEN", "", "mesh status").await;
@@ -514,8 +437,8 @@ async fn json_of(daemon: &Daemon, line: &str) -> serde_json::Value {
 
 #[tokio::test]
 async fn the_commands_of_release_0_40_show_a_mesh() {
-    let gateway = member("gateway", "gateway", &[]).await;
-    let worker = member("worker", "worker", &[&gateway]).await;
+    let gateway = start_member("gateway", "gateway", &[]).await;
+    let worker = start_member("worker", "worker", &[&gateway]).await;
     let status = run_cli(&gateway, "status --wait 2").await;
     assert!(status.stdout.contains("2 nodes: 2 alive"), "{status:?}");
 
@@ -524,7 +447,10 @@ async fn the_commands_of_release_0_40_show_a_mesh() {
         .lines()
         .map(|row| row.split_whitespace().collect())
         .collect();
-    let (url, services) = (url(&worker), "api,agents,memory,tools,rag,observability");
+    let (url, services) = (
+        local_url(&worker),
+        "api,agents,memory,tools,rag,observability",
+    );
     assert_eq!(rows[1..], [["worker", "alive", url.as_str(), services]]);
 
     let services = json_of(&gateway, "services").await;
@@ -545,9 +471,9 @@ async fn the_commands_of_release_0_40_show_a_mesh() {
 
 #[tokio::test]
 async fn the_commands_of_release_0_40_show_a_node_without_a_mesh() {
-    let mut settings = settings("desk", "gateway", false);
+    let mut settings = alone("desk", "gateway");
     settings.peers[0].url = Url::new("http://127.0.0.1:1").expect("a URL");
-    let node = Daemon::start(settings).await.expect("starts");
+    let node = start(settings).await;
     let status = run_cli(&node, "status").await;
     let expected = "Mesh      off; 1 static peer\nHere      desk (role gateway, ";
     assert!(
@@ -567,9 +493,7 @@ async fn the_commands_of_release_0_40_show_a_node_without_a_mesh() {
 #[tokio::test]
 async fn providers_shows_the_model_servers_with_their_errors() {
     let environment = Environment::empty().with("OLLAMA_HOST", "http://127.0.0.1:1");
-    let mut settings = Settings::load(&Flags::default(), &environment).expect("a profile");
-    (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
-    let node = Daemon::start(settings).await.expect("starts");
+    let node = start(settings_of(&environment)).await;
     let is_failing = |output: &CliOutput| output.stdout.contains("failing: ");
     let output = run_cli_until(&node, "providers list", is_failing).await;
     let row = output.stdout.lines().find(|row| row.starts_with("ollama"));
@@ -580,16 +504,15 @@ async fn providers_shows_the_model_servers_with_their_errors() {
 /// Two containers that are the first ones on their hosts have the same address.
 #[tokio::test]
 async fn doctor_says_what_to_advertise_if_two_nodes_have_the_same_address() {
-    let start = async |name: &str, seeds: Vec<Seed>| {
-        let mut settings = settings(name, name, true);
+    let node = async |name: &str, seeds: &[&Daemon]| {
+        let mut settings = member_settings(environment(name, name), seeds);
         let mesh = settings.mesh.as_mut().expect("a mesh");
         mesh.advertise = Some(Url::new("http://127.0.0.17:1").expect("a URL"));
-        (mesh.seeds, mesh.config.gossip_interval) = (seeds, Duration::from_millis(100));
-        Daemon::start(settings).await.expect("starts")
+        start(settings).await
     };
-    let gateway = start("gateway", Vec::new()).await;
-    let seed = url(&gateway);
-    let worker = start("worker", vec![Seed::Place(seed.clone())]).await;
+    let gateway = node("gateway", &[]).await;
+    let seed = local_url(&gateway);
+    let worker = node("worker", &[&gateway]).await;
     for (node, advice) in [
         (&worker, format!("set ASTROMESH_ADVERTISE to {seed} there")),
         (

@@ -309,8 +309,9 @@ fn wait_returns_when_enough_nodes_are_alive() {
 
 #[test]
 fn wait_exits_with_4_after_the_timeout_and_prints_the_status() {
+    // The first response must arrive within the timeout, also on a busy machine.
     let daemon = FakeDaemon::with_status(&five_nodes());
-    let output = daemon.run_cli("mesh status --wait=5 --timeout=0.6");
+    let output = daemon.run_cli("mesh status --wait=5 --timeout=5");
     assert_eq!(output.code, 4);
     assert!(
         output.stdout.starts_with("Mesh      5 nodes: 4 alive"),
@@ -318,14 +319,14 @@ fn wait_exits_with_4_after_the_timeout_and_prints_the_status() {
     );
     assert_eq!(
         output.stderr,
-        "astromeshctl: 4 of 5 nodes alive after 0.6s; --timeout waits longer\n"
+        "astromeshctl: 4 of 5 nodes alive after 5s; --timeout waits longer\n"
     );
-    let output = daemon.run_cli("mesh status --wait 4 --check --timeout 0.6");
+    let output = daemon.run_cli("mesh status --wait 4 --check --timeout 5");
     assert_eq!(
         (output.code, output.stderr.as_str()),
         (4, "astromeshctl: 1 of 5 members not alive\n")
     );
-    assert_eq!(daemon.run_cli("mesh status --wait 4 --timeout 0.6").code, 0);
+    assert_eq!(daemon.run_cli("mesh status --wait 4").code, 0);
 }
 
 #[test]

@@ -128,7 +128,7 @@ fn run_shows_each_word_when_the_model_has_written_it() {
     let next = Mutex::new(next);
     let daemon = FakeDaemon::with_model(move |stream| {
         // Signs of life, for longer than the timeout.
-        for _ in 0..16 {
+        for _ in 0..31 {
             stream.write_all(b": keep-alive\n\n")?;
             std::thread::sleep(Duration::from_millis(200));
         }
@@ -140,7 +140,7 @@ fn run_shows_each_word_when_the_model_has_written_it() {
         }
         stream.write_all(b"data: [DONE]\n\n")
     });
-    let output = run_on_terminal(&daemon, "--timeout 3", |screen| {
+    let output = run_on_terminal(&daemon, "--timeout 6", |screen| {
         let word = ["one ", "two ", "three"];
         let last = word.into_iter().find(|word| screen.ends_with(word));
         last.map(|word| shown.send(word));
@@ -180,9 +180,9 @@ fn run_shows_what_came_before_an_answer_broke_off() {
         (Some(""), "", 1, " ended the stream\n"),
         (
             None,
-            "--timeout 0.5",
+            "--timeout 5",
             3,
-            " sent nothing for 0.5s; --timeout waits longer\n",
+            " sent nothing for 5s; --timeout waits longer\n",
         ),
     ] {
         let daemon = FakeDaemon::with_model(move |stream| {

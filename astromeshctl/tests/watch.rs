@@ -1,53 +1,18 @@
 //! Runs `mesh watch` and `mesh forget` against real daemons and against servers that respond with errors.
 
-use crate::stage::{
-    CliOutput, FakeDaemon, http, member, mesh_off, program, run_cli, seen_by_gateway,
+use crate::stage::daemons::{
+    environment, member_settings, run_cli_at, start, start_member, wait_for_status,
 };
+use crate::stage::{FakeDaemon, http, member, mesh_off, program, run_cli, seen_by_gateway};
 use astromesh_core::api::{MeshEvent, SystemStatus};
-use astromesh_core::settings::{Environment, Flags, Seed, Settings};
-use astromeshd::Daemon;
 use lab::eventually;
 use maia::view::Status;
-use maia::{NodeId, Url};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-
-/// Starts a node with a mesh that has short timeouts. Port 0 means any free port.
-async fn node(name: &str, port: u16, seeds: &[&Daemon]) -> Daemon {
-    let environment = Environment::empty()
-        .with("ASTROMESH_ROLE", "worker")
-        .with("ASTROMESH_MESH_ENABLED", "true")
-        .with("ASTROMESH_NODE_NAME", name);
-    let mut settings = Settings::load(&Flags::default(), &environment).expect("a profile");
-    (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), port);
-    let mesh = settings.mesh.as_mut().expect("a mesh");
-    mesh.seeds = seeds.iter().map(|seed| Seed::Place(seed.url())).collect();
-    let config = &mut mesh.config;
-    config.gossip_interval = Duration::from_millis(200);
-    config.failure_timeout = Duration::from_millis(1_500);
-    config.dead_timeout = Duration::from_secs(3);
-    Daemon::start(settings).await.expect("starts")
-}
-
-/// Waits until the node has verified the member `id` and gives it this status.
-async fn wait_for_status(at: &Daemon, id: &NodeId, status: Status) {
-    let has_status = || {
-        let view = at.view().expect("a mesh");
-        view.member(id)
-            .is_some_and(|seen| seen.confirmed && seen.status == status)
-    };
-    eventually(&format!("{id} is {status}"), has_status).await;
-}
-
-/// Runs the program against the node at `url` until it exits.
-async fn run_cli_at(url: &Url, line: &str) -> CliOutput {
-    let line = format!("{line} --url {url}");
-    spawn_blocking(move || run_cli(&line)).await.expect("ends")
-}
 
 /// A running `mesh watch`, which is killed on drop.
 struct Watch {
@@ -131,7 +96,12 @@ fn lines(from: impl Read + Send + 'static) -> Receiver<String> {
 
 #[tokio::test]
 async fn watch_prints_one_line_for_each_event() {
-    let ana = node("ana", 0, &[]).await;
+    // The events are kept until the program reads them, so a busy machine only delays them.
+    let mut settings = member_settings(environment("ana", "worker"), &[]);
+    let config = &mut settings.mesh.as_mut().expect("a mesh").config;
+    config.failure_timeout = Duration::from_millis(1_500);
+    config.dead_timeout = Duration::from_secs(3);
+    let ana = start(settings).await;
     let mut watch = Watch::of(ana.url().as_str(), "");
     let first = watch
         .wait_for_stdout(&["ana", "1 alive, 0 suspect, 0 dead"])
@@ -141,7 +111,7 @@ async fn watch_prints_one_line_for_each_event() {
         time[2] == b':' && time[5] == b':' && time.ends_with(b"  "),
         "{first}"
     );
-    let bob = node("bob", 0, &[&ana]).await;
+    let bob = start_member("bob", "worker", &[&ana]).await;
     watch
         .wait_for_stdout(&["  bob  joined at http://127.0.0.1:"])
         .await;
@@ -158,13 +128,13 @@ async fn watch_prints_one_line_for_each_event() {
 
 #[tokio::test]
 async fn watch_with_json_prints_each_event_as_a_line_of_json() {
-    let ana = node("ana", 0, &[]).await;
+    let ana = start_member("ana", "worker", &[]).await;
     let mut watch = Watch::of(ana.url().as_str(), "--json");
     let event = |line: &str| serde_json::from_str::<MeshEvent>(line).expect("an event");
     let first = event(&watch.wait_for_stdout(&[]).await);
     assert_eq!(first.kind, "reset");
     assert_eq!(first.mesh.expect("a mesh").members.len(), 1);
-    let bob = node("bob", 0, &[&ana]).await;
+    let bob = start_member("bob", "worker", &[&ana]).await;
     let joined = event(&watch.wait_for_stdout(&["\"joined\""]).await);
     assert_eq!(joined.node_id, bob.id().as_str());
     watch.interrupt();
@@ -173,15 +143,17 @@ async fn watch_with_json_prints_each_event_as_a_line_of_json() {
 
 #[tokio::test]
 async fn watch_reconnects_when_the_daemon_has_restarted() {
-    let ana = node("ana", 0, &[]).await;
+    let ana = start_member("ana", "worker", &[]).await;
     let (url, port) = (ana.url(), ana.address().port());
-    let mut watch = Watch::of(url.as_str(), "--timeout 2");
+    let mut watch = Watch::of(url.as_str(), "--timeout 60");
     watch.wait_for_stdout(&["(the events begin here)"]).await;
     ana.stop().await;
     watch
         .wait_for_stderr(&[url.as_str(), "ended the stream; trying again"])
         .await;
-    let ana = node("ana", port, &[]).await;
+    let mut settings = member_settings(environment("ana", "worker"), &[]);
+    settings.api.port = port;
+    let ana = start(settings).await;
     watch.wait_for_stderr(&[url.as_str(), "is back"]).await;
     watch.wait_for_stdout(&["(the daemon was restarted)"]).await;
     // A killed daemon closes the connection without the end of the stream.
@@ -222,7 +194,7 @@ async fn watch_sends_the_last_event_id_when_it_reconnects() {
 
 #[tokio::test]
 async fn watch_exits_with_0_when_its_stdout_pipe_is_closed() {
-    let ana = node("ana", 0, &[]).await;
+    let ana = start_member("ana", "worker", &[]).await;
     let mut child = program()
         .args(["mesh", "watch", "--url", ana.url().as_str()])
         .stdout(Stdio::piped())
@@ -272,7 +244,8 @@ fn watch_exits_with_an_error_if_the_first_request_fails() {
         (&other.url(), 1, "expected server-sent events"),
         (&garbled.url(), 1, "missing field"),
     ] {
-        let output = run_cli(&format!("mesh watch --timeout 0.3 --url {url}"));
+        let timeout = if url == silent { "0.3" } else { "60" };
+        let output = run_cli(&format!("mesh watch --timeout {timeout} --url {url}"));
         assert_eq!(
             (output.code, output.stdout.as_str()),
             (code, ""),
@@ -283,10 +256,10 @@ fn watch_exits_with_an_error_if_the_first_request_fails() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forget_removes_dead_members_by_name_or_id() {
-    let ana = node("ana", 0, &[]).await;
-    let bob = node("bob", 0, &[&ana]).await;
+    let ana = start_member("ana", "worker", &[]).await;
+    let bob = start_member("bob", "worker", &[&ana]).await;
     let (url, id) = (ana.url(), bob.id().clone());
     wait_for_status(&ana, &id, Status::Alive).await;
     for name in ["bob", id.as_str()] {
@@ -312,7 +285,7 @@ async fn forget_removes_dead_members_by_name_or_id() {
     let again = run_cli_at(&url, &format!("mesh forget {id}")).await;
     assert_eq!(again.code, 1, "{again:?}");
 
-    let eve = node("eve", 0, &[&ana]).await;
+    let eve = start_member("eve", "worker", &[&ana]).await;
     let id = eve.id().clone();
     wait_for_status(&ana, &id, Status::Alive).await;
     eve.kill().await;

@@ -2,6 +2,8 @@
 
 #![allow(dead_code, unreachable_pub)] // each test file uses only some of this
 
+pub mod daemons;
+
 use astromesh_core::api::{
     LeaderStatus, MemberStatus, MeshStatus, NodeStatus, RequestStatus, RoutingStatus, SeedStatus,
     SessionStatus, SystemStatus,
