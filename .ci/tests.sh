@@ -11,6 +11,7 @@ part_tests() {
         tests/first_minute/obstacles.py
     step 'tests' cargo_tests
     step 'tests that need other programs or root' ignored_tests
+    step 'all scenes of the routing simulation' env EXHAUSTIVE=1 cargo test --locked --workspace --lib house::scenes
     background_step 'a real model' optional 'a real model behind the mesh: its packages cannot be installed from PyPI' tests/real_model.sh
     step 'rules of the history checker' tests/history/test_rules.py
     step 'container entrypoint' tests/entrypoint.sh
@@ -20,6 +21,11 @@ part_tests() {
     step 'the outputs in the manual' optional 'the outputs in the manual: this needs namespaces and iproute2' tests/manual/run
     step 'random runs' cargo run --locked --release -q -p soak -- --runs 20 --events 100000
     step 'the steps in the background' wait_for_background_steps
+}
+
+part_busy() {
+    step 'compilation of the tests' cargo test --locked --workspace --no-run
+    step 'the tests on a busy machine' tests/busy.sh 5
 }
 
 part_fuzz() {

@@ -1,0 +1,18 @@
+#!/usr/bin/env bash
+# Runs `cargo test --workspace` beside two busy loops, and stops at the first run that fails.
+#
+#   tests/busy.sh [RUNS [ARGUMENT...]]    the arguments are for `cargo test`, such as `--test astromeshd sessions::`
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+runs=${1:-1} loops=()
+trap 'kill "${loops[@]}"' EXIT
+for _ in 1 2; do
+    while :; do :; done &
+    loops+=($!)
+done
+for ((run = 1; run <= runs; run++)); do
+    start=$SECONDS
+    cargo test --workspace "${@:2}"
+    echo "run $run of $runs has passed in $((SECONDS - start)) s"
+done
