@@ -28,7 +28,14 @@ impl Jobs {
         self.review.only_here.iter().copied()
     }
 
-    /// The batches that each round looks at.
+    /// The batches that this round looks at.
+    pub(super) fn lists_of_round(&mut self) -> BTreeSet<ListId> {
+        let unsettled = self.review.next_unsettled();
+        let others = unsettled.into_iter().chain(self.unsent.iter().copied());
+        self.open_lists().chain(others).collect()
+    }
+
+    /// All batches that need attention.
     pub(super) fn unsettled_lists(&self) -> BTreeSet<ListId> {
         let others = self.review.unsettled().chain(self.unsent.iter().copied());
         self.open_lists().chain(others).collect()
