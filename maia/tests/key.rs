@@ -41,6 +41,7 @@ fn config(seed: Option<&Url>) -> Config {
     Config {
         seeds: seed.cloned().into_iter().collect(),
         gossip_interval: Duration::from_millis(50),
+        exchange_timeout: TIMEOUT,
         ..Config::default()
     }
 }

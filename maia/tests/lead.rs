@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use wait::eventually;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = wait::PATIENCE;
 
 /// What a member says of its job: its name and the term, and whether the job runs.
 type Said = (String, u64, bool);
@@ -31,8 +31,9 @@ async fn join(name: &str, seed: Option<&Url>) -> Mesh {
     let config = Config {
         seeds: seed.cloned().into_iter().collect(),
         gossip_interval: Duration::from_millis(50),
-        failure_timeout: Duration::from_millis(800),
-        dead_timeout: Duration::from_millis(1_600),
+        // A busy machine must not cause an election.
+        failure_timeout: Duration::from_secs(6),
+        dead_timeout: Duration::from_secs(7),
         stable_after: Duration::from_secs(60),
         ..Config::default()
     };

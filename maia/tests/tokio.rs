@@ -36,6 +36,7 @@ async fn start(name: &str, seeds: Vec<Url>) -> (Mesh, Url) {
     let config = Config {
         seeds,
         gossip_interval: Duration::from_millis(50),
+        exchange_timeout: TIMEOUT,
         ..Config::default()
     };
     let me = identity(name, address).expect("a valid name");

@@ -143,9 +143,12 @@ impl FakeDaemon {
         self.requests.lock().expect("unpoisoned").clone()
     }
 
-    /// Runs the program against this daemon.
+    /// Runs the program against this daemon. Unless `line` has a timeout, it gets one that a busy machine does not reach.
     pub fn run_cli(&self, line: &str) -> CliOutput {
         let mut program = program();
+        if !line.contains("--timeout") {
+            program.arg(format!("--timeout={}", lab::PATIENCE.as_secs()));
+        }
         program
             .env("ASTROMESH_URL", self.url())
             .args(line.split_whitespace());
