@@ -54,6 +54,25 @@ fn nodes_that_were_paused_together_mark_no_member() {
     }
 }
 
+/// Its probes fail, so only the subtracted sleep keeps it from suspecting the others.
+#[test]
+fn a_node_whose_network_returns_some_seconds_after_its_sleep_marks_no_member() {
+    let mut mesh = Sim::new(6, &THREE);
+    mesh.run_for(secs(20));
+    mesh.pause("eve");
+    mesh.isolate("eve");
+    mesh.run_for(secs(25));
+    mesh.resume("eve");
+    mesh.run_for(secs(5));
+    mesh.heal();
+    assert!(mesh.run_until(secs(10), Sim::is_whole).is_some());
+    let marks = marks(&mesh);
+    assert!(
+        !marks.iter().any(|mark| mark.contains(" eve: ")),
+        "{marks:#?}"
+    );
+}
+
 #[test]
 fn a_probe_that_a_pause_has_interrupted_begins_again() {
     let mut mesh = quick_mesh(1, &THREE[..2]);
