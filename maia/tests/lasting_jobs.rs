@@ -78,7 +78,7 @@ impl Member {
     }
 }
 
-/// Jobs that take as many milliseconds as they say.
+/// Jobs that take as many milliseconds as they say. With a name after that, all other members take for ever.
 async fn add_jobs(mesh: &Mesh, name: &'static str, folder: &Path, log: &Log) -> Jobs {
     let log = Arc::clone(log);
     let jobs = mesh.jobs("naps", folder, move |job| {
@@ -88,7 +88,11 @@ async fn add_jobs(mesh: &Mesh, name: &'static str, folder: &Path, log: &Log) -> 
             log.lock()
                 .expect("no panic")
                 .push((name.to_owned(), job.clone()));
-            let (number, millis) = job.split_once(' ').expect("two numbers");
+            let mut words = job.split(' ');
+            let (number, millis) = words.next().zip(words.next()).expect("two numbers");
+            if words.next().is_some_and(|only| only != name) {
+                std::future::pending::<()>().await;
+            }
             sleep(Duration::from_millis(millis.parse().expect("a number"))).await;
             format!("{number} done")
         }
@@ -137,8 +141,9 @@ async fn each_job_is_done_although_members_die() {
     let mut adding = JoinSet::new();
     for number in 0..30 {
         let jobs = ana.jobs.clone();
-        let millis = if number < 15 { 100 } else { 3_000 };
-        adding.spawn(async move { (number, jobs.add(format!("{number} {millis}")).await) });
+        // Jobs that were running at a crash start again one after the other, so they have to be short.
+        let time = if number < 15 { "100" } else { "300 eve" };
+        adding.spawn(async move { (number, jobs.add(format!("{number} {time}")).await) });
     }
     let added = adding.join_all().await;
     let ids: Vec<_> = added
@@ -153,6 +158,9 @@ async fn each_job_is_done_although_members_die() {
     eventually("each member gets jobs", all_work).await;
     assert!(begun().iter().all(|count| *count <= 20), "{:?}", begun());
 
+    // `add` promises two replicas, and this test kills two members.
+    let has_job = |(_, id): &(_, String)| folders.0.join(format!("eve/{id}.job")).exists();
+    eventually("there are three replicas", || ids.iter().all(has_job)).await;
     // Also the member that has taken all jobs.
     ana.kill().await;
     bob.kill().await;
