@@ -1,10 +1,11 @@
 //! Ports and sockets for tests.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, ToSocketAddrs};
 
-/// A port that is free on all these hosts. Each call returns another one. The ports are below the range for outgoing
+/// A port that is free at all these IP addresses. Each call returns another one. The ports are below the range for outgoing
 /// connections, so no other program takes them before the daemon does.
 pub fn free_port(hosts: &[&str]) -> u16 {
     const FIRST: u32 = 18_000;
@@ -15,7 +16,7 @@ pub fn free_port(hosts: &[&str]) -> u16 {
         let call = CALLS.fetch_add(1, Ordering::Relaxed);
         let port = FIRST + offset.wrapping_add(call) % COUNT;
         let port = u16::try_from(port).expect("below 32,000");
-        let is_free = |host: &&str| std::net::TcpListener::bind((*host, port)).is_ok();
+        let is_free = |host: &&str| bind(SocketAddr::new(host.parse().unwrap(), port)).is_ok();
         if hosts.iter().all(is_free) {
             return port;
         }
@@ -35,14 +36,21 @@ pub fn listen() -> TcpListener {
 
 /// Listens at `address`. Its connections send without delay, like those of [`connect`].
 pub fn listen_at(address: SocketAddr) -> TcpListener {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4().unwrap(),
-        SocketAddr::V6(_) => TcpSocket::new_v6().unwrap(),
-    };
-    socket.set_reuseaddr(true).unwrap();
+    let socket = bind(address).unwrap();
     socket.set_nodelay(true).unwrap();
-    socket.bind(address).unwrap();
     socket.listen(1_024).unwrap()
+}
+
+/// Fails if a socket listens at `address`, and does not block the address itself. So it can test a port while another thread starts a
+/// process, which holds copies of all sockets for a moment.
+fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
 }
 
 /// Opens a connection without Nagle's algorithm. With it, a second write would wait for 40 ms of real time, in which a paused clock
