@@ -1,6 +1,7 @@
 //! The machine, the version of the project, and the resources that a process uses.
 
 use std::fs::{read_dir, read_to_string};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -29,14 +30,22 @@ fn commit() -> String {
     }
 }
 
-/// Returns the processor time of a process with its threads. Linux updates it when it schedules a thread.
+/// Returns the processor time of the threads that a process has now. Linux updates it when it schedules a thread.
 pub fn processor_time(pid: u32) -> Duration {
     let threads = read_dir(format!("/proc/{pid}/task")).expect("the process runs");
-    let nanos = threads.flatten().map(|thread| {
-        // The thread may have ended since the folder was read.
-        let text = read_to_string(thread.path().join("schedstat")).unwrap_or_default();
-        let first = text.split_whitespace().next();
-        first.and_then(|nanos| nanos.parse().ok()).unwrap_or(0)
-    });
-    Duration::from_nanos(nanos.sum())
+    threads.flatten().map(|it| time_of_thread(&it.path())).sum()
+}
+
+/// Returns the processor time of the calling thread. Unlike that of a process, it does not fall when another thread ends.
+pub fn own_processor_time() -> Duration {
+    // Linux updates the time when it schedules.
+    std::thread::yield_now();
+    time_of_thread(Path::new("/proc/thread-self"))
+}
+
+fn time_of_thread(folder: &Path) -> Duration {
+    // The thread may have ended since its folder was found.
+    let text = read_to_string(folder.join("schedstat")).unwrap_or_default();
+    let first = text.split_whitespace().next();
+    Duration::from_nanos(first.and_then(|nanos| nanos.parse().ok()).unwrap_or(0))
 }

@@ -3,7 +3,7 @@
 use crate::contender::Contender;
 use crate::results::{Figure, Results, rounded};
 use crate::simulated_mesh::{SimulatedMesh, StatusReport};
-use benches::machine::processor_time;
+use benches::machine::own_processor_time;
 use lab::memory_bytes;
 use maia::Rng;
 use std::time::Duration;
@@ -86,15 +86,10 @@ pub(crate) fn measure(contender: Contender, nodes: usize, seed: u64, scope: Scop
     let memory_before = memory_bytes(own, "VmRSS");
     measurement.join(durations, &mut results);
 
-    let used = || {
-        // Linux updates the time when it schedules.
-        std::thread::yield_now();
-        processor_time(own)
-    };
-    let used_before = used();
+    let used_before = own_processor_time();
     let bytes = measurement.count_bytes(durations.count, |_, _| {});
     results.add_value(Figure::IdleBytes, bytes);
-    let micros = (used() - used_before).as_secs_f64() * 1e6;
+    let micros = (own_processor_time() - used_before).as_secs_f64() * 1e6;
     let node_seconds = nodes as f64 * durations.count as f64;
     results.add_value(Figure::ProcessorTime, micros / node_seconds);
     // In a small mesh, most of the memory belongs to the simulator.
