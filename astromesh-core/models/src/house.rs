@@ -120,7 +120,7 @@ async fn scenes_stay_within_their_limits() {
 async fn few_people_are_better_off_with_the_plainest_policy() {
     /// One run says little about a person.
     const SEEDS: u64 = 4;
-    let (count, most) = search_size((1, 2), (20, 11));
+    let (count, most) = search_size((1, 1), (20, 11));
     let mut better = Vec::new();
     for plan in houses::rare(count) {
         let (mut product, mut plainest) = (Vec::new(), Vec::new());
