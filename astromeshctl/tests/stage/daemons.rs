@@ -13,6 +13,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
+pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The settings for these variables, with a free port on loopback and the clock of the test.
 pub fn settings_of(environment: &Environment) -> Settings {
     let mut settings = Settings::load(&Flags::default(), environment).expect("valid variables");
@@ -39,7 +41,7 @@ pub fn member_settings(environment: Environment, seeds: &[&Daemon]) -> Settings 
         .map(|seed| Seed::Place(local_url(seed)))
         .collect();
     let config = &mut mesh.config;
-    config.gossip_interval = Duration::from_millis(200);
+    config.gossip_interval = GOSSIP_INTERVAL;
     config.failure_timeout = match lab::is_paused() {
         true => Duration::from_secs(3),
         false => 2 * PATIENCE,
