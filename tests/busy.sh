@@ -6,6 +6,10 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 runs=${1:-1} loops=()
+if [[ ! $runs =~ ^[1-9][0-9]*$ ]]; then
+    echo "busy.sh: RUNS must be a number from 1, not \"$runs\"; usage: tests/busy.sh [RUNS [ARGUMENT...]]" >&2
+    exit 2
+fi
 trap 'kill "${loops[@]}"' EXIT
 for _ in 1 2; do
     while :; do :; done &
