@@ -57,5 +57,5 @@ async fn after_mesh_leave_all_nodes_remove_the_member_permanently() {
     assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
     let is_removed = async || are_one_mesh(&[&one, &two]).await;
     within(GOSSIP_INTERVAL, "it is removed", is_removed).await;
-    throughout(30 * GOSSIP_INTERVAL, "it stays removed", is_removed).await;
+    throughout(60 * GOSSIP_INTERVAL, "it stays removed", is_removed).await;
 }

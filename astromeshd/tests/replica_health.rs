@@ -85,7 +85,7 @@ async fn model_server(status: u16) -> Mock {
 
 #[tokio::test(start_paused = true)]
 async fn a_worker_that_refuses_each_run_is_ejected_and_named() {
-    for code in lab::sample([401, 404, 429], 2) {
+    for code in [401, 404, 429] {
         let (gateway, good, bad) = (gateway().await, server(200).await, server(code).await);
         let _good = worker("good", Some(&gateway), &good).await;
         let _bad = worker("refusing", Some(&gateway), &bad).await;
@@ -185,7 +185,7 @@ async fn a_node_with_a_failing_agent_still_runs_its_other_agents() {
 
 #[tokio::test(start_paused = true)]
 async fn a_model_server_that_refuses_each_request_is_ejected_and_named() {
-    for code in lab::sample([400, 403, 415, 422], 4) {
+    for code in [400, 403, 415, 422] {
         let (good, bad) = (model_server(200).await, model_server(code).await);
         // The key of the conversation decides between idle servers, so each name is tried.
         let mut troubles = Vec::new();
