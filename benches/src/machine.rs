@@ -36,7 +36,7 @@ pub fn processor_time(pid: u32) -> Duration {
     threads.flatten().map(|it| time_of_thread(&it.path())).sum()
 }
 
-/// Returns the processor time of the calling thread. Unlike that of a process, it does not fall when another thread ends.
+/// Returns the processor time of the calling thread. [`processor_time`] can fall when a thread ends, but this cannot.
 pub fn own_processor_time() -> Duration {
     // Linux updates the time when it schedules.
     std::thread::yield_now();

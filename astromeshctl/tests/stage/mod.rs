@@ -143,7 +143,7 @@ impl FakeDaemon {
         self.requests.lock().expect("unpoisoned").clone()
     }
 
-    /// Runs the program against this daemon. Unless `line` has a timeout, it gets one that a busy machine does not reach.
+    /// Runs the program against this daemon. The timeout is 60 s, unless `line` sets another one.
     pub fn run_cli(&self, line: &str) -> CliOutput {
         let mut program = program();
         if !line.contains("--timeout") {
