@@ -211,7 +211,8 @@ def run(home):
     close_laptop(home, "attic")
 
     # One machine tries whether it can be woken. The other one is not used for a minute.
-    trial = home.machines["attic"].type("./astromeshctl doctor --sleep")
+    # The command may be stopped before it has the node's answer. Its timeout then goes on, unlike on a machine that sleeps.
+    trial = home.machines["attic"].type("./astromeshctl doctor --sleep --timeout 10m")
     home.running["attic"].append(trial)
     until("the machine falls asleep for a trial", lambda: home.has_suspended("attic"))
     home.signal("attic", signal.SIGSTOP)
@@ -250,6 +251,9 @@ def run(home):
     print(f"{packets} packets for {len(answers)} requests, one from each of the two machines that were awake", flush=True)
     assert packets == 2
 
+    # A failure can leave a machine asleep, and the network must then end all the same.
+    home.fall_asleep("desk")
+
 
 def main():
     if sys.argv[1:] == ["card"]:
@@ -262,15 +266,10 @@ def main():
         print("not run: this needs root and the programs ip and iptables")
         sys.exit(3)
     with tempfile.TemporaryDirectory(prefix="sleep-") as folder, home_network(ADDRESSES, Path(folder), PATH) as machines:
-        home = Home(machines)
         try:
-            run(home)
+            run(Home(machines))
         except AssertionError as error:
             sys.exit(f"FAILED: {error}")
-        finally:
-            # A stopped process does not end.
-            for name in machines:
-                home.signal(name, signal.SIGCONT)
 
 
 if __name__ == "__main__":

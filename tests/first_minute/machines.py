@@ -8,6 +8,7 @@ import itertools
 import os
 import pty
 import re
+import signal
 import subprocess
 import sys
 import termios
@@ -62,6 +63,14 @@ class Window:
             self.changed.wait_for(lambda: self.has_ended or re.search(pattern, self.text), seconds)
             return re.search(pattern, self.text)
 
+    def close(self):
+        """Waits for the end of a command whose machine shuts down."""
+        # When its child is stopped, `nsenter` stops itself, possibly only after both have been continued. It then does not
+        # collect the killed child, and the machine cannot end.
+        while self.process.poll() is None:
+            self.process.send_signal(signal.SIGCONT)
+            time.sleep(0.01)
+
 
 class Machine:
     def __init__(self, name, namespace, home, path):
@@ -98,8 +107,9 @@ class Machine:
 
     def shut_down(self):
         self.first.stdin.close()
-        for process in [self.first, *(window.process for window in self.windows)]:
-            process.wait()
+        for window in self.windows:
+            window.close()
+        self.first.wait()
 
 
 @contextlib.contextmanager
