@@ -2,7 +2,10 @@
 # Runs the parts and their steps, and prints the summary. Sourced by .ci/run.
 
 declare scratch # a temporary folder, from .ci/run
-declare -A background_logs=()
+BACKGROUND_TIMEOUT=20m
+background_processes=()
+# By the id of the process.
+background_titles=() background_texts=() background_logs=()
 current_step=''
 summary=()
 
@@ -23,29 +26,39 @@ step() {
     printf -- '-- %s: %d s\n' "$1" "$((SECONDS - start))"
 }
 
-# background_step TITLE COMMAND...: a step that mostly waits, so it runs while the next ones do.
+# background_step TITLE TEXT PROGRAM...: an `optional` step that mostly waits, so it runs while the next ones do. Nobody sees its
+# output meanwhile, so it has a timeout. SIGINT lets a Python program clean up, and print where it was.
 background_step() {
     local log
     log=$(mktemp -p "$scratch")
-    step "$@" >"$log" 2>&1 &
-    background_logs[$!]=$log
+    timeout --verbose --signal=INT --kill-after=30s "$BACKGROUND_TIMEOUT" "${@:3}" >"$log" 2>&1 &
+    background_processes+=("$!")
+    background_titles[$!]=$1 background_texts[$!]=$2 background_logs[$!]=$log
 }
 
-# Prints the output of the background steps, and fails if one of them has failed.
+# Ends the background steps in the order of their starts.
 wait_for_background_steps() {
-    local process log code=0
-    for process in "${!background_logs[@]}"; do
-        log=${background_logs[$process]}
-        unset "background_logs[$process]"
-        if wait "$process"; then
-            cat "$log"
-        else
-            code=1
-            cat "$log"
-            sed -n 's/^== /FAILED: /p' "$log"
-        fi
+    local process
+    for process in "${background_processes[@]}"; do
+        step "${background_titles[process]}" optional "${background_texts[process]}" show_when_ended "$process"
     done
+    background_processes=()
+}
+
+# show_when_ended PROCESS: prints the output of a background step, and returns its exit code.
+show_when_ended() {
+    local code=0
+    wait "$1" || code=$?
+    cat "${background_logs[$1]}"
     return "$code"
+}
+
+stop_background_steps() {
+    local process
+    for process in $(jobs -pr); do
+        kill -ALRM "$process" 2>/dev/null || true # `timeout` then acts as if the time were over
+    done
+    wait
 }
 
 # optional TEXT PROGRAM...: runs a program whose exit code 3 means that this machine cannot run it.
@@ -62,7 +75,7 @@ optional() {
 # The handler of EXIT.
 finish() {
     local code=$?
-    wait_for_background_steps || true
+    stop_background_steps
     if ((${#summary[@]} > 0)); then
         printf '\nFinished without a failure:\n'
         printf '  %s\n' "${summary[@]}"

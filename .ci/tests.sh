@@ -6,13 +6,12 @@ declare scratch released # from .ci/run and .ci/tools.sh
 part_tests() {
     step 'tools for tests' test_tools
     step 'compilation of the tests' cargo test --locked --workspace --no-run
-    background_step 'machines that sleep' optional 'machines that sleep and are woken: this needs root and iproute2' tests/sleep.py
-    background_step 'the first minute' optional 'two machines that join by a code: this needs root, iproute2, iptables and curl' \
-        tests/first_minute/obstacles.py
+    background_step 'machines that sleep' 'machines that sleep and are woken: this needs root and iproute2' tests/sleep.py
+    background_step 'the first minute' 'two machines that join by a code: this needs root, iproute2, iptables and curl' tests/first_minute/obstacles.py
     step 'tests' cargo_tests
     step 'tests that need other programs or root' ignored_tests
     step 'all scenes of the routing simulation' env EXHAUSTIVE=1 cargo test --locked --workspace --lib house::scenes
-    background_step 'a real model' optional 'a real model behind the mesh: its packages cannot be installed from PyPI' tests/real_model.sh
+    background_step 'a real model' 'a real model behind the mesh: its packages cannot be installed from PyPI' tests/real_model.sh
     step 'rules of the history checker' tests/history/test_rules.py
     step 'container entrypoint' tests/entrypoint.sh
     step 'monitoring' tests/monitoring.sh
@@ -20,7 +19,7 @@ part_tests() {
     step 'the commands of the examples' tests/guide.sh
     step 'the outputs in the manual' optional 'the outputs in the manual: this needs namespaces and iproute2' tests/manual/run
     step 'random runs' cargo run --locked --release -q -p soak -- --runs 20 --events 100000
-    step 'the steps in the background' wait_for_background_steps
+    wait_for_background_steps
 }
 
 part_busy() {
