@@ -44,6 +44,8 @@ MECHANISMS = [
      "suspicion::pauses", "a_probe_that_a_pause_has_interrupted_begins_again"),
     ("pauses: suspects are probed again", "failure_detector/pause.rs", "repeat_probes", "return;",
      "suspicion::pauses", "a_suspect_is_probed_again_after_a_pause"),
+    ("pauses: probes that have just failed begin again", "failure_detector/pause.rs", "awaits_verdict", "return member.probe.is_in_flight();",
+     "suspicion::pauses", "a_member_whose_probes_failed_just_before_a_pause_is_probed_again"),
     ("probes when many members are silent", "failure_detector/probe.rs", "probe_silent_directly", "return;",
      "suspicion::pauses", "each_member_behind_a_large_partition_is_probed_in_time"),
     ("time for a new connection to a seed", "join.rs", "join_timeout", "return self.config.exchange_timeout;",

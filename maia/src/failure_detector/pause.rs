@@ -8,6 +8,7 @@ use super::policy::probe_timeout;
 use super::{LATE, StatusCheck};
 use crate::id::NodeId;
 use crate::membership::member::{MemberState, ProbeState};
+use crate::message::Status;
 use crate::node::{Node, Output};
 use crate::time::Instant;
 use std::time::Duration;
@@ -28,16 +29,16 @@ impl Node {
                 let verdict = self.detector.judge(member, paused, &self.config);
                 matches!(verdict, StatusCheck::Unchanged(_))
             };
-            let is_in_flight = member.probe.is_in_flight() || member.helpers > 0;
-            is_in_flight && member.repeated_probes < MAX_REPEATED
+            let is_interrupted = awaits_verdict(member) || member.helpers > 0;
+            is_interrupted && member.repeated_probes < MAX_REPEATED
                 || member.probe == ProbeState::Failed && is_undecided()
         };
         let outdated = self.table.present().filter(is_outdated);
         let outdated: Vec<NodeId> = outdated.map(|member| member.id().clone()).collect();
         for id in outdated {
             let url = self.table.update(&id, |member| {
-                let is_in_flight = member.probe != ProbeState::Failed;
-                member.repeated_probes += u8::from(is_in_flight);
+                let is_repeated = member.probe != ProbeState::Failed || awaits_verdict(member);
+                member.repeated_probes = member.repeated_probes.saturating_add(is_repeated.into());
                 (member.probe, member.helpers) = (ProbeState::None, 0);
                 member.url().clone()
             });
@@ -49,4 +50,10 @@ impl Node {
         self.detector.resumed = self.now;
         self.detector.check_by(self.now);
     }
+}
+
+/// Whether the probes of a silent member are in flight, or have failed and the next check would make it suspect.
+fn awaits_verdict(member: &MemberState) -> bool {
+    member.probe.is_in_flight()
+        || member.probe == ProbeState::Failed && member.status == Status::Alive
 }

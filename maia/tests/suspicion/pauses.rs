@@ -101,6 +101,30 @@ fn a_suspect_is_probed_again_after_a_pause() {
     );
 }
 
+/// A moment passes between the failure of the last probe and the check that makes the member suspect.
+#[test]
+fn a_member_whose_probes_failed_just_before_a_pause_is_probed_again() {
+    let with_silent_eve = || {
+        let mut mesh = quick_mesh(7, &THREE);
+        mesh.pause("eve");
+        mesh
+    };
+    let mut mesh = with_silent_eve();
+    mesh.run_for(secs(10));
+    let mut events = mesh.events().iter();
+    let suspicion = events.find(|it| it.by == "ana" && matches!(it.event, Event::Suspected(_)));
+    let suspected = suspicion.expect("eve is silent").at;
+
+    let mut mesh = with_silent_eve();
+    mesh.run_for(suspected.since(mesh.now()) - Duration::from_millis(1));
+    pause_all(&mut mesh, &THREE, secs(60));
+    mesh.run_for(secs(10));
+    let mut marks = marks(&mesh);
+    marks.retain(|mark| mark.contains(" ana: "));
+    assert_eq!(marks, [""; 0]);
+    assert_eq!(mesh.violations(), [""; 0]);
+}
+
 #[test]
 fn a_member_that_failed_during_the_pause_is_dead_after_its_probes() {
     let mut mesh = quick_mesh(3, &THREE);
