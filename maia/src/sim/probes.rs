@@ -19,7 +19,7 @@ const MANY_PAUSES: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct ProbeLog {
     open: BTreeMap<RequestId, Url>,
-    /// The last probe to each address that has ended.
+    /// When the last probes to each address have ended.
     ended: BTreeMap<Url, Ended>,
     /// The last ticks that the node may have taken for pauses.
     pauses: VecDeque<Duration>,
@@ -30,10 +30,11 @@ pub(super) struct ProbeLog {
     slept: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Ended {
-    at: Duration,
-    is_cut_short: bool,
+    last: Duration,
+    /// The last one that no pause has cut short.
+    last_whole: Option<Duration>,
 }
 
 impl ProbeLog {
@@ -58,7 +59,11 @@ impl ProbeLog {
         });
         for exchange in abandoned.chain(moment.answered) {
             if let Some(url) = self.open.remove(&exchange) {
-                self.ended.insert(url, Ended { at, is_cut_short });
+                let ended = self.ended.entry(url).or_default();
+                ended.last = at;
+                if !is_cut_short {
+                    ended.last_whole = Some(at);
+                }
             }
         }
         for output in outputs {
@@ -68,6 +73,13 @@ impl ProbeLog {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Notes that a member has another address without a new heartbeat, as after a damaged message. It has still been probed.
+    pub(super) fn moved(&mut self, from: &Url, to: &Url) {
+        if let Some(ended) = self.ended.get(from).copied() {
+            self.ended.insert(to.clone(), ended);
         }
     }
 
@@ -82,9 +94,9 @@ impl ProbeLog {
         let pauses = self.pauses.iter().filter(|at| **at >= row.risen).count();
         let (paused, resumed) = self.long_pause;
         let was_due = paused.saturating_sub(row.risen) >= timeout;
-        self.ended.get(&row.url).is_some_and(|probe| {
-            let had_its_time = !probe.is_cut_short && (probe.at >= resumed || was_due);
-            probe.at >= row.risen && (had_its_time || pauses >= MANY_PAUSES)
+        let counts = |at: Duration| at >= row.risen && (at >= resumed || was_due);
+        self.ended.get(&row.url).is_some_and(|ended| {
+            ended.last_whole.is_some_and(counts) || ended.last >= row.risen && pauses >= MANY_PAUSES
         })
     }
 }

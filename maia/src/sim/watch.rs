@@ -95,8 +95,10 @@ impl Watch {
     /// Checks `node` after an event that had these `outputs`.
     pub(super) fn check(&mut self, moment: &Moment, node: &Node, outputs: &[Output]) {
         let mut snapshot = Snapshot::of(node);
-        // A late heartbeat counts from when it was due, because other nodes compute its timeouts from its rounds.
-        self.note_writing(moment.now - moment.late, node.id(), &snapshot);
+        // A late heartbeat counts from when it was due, because other nodes compute its timeouts from its rounds. So does
+        // a change of the record while a tick is overdue.
+        let due = moment.now - moment.late.max(moment.overdue);
+        self.note_writing(due, node.id(), &snapshot);
         self.check_own_status(moment, node, &snapshot, outputs);
         let mut observer = self.observers.remove(node.id()).unwrap_or_default();
         observer.probes.note(moment, node, outputs);
@@ -193,7 +195,12 @@ impl Watch {
             }
             let old = before.next_if(|old| old.id == row.id);
             match old.filter(|old| row.version <= old.version) {
-                Some(old) => row.risen = old.risen,
+                Some(old) => {
+                    row.risen = old.risen;
+                    if row.url != old.url {
+                        observer.probes.moved(&old.url, &row.url);
+                    }
+                }
                 None => {
                     row.risen = detector_time;
                     if self.config.requires_key && !self.members.contains(&row.id) {
