@@ -6,6 +6,7 @@ import json
 import os
 import pathlib
 import select
+import select
 import signal
 import subprocess
 import sys
@@ -431,7 +432,11 @@ def errors():
 
 def servers_down():
     for pid in SERVERS:
+        # A process that is still ending accepts the request and then resets the connection, which is a 502.
+        ended = os.pidfd_open(pid)
         os.kill(pid, signal.SIGKILL)
+        assert select.select([ended], [], [], 60)[0], f"the server {pid} does not end"
+        os.close(ended)
     error = raises(
         openai.InternalServerError,
         lambda: gpt.chat.completions.create(model=MODEL, messages=user_message()),
