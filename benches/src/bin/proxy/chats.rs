@@ -150,7 +150,9 @@ impl Route {
     async fn turn(&self, workload: &Workload, clients: &mut Vec<HttpClient>) -> Turn {
         let used = || {
             let proxy = self.proxies.first();
-            proxy.map_or(Duration::ZERO, |proxy| machine::processor_time(proxy.pid()))
+            proxy.map_or(Duration::ZERO, |proxy| {
+                machine::processor_time_of_threads(proxy.pid())
+            })
         };
         let (before, start) = (used(), Instant::now());
         let sending = (0..).zip(clients.drain(..)).map(|(place, client)| {

@@ -86,7 +86,10 @@ impl LoadGenerator {
     }
 
     fn gateway_time_between(&self, from: Instant, to: Instant) -> Duration {
-        let so_far = || self.gateway.map_or(Duration::ZERO, machine::processor_time);
+        let so_far = || {
+            self.gateway
+                .map_or(Duration::ZERO, machine::processor_time_of_threads)
+        };
         sleep_until(from);
         let before = so_far();
         sleep_until(to);

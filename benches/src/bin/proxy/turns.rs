@@ -45,7 +45,11 @@ pub(crate) fn measure(gateways: &[Gateway], nodes: &[SocketAddr], rounds: usize)
             // The order changes in each round.
             let place = (turn + round) % gateways.len();
             let process = started[place].1.as_ref();
-            let used = || process.map_or(Duration::ZERO, |it| machine::processor_time(it.pid()));
+            let used = || {
+                process.map_or(Duration::ZERO, |it| {
+                    machine::processor_time_of_threads(it.pid())
+                })
+            };
             let (before, start) = (used(), Instant::now());
             let end = start + TURN;
             let sending = std::mem::take(&mut clients[place]);
