@@ -106,6 +106,8 @@ MECHANISMS = [
      "failover", "a_member_without_a_link_to_the_leader_disturbs_nothing"),
     ("leases: a leader without votes gives up", "election/succession.rs", "give_up", "return;",
      "failover", "a_leader_with_a_link_to_only_one_member_is_replaced"),
+    ("leases: a node that is behind asks nobody", "election/succession.rs", "is_behind", "return false;",
+     "failover", "a_starved_node_does_not_pile_up_requests"),
     ("leases: takeover", "election/succession.rs", "yields_to", "return false;",
      "failover", "a_greater_id_takes_over_with_a_short_gap"),
     ("leases: earlier releases", "election/leader.rs", "mode", "if self.local.record.candidacy().is_some() { return Mode::ByVotes; }",

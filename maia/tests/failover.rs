@@ -246,6 +246,23 @@ fn a_short_lease_adds_only_the_requests_of_the_leader() {
 }
 
 /// Members restart with other leases, also as an earlier release, while links fail and return.
+/// Each input takes the node longer than the time between two polls, or two renewals of its votes.
+#[test]
+fn a_starved_node_does_not_pile_up_requests() {
+    let names: Vec<String> = (0..28).map(|n| format!("n{n:02}")).collect();
+    for starved in ["n27", "n20"] {
+        let mut mesh = expecting(3, names.len(), SHORT_LEASE);
+        for name in &names {
+            mesh.start(name, &["n00", "n01"]);
+        }
+        mesh.run_for(secs(25));
+        mesh.watch();
+        mesh.starve(starved, Some(millis(100)));
+        mesh.run_for(secs(30));
+        assert_eq!(mesh.violations(), [""; 0], "{starved}");
+    }
+}
+
 #[test]
 fn unequal_leases_and_restarts_give_no_second_leader() {
     let leases: [Rules; 4] = [

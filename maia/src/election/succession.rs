@@ -53,6 +53,14 @@ impl Node {
         self.local.record.claims_leadership()
     }
 
+    /// Whether a timeout has passed that this node has not handled yet. It then asks no member until its next tick: if each input
+    /// takes it longer than the retry interval, each answer would cause another request to all members.
+    fn is_behind(&self) -> bool {
+        self.pending
+            .deadline()
+            .is_some_and(|until| until < self.now)
+    }
+
     /// Applies the rule, gives up the claim if this node may no longer lead, and returns the leader.
     pub(super) fn elect_by_votes(&mut self) -> Option<NodeId> {
         self.succession.favourite = self.favourite();
@@ -164,7 +172,7 @@ impl Node {
         let began = self.now.max(self.succession.waits_until);
         let first = Polling { began, next: began };
         let mut polling = self.succession.polling.unwrap_or(first);
-        if self.now >= polling.next {
+        if self.now >= polling.next && !self.is_behind() {
             let has_just_begun = self.now.since(polling.began) < self.lease_duration();
             polling.next = if has_just_begun {
                 self.now + self.retry_interval()
@@ -287,7 +295,8 @@ impl Node {
     /// Asks for votes if that is due, and begins the lease a moment after a majority has voted. In that moment the other answers
     /// arrive with their terms, and a leader that has just returned its votes ends its task.
     fn run_ballot(&mut self) {
-        if self.campaign.next_request.is_none_or(|due| self.now >= due) {
+        let is_due = self.campaign.next_request.is_none_or(|due| self.now >= due);
+        if is_due && !self.is_behind() {
             self.request_votes();
         }
         if self.campaign.lease.is_some() {
