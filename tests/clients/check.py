@@ -6,7 +6,6 @@ import json
 import os
 import pathlib
 import select
-import select
 import signal
 import subprocess
 import sys
