@@ -195,8 +195,10 @@ async fn a_resumed_leader_rejoins_and_does_not_lead_on_old_data() {
     // Two requests already wait when the process resumes.
     let resume = async {
         sleep(Duration::from_millis(100)).await;
+        // The process may receive a heartbeat before `signal` returns.
+        let before_the_signal = Instant::now();
         stopped.signal("-CONT");
-        Instant::now()
+        before_the_signal
     };
     let (mesh, table, resumed) = tokio::join!(stopped.mesh(), stopped.table(), resume);
     assert!(!leads_on_old_data(&mesh, resumed), "at first: {mesh:?}");

@@ -42,8 +42,10 @@ pub(crate) async fn suspended_leader(run: CaseRun) -> CaseResult {
 async fn resume(suspended: &DaemonProcess) -> (Instant, usize) {
     let resuming = async {
         sleep(Duration::from_millis(100)).await;
+        // The process may receive a heartbeat before `signal` returns.
+        let before_the_signal = Instant::now();
         suspended.signal("-CONT");
-        Instant::now()
+        before_the_signal
     };
     let (mesh, table, resumed_at) = tokio::join!(suspended.mesh(), suspended.table(), resuming);
     let stale = [
