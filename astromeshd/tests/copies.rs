@@ -456,8 +456,7 @@ async fn a_model_that_a_person_has_deleted_does_not_come_back_by_itself() {
     assert_eq!(desk.ollama.models(), ["fox:latest"]);
 }
 
-// On the real clock: the result depends on when the node last asked its server.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_model_that_has_answered_is_known_to_be_in_memory() {
     let mut library = library();
     // The node looks twice a second what a busy server has in memory.
@@ -473,6 +472,30 @@ async fn a_model_that_has_answered_is_known_to_be_in_memory() {
     assert!(server.unloaded.is_empty() && server.loaded.contains_key("own:latest"));
     let list: Value = get(&machine.node, "/api/ps").await.json().unwrap();
     assert_eq!(list["models"][0]["context_length"], 4_096, "{list}");
+}
+
+/// For one of the times, the list is on its way when the model answers.
+#[tokio::test(start_paused = true)]
+async fn a_list_from_before_a_model_was_loaded_does_not_count_after_its_answer() {
+    for millis in (100..1_500).step_by(200) {
+        let mut library = library();
+        library.loading = Duration::from_millis(millis);
+        library.listing = Duration::from_millis(300);
+        let ollama = Ollama::start(&library).await;
+        ollama.add("own", &[MB]);
+        let machine = Machine::with(ollama, "box", "", "", &[]).await;
+        let unloaded = async || {
+            let nodes = servers(&machine.node).await.nodes;
+            nodes[0].models[0].unloaded.len()
+        };
+        eventually("the node has a list", async || unloaded().await == 1).await;
+        let body = json!({"model": "own", "prompt": "hi", "stream": false});
+        let answer = post(&machine.node, "/api/generate", &body.to_string()).await;
+        assert_eq!(answer.status, 200, "{}", answer.detail());
+        sleep(library.listing).await;
+        assert_eq!(unloaded().await, 0, "after loading for {millis} ms");
+        machine.node.stop().await;
+    }
 }
 
 /// Has a machine load the model by a request, and kills it. Waits until the other machine has loaded the model.

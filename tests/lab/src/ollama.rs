@@ -35,6 +35,8 @@ pub struct OllamaLibrary {
     pace: Duration,
     /// How long a server needs to load a model.
     pub loading: Duration,
+    /// How long the list of the models in memory is on its way.
+    pub listing: Duration,
 }
 
 /// A running stand-in. Dropping it stops it.
@@ -74,6 +76,7 @@ impl OllamaLibrary {
             models,
             pace,
             loading: Duration::ZERO,
+            listing: Duration::ZERO,
         }
     }
 
@@ -240,6 +243,9 @@ async fn answer(state: &Arc<State>, request: Request<Incoming>) -> Response<Body
             let mut models = list(state, |name| loaded.contains(name));
             for model in &mut models {
                 model["context_length"] = json!(4_096);
+            }
+            if !state.library.listing.is_zero() {
+                sleep(state.library.listing).await;
             }
             reply(200, &json!({ "models": models }))
         }

@@ -161,7 +161,7 @@ impl Provider {
     /// Asks Ollama which models it has in memory, and what else only its own API says.
     pub(crate) async fn request_loaded_models(&self, client: &ProviderClient) {
         let (states, get) = (&self.states, |path| self.get(client, path));
-        states.store_loaded(get("/api/ps").await.as_deref());
+        states.update_loaded(get("/api/ps")).await;
         if states.begin_description(Instant::now()) {
             tokio::join!(
                 async { states.store_models(get("/api/tags").await.as_deref()) },

@@ -6,6 +6,7 @@
 use crate::fit::names;
 use crate::provider::model_list::passed_on;
 use astromesh_core::api::ModelServer;
+use hyper::body::Bytes;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -42,6 +43,8 @@ struct LastAnswers {
     loaded: Option<Entries>,
     /// Whether a request has loaded a model since `loaded` was stored.
     is_loading: bool,
+    /// Counts the calls of [`ModelStates::finish_loading`].
+    finished_loads: u64,
     /// The models that were loaded for a request with a window of its own.
     own_windows: BTreeSet<String>,
 }
@@ -76,10 +79,15 @@ impl ModelStates {
         begin(&mut self.0.lock().described, DESCRIPTION_TTL, now)
     }
 
-    /// Stores the response to `GET /api/ps`; `None` if the request failed.
-    pub(crate) fn store_loaded(&self, list: Option<&[u8]>) {
+    /// Sends `GET /api/ps` with `request`, which returns `None` if it fails, and stores the response. If a model has finished loading
+    /// meanwhile, the response may lack it and is dropped.
+    pub(crate) async fn update_loaded(&self, request: impl Future<Output = Option<Bytes>>) {
+        let finished_loads = self.0.lock().finished_loads;
+        let list = request.await;
         let mut answers = self.0.lock();
-        (answers.loaded, answers.is_loading) = (list.and_then(entries), false);
+        if answers.finished_loads == finished_loads {
+            (answers.loaded, answers.is_loading) = (list.as_deref().and_then(entries), false);
+        }
     }
 
     /// Stores which models another server has in memory that loads them on request.
@@ -112,6 +120,14 @@ impl ModelStates {
         if window.is_some() {
             answers.own_windows.insert(model.to_owned());
         }
+    }
+
+    /// A model has answered that no list has shown in memory yet. While Ollama loads a model, its list does not have it, and an idle
+    /// server is not asked again soon.
+    pub(crate) fn finish_loading(&self, model: &str, window: Option<u64>) {
+        self.0.lock().finished_loads += 1;
+        self.begin_loading(model, window);
+        self.expire();
     }
 
     /// Stores the response to `GET /api/tags`. After a failure the last one remains.

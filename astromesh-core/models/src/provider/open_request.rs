@@ -292,10 +292,8 @@ impl Provider {
                 self.counters.count("answered");
                 remembered.into_iter().for_each(NewPrefixes::keep);
                 let Wanted { model, window, .. } = &*open.wanted;
-                if self.states.must_load(model) {
-                    // While Ollama loads a model, its list does not have it yet, and an idle server is not asked again soon.
-                    self.states.begin_loading(model, *window);
-                    self.states.expire();
+                if must_load && self.states.is_loading() || self.states.must_load(model) {
+                    self.states.finish_loading(model, *window);
                     self.update_description();
                 }
                 let mut response = self.success(response);
