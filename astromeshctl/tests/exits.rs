@@ -7,7 +7,7 @@ use crate::stage::{
 };
 use std::io::Read;
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// A URL without a server.
 const UNUSED_URL: &str = "http://127.0.0.1:1";
@@ -251,6 +251,29 @@ fn a_disabled_mesh_exits_with_5() {
                 &line,
             );
         }
+    }
+}
+
+/// A node that has just started looks like one that has just come back.
+#[test]
+fn mesh_join_fails_for_a_lone_node_unless_it_had_left() {
+    for (had_left, since_seconds, code) in [(false, 0.0, 1), (true, 840.0, 0)] {
+        let has_left = AtomicBool::new(had_left);
+        let daemon = FakeDaemon::new(move |call| {
+            if call.starts_with("POST /v1/mesh/join") {
+                has_left.store(false, Ordering::Relaxed);
+                return http(200, br#"{"nodes":[{"status":"alive"}]}"#);
+            }
+            let mut here = member("gateway");
+            (here.here, here.since_seconds) = (true, since_seconds);
+            let mut seen = seen_by_gateway(vec![here]);
+            let mesh = seen.mesh.as_mut().expect("a mesh");
+            mesh.left = has_left.load(Ordering::Relaxed);
+            mesh.seeds.clear();
+            http(200, &json(&seen))
+        });
+        let output = daemon.run_cli("mesh join");
+        assert_eq!(output.code, code, "had left: {had_left}: {output:?}");
     }
 }
 

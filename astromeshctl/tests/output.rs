@@ -787,10 +787,9 @@ fn leave_and_join_print_what_they_did() {
         output.stdout,
         format!("{{\"joined\":true,\"nodes\":0,\"url\":\"{url}\"}}\n")
     );
-    assert_eq!(
-        daemon.requests(),
-        [r#"POST /v1/mesh/join {"node_id":"self"}"#; 2]
-    );
+    let mut requests = daemon.requests();
+    requests.retain(|request| !request.starts_with("GET /v1/system/status"));
+    assert_eq!(requests, [r#"POST /v1/mesh/join {"node_id":"self"}"#; 2]);
 }
 
 #[test]

@@ -31,12 +31,12 @@ pub(crate) struct Options {}
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
-    let (url, begun) = (daemon.url(), Instant::now());
+    let (url, had_left) = (daemon.url(), has_left(daemon).await?);
     let (mut nodes, mut problem) = (daemon.join().await?, None);
     if nodes == 1 {
         let mesh = settled(daemon).await?;
         nodes = living(&mesh);
-        problem = why_alone(&mesh, begun.elapsed()).filter(|_| nodes == 1);
+        problem = why_alone(&mesh, had_left).filter(|_| nodes == 1);
     }
     let output = match problem {
         _ if context.json => CommandOutput::done(
@@ -58,15 +58,21 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     })
 }
 
-/// Why a node that sees no other has not joined, `elapsed` after the request. `None` if it was the only node of its mesh before it left.
-fn why_alone(mesh: &MeshStatus, elapsed: Duration) -> Option<&'static str> {
-    let mut members = mesh.members.iter();
-    let has_rejoined =
-        members.any(|member| member.here && member.since_seconds <= elapsed.as_secs_f64());
+/// Whether the node says that it has left. One that refuses to show its status may still accept the request to join.
+async fn has_left(daemon: &DaemonClient) -> Result<bool, ClientError> {
+    match daemon.status().await {
+        Ok(seen) => Ok(seen.status.mesh.is_some_and(|mesh| mesh.left)),
+        Err(ClientError::Refused { .. } | ClientError::UnexpectedResponse { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Why a node that sees no other has not joined. `None` if it was the only node of its mesh before it left.
+fn why_alone(mesh: &MeshStatus, had_left: bool) -> Option<&'static str> {
     if mesh.seeds.iter().any(|seed| seed.status != "itself") {
         Some("no other node answers; the node keeps trying")
     } else {
-        (!has_rejoined).then_some("it knows no other node")
+        (!had_left).then_some("it knows no other node")
     }
 }
 
