@@ -164,9 +164,13 @@ async fn each_job_is_done_although_members_die() {
     // Also the member that has taken all jobs.
     ana.kill().await;
     bob.kill().await;
+    // After a stall of 5 s both may have claimed a job, which the last member of a mesh then holds back. So a member joins that runs none.
+    let dan = Member::start("dan", &folders, Some(eve.mesh.me().url()), &log).await;
+    dan.mesh.node().tell(Command::Drain);
     for (number, id) in &ids {
         assert_eq!(eve.result(id).await, format!("{number} done"));
     }
+    dan.kill().await;
     let [at_ana, at_bob, at_eve] = begun();
     assert!(
         at_eve <= 30 && at_ana + at_bob + at_eve > 30,
