@@ -314,48 +314,6 @@ async fn a_thousand_forged_ids_with_one_address_cause_few_requests_to_it() {
     wait_for_members(&nodes).await;
 }
 
-/// 200 clients send one byte per second. This is more than the limit `concurrent_gossip`.
-#[tokio::test]
-async fn slow_bodies_do_not_interrupt_gossip() {
-    let _lock = ATTACK_LOCK.lock().await;
-    let nodes = mesh(program(), "body_timeout: 4s").await;
-    let before = failed_exchanges(&nodes).await;
-    let mut senders = JoinSet::new();
-    for n in 0..200 {
-        let url = nodes[0].url.clone();
-        let call = ["gossip", "reconcile", "join", "exchange", "heartbeat"][n % 5];
-        senders.spawn(async move {
-            loop {
-                let mut stream = connect(&url).await;
-                let head = format!(
-                    "POST /v1/mesh/{call} HTTP/1.1\r\nhost: x\r\ncontent-length: 60000\r\n\r\n{{"
-                );
-                drop(stream.write_all(head.as_bytes()).await);
-                while stream.write_all(b" ").await.is_ok() {
-                    sleep(Duration::from_secs(1)).await;
-                }
-            }
-        });
-    }
-    assert_no_disturbance(&nodes, &before, Duration::from_secs(7)).await;
-    // The node also answers the calls of nodes that do not support `/v1/mesh/exchange`.
-    for path in ["gossip", "reconcile"] {
-        let body = "{\"nodes\":[],\"wanted\":[]}";
-        assert_eq!(
-            post(&nodes[0].url, &format!("/v1/mesh/{path}"), body).await,
-            200
-        );
-    }
-    eventually("100 requests time out", async || {
-        let counts = nodes[0].requests().await.turned_away;
-        counts
-            .get("body_timeout")
-            .is_some_and(|count| *count >= 100)
-    })
-    .await;
-    senders.shutdown().await;
-}
-
 /// 2,000 connections use little memory, and the node closes all of them after their timeouts.
 #[tokio::test]
 #[ignore = "needs root and prlimit"]

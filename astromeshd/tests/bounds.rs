@@ -5,12 +5,15 @@ use crate::support::{QUICK, eventually, get, member, post};
 use astromesh_core::api::SystemStatus;
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
-use lab::ok_if;
+use lab::{ok_if, throughout};
 use serde_json::{Value, json};
 use std::io::Write;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 /// Starts a mesh node with short timeouts and these limits.
 async fn limited(limits: &str) -> Daemon {
@@ -393,6 +396,47 @@ async fn nodes_that_join_a_busy_seed_become_one_mesh() {
     .await;
 }
 
+/// 200 clients send one byte per second. This is more than the limit `concurrent_gossip`.
+#[tokio::test(start_paused = true)]
+async fn slow_bodies_do_not_interrupt_gossip() {
+    let victim = limited("body_timeout: 4s").await;
+    let bob = member("bob", &[&victim], "").await;
+    let cid = member("cid", &[&victim], "").await;
+    let nodes = [&victim, &bob, &cid];
+    support::wait_for_members(&nodes).await;
+    let mut senders = JoinSet::new();
+    for call in ["gossip", "reconcile", "join", "exchange", "heartbeat"].repeat(40) {
+        senders.spawn(send_slow_bodies(victim.address(), call));
+        // The backlog of the listener must not overflow: the system would repeat a connection in real time.
+        sleep(Duration::from_millis(1)).await;
+    }
+    let all_alive = async || nodes.iter().all(|node| support::alive(node) == 3);
+    throughout(Duration::from_secs(7), "all nodes are alive", all_alive).await;
+    for node in nodes {
+        assert_eq!(counter(node, "failed_exchanges").await, 0);
+    }
+    // The node also answers the calls of nodes that do not support `/v1/mesh/exchange`.
+    for path in ["/v1/mesh/gossip", "/v1/mesh/reconcile"] {
+        let answer = post(&victim, path, r#"{"nodes":[],"wanted":[]}"#).await;
+        assert_eq!(answer.status, 200, "{path}");
+    }
+    let timeouts = rejections(&victim, "body_timeout").await;
+    assert!(timeouts >= 100, "{timeouts} requests have timed out");
+}
+
+/// Sends one byte of a body per second, and begins again when the node closes the connection.
+async fn send_slow_bodies(node: SocketAddr, call: &str) {
+    let head =
+        format!("POST /v1/mesh/{call} HTTP/1.1\r\nhost: x\r\ncontent-length: 60000\r\n\r\n{{");
+    loop {
+        let mut stream = lab::connect(node).await;
+        drop(stream.write_all(head.as_bytes()).await);
+        while stream.write_all(b" ").await.is_ok() {
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn slow_uploads_block_no_request_and_their_memory_is_limited() {
     let daemon =
@@ -410,10 +454,10 @@ async fn slow_uploads_block_no_request_and_their_memory_is_limited() {
         assert!(interim.starts_with(b"HTTP/1.1 100 "));
         stream.write_all(&[b' '; 30_000]).await.unwrap();
         held.push(stream);
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        sleep(Duration::from_millis(1)).await;
     }
     // An upload that has just begun is not slow.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     for (path, body) in [
         ("gossip", r#"{"nodes":[]}"#.to_owned()),
         ("gossip", format!("{{\"nodes\":[]{}}}", " ".repeat(50_000))),
@@ -442,7 +486,7 @@ async fn a_connection_over_the_limit_replaces_one_without_requests() {
     let _ = used.read(&mut answer).await.unwrap();
     let mut unused = lab::connect(daemon.address()).await;
     // The older one is closed, and without this the paused clock gives both the same age.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    sleep(Duration::from_millis(100)).await;
     let _other = lab::connect(daemon.address()).await;
     // This request uses a fourth connection, and it is answered.
     assert_eq!(rejections(&daemon, "connections").await, 1);

@@ -1,6 +1,6 @@
 //! Nodes and agents whose connections open slowly, because a packet is lost or they are far away.
 //!
-//! These tests run on the real clock, because it is the kernel that sends a lost packet again.
+//! The kernel sends a lost packet again on the real clock. A test on the paused clock has to wait for that with `Gate::open_late`.
 
 use crate::support::{
     PATIENCE, alive, eventually, folder_with_agent, get, node_that_ran, run, settings_in,
@@ -20,8 +20,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const GATEWAY: &str = "services: {agents: false, inference: false}";
 
@@ -41,6 +41,7 @@ impl Gate {
     async fn closed(delay: Duration) -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        socket.set_nodelay(true).unwrap();
         let mut gate = Self {
             listener: Arc::new(socket.listen(0).unwrap()),
             target: Arc::default(),
@@ -109,10 +110,17 @@ impl Gate {
         })
     }
 
-    /// Opens after a packet was dropped.
+    /// Opens a second after a packet was dropped. The paused clock then stands still until the system has sent the packet again.
     async fn open_late(&mut self) {
         eventually("a packet is dropped", || self.drops_packets()).await;
+        sleep(Duration::from_secs(1)).await;
         self.open();
+        let opened = std::time::Instant::now();
+        while self.drops_packets() {
+            assert!(opened.elapsed() < PATIENCE, "the packet is not sent again");
+            let pause = || std::thread::sleep(Duration::from_millis(50));
+            spawn_blocking(pause).await.unwrap();
+        }
     }
 }
 
@@ -171,7 +179,7 @@ async fn ran(node: &Daemon) -> u64 {
     status.requests.total.get("local").copied().unwrap_or(0)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_packet_delays_a_request_to_the_only_node() {
     let worker = start_node("worker", "").await;
     let mut gate = Gate::to(worker.address()).await;
@@ -234,11 +242,13 @@ async fn while_a_request_waits_for_a_node_a_new_one_can_run_it() {
     assert_eq!(node_that_ran(&answer), "new");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_packet_delays_a_run_of_an_agent_with_a_server() {
     let server = start_node("server", "").await;
     let mut gate = Gate::to(server.address()).await;
     gate.open();
+    // The gate accepts the connection that fills its backlog.
+    sleep(Duration::from_millis(1)).await;
     let url = format!("http://{}/v1/agents/echo/run", gate.address());
     let folder = folder_with_agent(
         "served",

@@ -93,6 +93,14 @@ pub(crate) fn adapt_to_test(settings: &mut Settings, name: &str, spec: &str) {
     if !spec.contains("threads:") {
         settings.api.threads = 1 + 2 * (name.len() % 2);
     }
+    let is_steady = spec.contains(STEADY) && !spec.contains("exchange_timeout");
+    if let Some(mesh) = &mut settings.mesh
+        && is_steady
+        && !lab::is_paused()
+    {
+        // A member whose exchanges time out gets no requests, long before it is suspect.
+        mesh.config.exchange_timeout = mesh.config.failure_timeout / 4;
+    }
     lab::follow_test_clock(settings);
 }
 
