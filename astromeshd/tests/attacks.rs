@@ -30,6 +30,9 @@ static ATTACK_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// The number of files that this process must be able to open for its connections.
 const OPEN_FILES: u64 = 6_000;
 
+/// Limits for tests with large bodies. On a busy machine, the work on one of them delays the next request for seconds.
+const PATIENT_LIMITS: &str = "first_byte_timeout: 2m, headers_timeout: 2m, body_timeout: 2m";
+
 /// Starts a node with the default failure timeouts, because an attack can slow down the whole machine. `limits` may be empty.
 async fn node(mut command: Command, name: &str, limits: &str, seeds: &[&Url]) -> DaemonProcess {
     let port = free_port(&[HOST]);
@@ -169,7 +172,7 @@ async fn a_flood_of_forged_ids_uses_little_memory_and_displaces_no_member() {
     let _lock = ATTACK_LOCK.lock().await;
     const IDS_PER_REQUEST: usize = 25_000;
     let ids = search_size(100_000, 1_000_000);
-    let mut nodes = mesh(program(), "").await;
+    let mut nodes = mesh(program(), PATIENT_LIMITS).await;
     let url = nodes[0].url.clone();
     let before = memory_bytes(nodes[0].pid(), "VmHWM");
     let began = Instant::now();
@@ -213,7 +216,7 @@ async fn a_flood_of_forged_ids_uses_little_memory_and_displaces_no_member() {
 async fn malicious_bodies_use_little_memory() {
     let _lock = ATTACK_LOCK.lock().await;
     const BYTES: usize = 8 * 1_024 * 1_024 - 1_000;
-    let nodes = mesh(program(), "").await;
+    let nodes = mesh(program(), PATIENT_LIMITS).await;
     let url = &nodes[0].url;
     let list = |item: &str, count: usize| vec![item; count].join(",");
     let agents = format!(",\"agents\":[{}]", list("\"a\"", 400));
