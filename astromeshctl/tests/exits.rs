@@ -254,7 +254,7 @@ fn a_disabled_mesh_exits_with_5() {
     }
 }
 
-/// A node that has just started looks like one that has just come back.
+/// The exit code does not depend on the age of the node, which is near zero both after a start and after a rejoin.
 #[test]
 fn mesh_join_fails_for_a_lone_node_unless_it_had_left() {
     for (had_left, since_seconds, code) in [(false, 0.0, 1), (true, 840.0, 0)] {

@@ -787,9 +787,8 @@ fn leave_and_join_print_what_they_did() {
         output.stdout,
         format!("{{\"joined\":true,\"nodes\":0,\"url\":\"{url}\"}}\n")
     );
-    let mut requests = daemon.requests();
-    requests.retain(|request| !request.starts_with("GET /v1/system/status"));
-    assert_eq!(requests, [r#"POST /v1/mesh/join {"node_id":"self"}"#; 2]);
+    let join = r#"POST /v1/mesh/join {"node_id":"self"}"#;
+    assert_eq!(daemon.requests(), ["GET /v1/system/status", join].repeat(2));
 }
 
 #[test]

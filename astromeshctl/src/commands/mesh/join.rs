@@ -58,7 +58,7 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     })
 }
 
-/// Whether the node says that it has left. One that refuses to show its status may still accept the request to join.
+/// Whether the node has left the mesh. Returns false if its status is refused or unreadable, because the join may still succeed.
 async fn has_left(daemon: &DaemonClient) -> Result<bool, ClientError> {
     match daemon.status().await {
         Ok(seen) => Ok(seen.status.mesh.is_some_and(|mesh| mesh.left)),
