@@ -474,7 +474,7 @@ async fn a_model_that_has_answered_is_known_to_be_in_memory() {
     assert_eq!(list["models"][0]["context_length"], 4_096, "{list}");
 }
 
-/// For one of the times, the list is on its way when the model answers.
+/// With one of these loading times, the response to `GET /api/ps` is in flight when the model answers.
 #[tokio::test(start_paused = true)]
 async fn a_list_from_before_a_model_was_loaded_does_not_count_after_its_answer() {
     for millis in (100..1_500).step_by(200) {

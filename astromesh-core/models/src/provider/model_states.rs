@@ -122,8 +122,8 @@ impl ModelStates {
         }
     }
 
-    /// A model has answered that no list has shown in memory yet. While Ollama loads a model, its list does not have it, and an idle
-    /// server is not asked again soon.
+    /// Marks a model as loaded after its first answer, and asks for a new list. Ollama does not list a model while it loads it, and an
+    /// idle server would not be asked again soon.
     pub(crate) fn finish_loading(&self, model: &str, window: Option<u64>) {
         self.0.lock().finished_loads += 1;
         self.begin_loading(model, window);
