@@ -11,10 +11,10 @@ mod story;
 
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{INFERENCE_NODE_HEADER, RunAnswer, RunRequest};
-use astromesh_core::arguments::{self, Parsed};
+use astromesh_core::config::arguments::{self, Parsed};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::{Client, full};
-use astromesh_core::settings::{Environment, Flags, Settings};
-use astromesh_core::sse;
+use astromesh_core::streams::sse;
 use astromeshd::{Daemon, StartError};
 use hyper::{Method, Request, Uri};
 use maia::Url;

@@ -4,8 +4,8 @@
 //! servers are Python packages, and the example says how to install them.
 
 use astromesh_core::api::ModelList;
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::Client;
-use astromesh_core::settings::{Environment, Flags, Settings};
 use astromeshd::{Daemon, StartError};
 use maia::Url;
 use std::error::Error;

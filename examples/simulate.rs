@@ -15,7 +15,7 @@ mod report;
 #[path = "simulate/scene.rs"]
 mod scene;
 
-use astromesh_core::arguments::{self, Parsed};
+use astromesh_core::config::arguments::{self, Parsed};
 use options::{Options, Plan};
 use progress::Progress;
 use scene::Scene;

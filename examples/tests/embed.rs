@@ -1,6 +1,6 @@
 //! Tests that the example `embed` joins the mesh of a daemon.
 
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use maia::view::Status;
 use std::net::Ipv4Addr;

@@ -69,6 +69,12 @@ impl Balancer {
     pub(crate) fn members(&self) -> &dyn Membership {
         self.source.members()
     }
+
+    /// Whether the members come from a node that has stopped without leaving.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.source.is_frozen()
+    }
 }
 
 impl Handle {

@@ -103,6 +103,12 @@ pub enum Event {
     QuorumProblem(QuorumProblem),
     /// A problem that [`Event::QuorumProblem`] has reported is over.
     QuorumProblemEnded(QuorumProblem),
+    /// The task of `Mesh::lead` has returned on this node, which stays the leader. No member runs
+    /// the task until the next term.
+    LeaderTaskReturned {
+        /// The term that the task had.
+        term: u64,
+    },
 }
 
 /// What happened to a member.
@@ -211,6 +217,9 @@ impl Event {
             Self::AddressForgotten(url) => format!("{url} is no longer an address of this mesh"),
             Self::LeaderTaskPanicked { message, pause } => format!(
                 "the leader's task has panicked with {message:?}; this node can start it again in {:.1} s", pause.as_secs_f64()
+            ),
+            Self::LeaderTaskReturned { term } => format!(
+                "the leader's task has returned in term {term}; no member runs it until the next term"
             ),
             Self::QuorumProblem(problem) => problem.to_string(),
             Self::QuorumProblemEnded(problem) => format!("no longer a problem: {}", problem.finding()),

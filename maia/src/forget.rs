@@ -13,7 +13,8 @@ use crate::identity::Metadata;
 use crate::membership::member::MemberState;
 use crate::message::Status;
 use crate::node::Node;
-use crate::record::{Record, url_hash};
+use crate::record::url_hash;
+use crate::view::{Member, View};
 use std::collections::BTreeSet;
 
 /// The metadata key of the hashes of these addresses, the latest last.
@@ -65,7 +66,7 @@ impl Node {
     /// Tells all members not to call `url`. True if the record of this node has changed.
     pub(crate) fn publish_forgotten(&mut self, url: &Url) -> bool {
         let hash = url_hash(url);
-        let others = published(&self.local.record).filter(|other| *other != hash);
+        let others = published(self.local.record.metadata()).filter(|other| *other != hash);
         let hashes: Vec<u32> = others.chain([hash]).collect();
         self.set_published(&hashes[hashes.len().saturating_sub(MAX_PUBLISHED)..])
     }
@@ -73,7 +74,7 @@ impl Node {
     /// Withdraws the addresses for which `is_back` is true of the hash.
     pub(crate) fn withdraw_forgotten(&mut self, is_back: impl Fn(u32) -> bool) {
         let (back, others): (Vec<u32>, Vec<u32>) =
-            published(&self.local.record).partition(|hash| is_back(*hash));
+            published(self.local.record.metadata()).partition(|hash| is_back(*hash));
         if !back.is_empty() {
             self.set_published(&others);
         }
@@ -92,9 +93,11 @@ impl Node {
     /// Forgets the addresses that members have published, and withdraws those of this node at which a member is back.
     pub(crate) fn forget_published(&mut self) {
         let records = self.table.present().map(MemberState::stated);
-        let hashes = records.flat_map(|record| published(record)).collect();
+        let hashes = records
+            .flat_map(|record| published(record.metadata()))
+            .collect();
         self.forget_addresses(&hashes);
-        if published(&self.local.record).next().is_some() {
+        if published(self.local.record.metadata()).next().is_some() {
             let present = self.table.present().map(|member| url_hash(member.url()));
             let present: BTreeSet<u32> = present.collect();
             self.withdraw_forgotten(|hash| present.contains(&hash));
@@ -106,7 +109,7 @@ impl Node {
         let Some(member) = self.table.get(id) else {
             return;
         };
-        let mut hashes: BTreeSet<u32> = published(member.stated()).collect();
+        let mut hashes: BTreeSet<u32> = published(member.stated().metadata()).collect();
         if hashes.contains(&url_hash(&member.info().url)) {
             hashes.insert(url_hash(member.url()));
         }
@@ -126,9 +129,30 @@ impl Node {
     }
 }
 
-/// The hashes of the addresses that the owner of `record` has published.
-fn published(record: &Record) -> impl Iterator<Item = u32> {
-    let text = record.metadata().get(METADATA).unwrap_or_default();
+impl View {
+    /// Whether a member has told all others that `url` no longer belongs to the mesh, with [`Command::Forget`](crate::Command::Forget).
+    /// If your program keeps its own list of missing nodes, remove those at such addresses. Each member publishes its last 16.
+    pub fn is_forgotten(&self, url: &Url) -> bool {
+        let hash = url_hash(url);
+        self.forgotten_hashes().any(|other| other == hash)
+            && !self.present().any(|member| member.url() == url)
+    }
+
+    /// The hashes of the addresses that the present members have published. A member may be back at one of them.
+    pub(crate) fn forgotten_hashes(&self) -> impl Iterator<Item = u32> {
+        self.present()
+            .flat_map(|member| published(member.metadata()))
+    }
+
+    fn present(&self) -> impl Iterator<Item = &Member> {
+        let members = self.members.iter().filter(|it| it.confirmed || it.is_local);
+        members.filter(|member| matches!(member.status, Status::Alive | Status::Suspect))
+    }
+}
+
+/// The hashes of the addresses that the owner of `metadata` has published.
+fn published(metadata: &Metadata) -> impl Iterator<Item = u32> {
+    let text = metadata.get(METADATA).unwrap_or_default();
     let words = text.split_ascii_whitespace().take(MAX_PUBLISHED);
     words.filter_map(|word| u32::from_str_radix(word, 16).ok())
 }

@@ -74,7 +74,7 @@ pub enum Command {
     Seeds(Vec<Url>),
     /// Removes a dead member from the member list of this node, and makes all members stop calling its address. The member may also
     /// have left, or have been removed within the last day. Outdated gossip does not bring it back, but it can call the mesh itself.
-    /// Other nodes keep it in their lists.
+    /// Other nodes keep it in their member lists until `forget_after` has passed, but no longer expect it back with stored jobs.
     Forget(NodeId),
     /// The node accepts no new requests: it withdraws its services and agents. Sent to other nodes at once.
     Drain,
@@ -95,6 +95,12 @@ pub enum Command {
         message: String,
         /// The time until the next start.
         pause: Duration,
+    },
+    /// Makes the node report [`Event::LeaderTaskReturned`](crate::Event::LeaderTaskReturned). Only `Mesh::lead` sends this.
+    #[doc(hidden)]
+    LeaderTaskReturned {
+        /// The term of the task.
+        term: u64,
     },
 }
 

@@ -266,7 +266,8 @@ impl View {
     }
 
     /// How long this node has led alone; `None` if it does not lead, if another member that may be alive claims to, or if it lacks the
-    /// majority of votes that `expected_nodes` requires. To decide whether this node may act, use [`View::lease`].
+    /// majority of votes that `expected_nodes` requires. To decide whether this node may act, use `Mesh::lead`, or without it
+    /// [`View::lease`].
     pub fn leads_for(&self) -> Option<Duration> {
         let me = self.me()?;
         let is_rival = |member: &Member| {

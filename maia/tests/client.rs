@@ -1,6 +1,10 @@
 //! The client, with servers on loopback.
 
+mod ejection;
+mod grpc;
+mod http2;
 mod in_a_mesh;
+mod late_binding;
 mod retries;
 pub(crate) mod servers;
 

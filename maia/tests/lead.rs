@@ -1,7 +1,8 @@
 //! A job that one member does, over TCP connections on loopback. `election.rs` simulates partitions.
 
+use maia::election::Sticky;
 use maia::tokio::{Mesh, identity};
-use maia::{Config, Event, Url};
+use maia::{Command, Config, Event, Identity, MeshBuilder, Status, Url};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -25,27 +26,59 @@ impl Drop for Running {
 
 /// A member that does not call `lead`. Its name is its id.
 async fn join(name: &str, seed: Option<&Url>) -> Mesh {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-    let listener = listener.expect("a free port");
-    let address = listener.local_addr().expect("it has an address");
+    join_with(name, seed, Duration::from_secs(60)).await
+}
+
+async fn join_with(name: &str, seed: Option<&Url>, stable_after: Duration) -> Mesh {
     let config = Config {
         seeds: seed.cloned().into_iter().collect(),
         gossip_interval: Duration::from_millis(50),
         // A busy machine must not cause an election.
         failure_timeout: Duration::from_secs(6),
         dead_timeout: Duration::from_secs(7),
-        stable_after: Duration::from_secs(60),
+        stable_after,
         ..Config::default()
     };
+    serve(name, |me| Mesh::builder(config, me)).await
+}
+
+/// One of three members whose leader needs votes. A silent member stays alive for longer than the
+/// lease lasts.
+async fn join_voters(name: &str, seed: Option<&Url>) -> Mesh {
+    let config = Config {
+        seeds: seed.cloned().into_iter().collect(),
+        gossip_interval: Duration::from_millis(50),
+        failure_timeout: Duration::from_secs(15),
+        expected_nodes: Some(3),
+        ..Config::default()
+    };
+    let lease = Duration::from_secs(4);
+    serve(name, |me| {
+        Mesh::builder(config, me)
+            .lease_duration(lease)
+            .election(Sticky)
+    })
+    .await
+}
+
+async fn serve(name: &str, builder: impl FnOnce(Identity) -> MeshBuilder) -> Mesh {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
+    let listener = listener.expect("a free port");
+    let address = listener.local_addr().expect("it has an address");
     let mut me = identity(name, address).expect("a valid name");
     me.id = name.parse().expect("a valid id");
-    let mesh = Mesh::join(config, me).await.expect("a valid configuration");
+    let mesh = builder(me).join().await.expect("a valid configuration");
     tokio::spawn(mesh.serve(listener));
     mesh
 }
 
 async fn start(name: &'static str, seed: Option<&Url>, said: &mpsc::UnboundedSender<Said>) -> Mesh {
     let mesh = join(name, seed).await;
+    lead(&mesh, name, said);
+    mesh
+}
+
+fn lead(mesh: &Mesh, name: &'static str, said: &mpsc::UnboundedSender<Said>) {
     let said = said.clone();
     tokio::spawn(mesh.lead(move |term| {
         let said = said.clone();
@@ -55,7 +88,6 @@ async fn start(name: &'static str, seed: Option<&Url>, said: &mpsc::UnboundedSen
             std::future::pending::<()>().await;
         }
     }));
-    mesh
 }
 
 #[tokio::test]
@@ -157,4 +189,160 @@ async fn the_task_runs_on_a_member_that_has_it() {
     let _worker = start("worker", Some(web.me().url()), &said).await;
     let started = timeout(TIMEOUT, says.recv()).await.expect("the task runs");
     assert!(matches!(started, Some((name, _, true)) if name == "worker"));
+}
+
+#[tokio::test]
+async fn a_task_that_returns_is_reported() {
+    let mesh = join("only", None).await;
+    let (started, mut starts) = mpsc::unbounded_channel();
+    tokio::spawn(mesh.lead(move |term| {
+        started.send(term).expect("the test waits");
+        std::future::ready(())
+    }));
+    let mut events = mesh.events();
+    let reported = async {
+        loop {
+            let text = events.next().await.expect("the node runs").to_string();
+            if text.starts_with("the leader's task has returned") {
+                return text;
+            }
+        }
+    };
+    let text = timeout(TIMEOUT, reported).await.expect("it is reported");
+    let term = starts.recv().await.expect("it has run");
+    assert!(text.contains(&format!("term {term}")), "{text}");
+    assert!(starts.is_empty(), "it is done for this term");
+}
+
+/// A leader whose task is in a step that blocks its thread, and a member that could take over.
+struct Handover {
+    old: Mesh,
+    /// Dropping this ends the step.
+    step: std::sync::mpsc::Sender<()>,
+    /// Dropping this ends the thread of the task.
+    _stop: tokio::sync::oneshot::Sender<()>,
+    said: mpsc::UnboundedSender<Said>,
+    says: mpsc::UnboundedReceiver<Said>,
+}
+
+impl Handover {
+    async fn begin(old: Mesh) -> Self {
+        let (said, mut says) = mpsc::unbounded_channel();
+        let (step, blocked) = std::sync::mpsc::channel();
+        let own = said.clone();
+        let lead = old.lead(move |term| {
+            drop(own.send(("old".to_owned(), term, true)));
+            let _running = Running(own.clone(), "old".to_owned(), term);
+            blocked.recv().expect_err("nothing is sent");
+            std::future::pending()
+        });
+        let runtime = tokio::runtime::Handle::current();
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        tokio::task::spawn_blocking(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = lead => {}
+                    _ = stopped => {}
+                }
+            });
+        });
+        let started = timeout(TIMEOUT, says.recv()).await.expect("it leads");
+        assert!(matches!(started, Some((_, _, true))));
+        Self {
+            old,
+            step,
+            _stop: stop,
+            said,
+            says,
+        }
+    }
+
+    /// Gives `new` twenty gossip rounds to start too early, and then ends the step.
+    async fn assert_in_order(mut self, new: &Mesh) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(self.step);
+        for expected in [("old", false), (new.me().name().as_str(), true)] {
+            let said = timeout(TIMEOUT, self.says.recv()).await;
+            let (name, _, runs) = said.expect("it goes on").expect("it is open");
+            assert_eq!((name.as_str(), runs), expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_next_leader_waits_for_the_task_of_a_leader_that_drains() {
+    let handover = Handover::begin(join("old", None).await).await;
+    let new = start("new", Some(handover.old.me().url()), &handover.said).await;
+    eventually("they meet", || new.members().len() == 2).await;
+    handover.old.node().tell(Command::Drain);
+    eventually("new has a lease", || new.node().view().lease().is_some()).await;
+    handover.assert_in_order(&new).await;
+}
+
+async fn three_voters() -> [Mesh; 3] {
+    let old = join_voters("old", None).await;
+    let new = join_voters("new", Some(old.me().url())).await;
+    let third = join_voters("third", Some(old.me().url())).await;
+    [old, new, third]
+}
+
+#[tokio::test]
+async fn the_next_leader_waits_for_the_task_although_it_has_the_votes() {
+    let [old, new, _third] = three_voters().await;
+    let handover = Handover::begin(old).await;
+    lead(&new, "new", &handover.said);
+    handover.old.node().tell(Command::Drain);
+    eventually("new has a lease", || new.node().view().lease().is_some()).await;
+    handover.assert_in_order(&new).await;
+}
+
+#[tokio::test]
+async fn the_next_leader_does_not_wait_for_the_task_of_one_that_has_crashed() {
+    let [old, new, _third] = three_voters().await;
+    let mut handover = Handover::begin(old).await;
+    let id = handover.old.me().id().clone();
+    let old = || {
+        new.node()
+            .view()
+            .member(&id)
+            .cloned()
+            .expect("it is listed")
+    };
+    eventually("its task runs", || {
+        old().metadata().get("maia.task").is_some()
+    })
+    .await;
+    lead(&new, "new", &handover.said);
+    handover.old.node().shutdown();
+    let started = timeout(TIMEOUT, handover.says.recv()).await;
+    assert!(matches!(started, Ok(Some((name, _, true))) if name == "new"));
+    assert_eq!(old().status, Status::Alive);
+}
+
+#[tokio::test]
+async fn a_leader_leaves_when_its_task_has_ended() {
+    let handover = Handover::begin(join("old", None).await).await;
+    let new = start("new", Some(handover.old.me().url()), &handover.said).await;
+    eventually("they meet", || new.members().len() == 2).await;
+    let old = handover.old.clone();
+    tokio::join!(old.leave(), handover.assert_in_order(&new));
+}
+
+#[tokio::test]
+async fn a_member_that_takes_over_waits_for_the_task_of_the_leader() {
+    let stable_after = Duration::from_millis(200);
+    let handover = Handover::begin(join_with("old", None, stable_after).await).await;
+    let new = join_with("z-new", Some(handover.old.me().url()), stable_after).await;
+    lead(&new, "z-new", &handover.said);
+    eventually("new has a lease", || new.node().view().lease().is_some()).await;
+    handover.assert_in_order(&new).await;
+}
+
+#[tokio::test]
+async fn the_task_can_make_its_own_member_leave() {
+    let mesh = join("only", None).await;
+    let own = mesh.clone();
+    let lead = mesh.lead(|_| own.leave());
+    timeout(TIMEOUT, lead).await.expect("it ends");
+    assert!(mesh.node().view().left);
 }

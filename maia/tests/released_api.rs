@@ -9,7 +9,9 @@ mod keys;
 mod mesh;
 mod rules;
 mod runtime;
+mod service;
 mod signatures;
+mod slots;
 mod values;
 
 use hyper_util::client::legacy::connect::{Connection as HttpConnection, HttpConnector};

@@ -354,10 +354,13 @@ fn a_match_ages_with_the_new_text_for_each_slot() {
 #[test]
 fn the_end_of_the_oldest_prompt_is_forgotten_first() {
     let mut cache = PromptCache::default();
-    let prompts = [b'a', b'b', b'c'].map(|letter| prompt(&[(letter, 200)]));
-    for prompt in &prompts {
-        cache.insert(prompt.prefixes(), 1);
+    // Each has 4,000 KiB, and 64 MiB are remembered.
+    let prompts: Vec<Vec<u64>> = (0..19)
+        .map(|it| (it * 4_000..(it + 1) * 4_000).collect())
+        .collect();
+    for prefixes in &prompts {
+        cache.insert(prefixes, 1);
     }
-    let cached = prompts.map(|prompt| cache.quote(prompt.prefixes(), 1).cached_bytes / KIB);
-    assert_eq!(cached, [112, 200, 200]);
+    let cached = [1, 2, 3, 18].map(|it| cache.quote(&prompts[it], 1).cached_bytes / KIB);
+    assert_eq!(cached, [0, 1_536, 4_000, 4_000]);
 }

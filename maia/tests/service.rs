@@ -204,6 +204,11 @@ async fn choose_one(mesh: &Mesh, name: &str) -> Choice {
 async fn members_that_are_gone_or_fail_get_no_requests() {
     let [ana, bob, _eve] = start_three(None).await;
     bob.serving.abort();
+    // The server ends on another thread. A connection that it has still accepted is only one failure.
+    let port = ("127.0.0.1", bob.url.port());
+    let refuses = async { while TcpStream::connect(port).await.is_ok() {} };
+    let refuses = timeout(wait::PATIENCE, refuses).await;
+    refuses.expect("the port closes");
     let gone = choose_one(&ana.mesh, "bob").await;
     let request = Request::get("/").body(Full::default()).expect("a path");
     let error = ana.mesh.send(gone, request).await.expect_err("it is gone");

@@ -4,11 +4,13 @@ use crate::client::servers::{Handler, Reply, member, post, read, text};
 use hyper::Request;
 use hyper::body::Incoming;
 use maia::Mesh;
+use maia::store::{Disk, Operation};
 use maia::tokio::{SendErrorKind, ServeError, Shutdown};
 use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use wait::{PATIENCE, eventually};
@@ -169,6 +171,26 @@ async fn a_job_without_a_copy_is_an_error() {
 }
 
 #[tokio::test]
+async fn all_members_stop_without_an_error_if_their_jobs_are_done() {
+    let folder = Folder::new("graceful-all");
+    let mut ana = Instance::start("ana", None, PATIENCE).await;
+    let mut bob = Instance::start("bob", Some(&ana.mesh), PATIENCE).await;
+    let at_ana = ana.mesh.jobs("q", folder.0.join("ana"), async |job| job);
+    let at_bob = bob.mesh.jobs("q", folder.0.join("bob"), async |job| job);
+    let queues = [at_ana.await, at_bob.await].map(|it| it.expect("a folder"));
+    let has_jobs = |it: &&maia::Member| it.metadata().get("jobs:q").is_some();
+    let knows_all = |it: &Instance| it.mesh.members().iter().filter(has_jobs).count() == 2;
+    eventually("both keep jobs", || knows_all(&ana) && knows_all(&bob)).await;
+    let id = queues[0].add("job").await.expect("stored");
+    for jobs in &queues {
+        jobs.result(&id).await.expect("it has run");
+    }
+    let (first, second) = tokio::join!(ana.stop(), bob.stop());
+    let shutdowns = [first, second].map(|it| it.expect("no work is at risk"));
+    assert!(shutdowns.iter().any(|it| !it.has_handed_over));
+}
+
+#[tokio::test]
 async fn the_server_ends_when_the_program_leaves() {
     let mut ana = Instance::start("ana", None, PATIENCE).await;
     ana.mesh.leave().await;
@@ -180,4 +202,37 @@ async fn a_node_that_stops_by_itself_is_an_error() {
     let mut ana = Instance::start("ana", None, PATIENCE).await;
     ana.mesh.node().shutdown();
     assert!(matches!(ana.end().await, Err(ServeError::Stopped)));
+}
+
+/// An error that makes a task of the store panic, because the task reports it.
+#[derive(Debug)]
+struct Unprintable;
+
+impl fmt::Display for Unprintable {
+    fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
+        panic!("a bug")
+    }
+}
+
+impl std::error::Error for Unprintable {}
+
+#[tokio::test]
+async fn a_member_stops_with_an_error_after_a_panic_of_its_store() {
+    let folder = Folder::new("store-panics");
+    let mut ana = Instance::start("ana", None, PATIENCE).await;
+    let disk = Disk::with_hook(|operation, path| {
+        if operation == Operation::Read && path.extension().is_some_and(|it| it == "job") {
+            return Err(io::Error::other(Unprintable));
+        }
+        Ok(())
+    });
+    let jobs = ana.mesh.jobs_builder("q", &folder.0).disk(disk);
+    let jobs = jobs.run(async |job| job).await.expect("a folder");
+    let id = jobs.add("job").await.expect("stored");
+    assert!(matches!(ana.end().await, Err(ServeError::Stopped)));
+    let errors = [jobs.result(&id).await.err(), jobs.add("next").await.err()];
+    for error in errors {
+        let error = error.expect("the call fails").to_string();
+        assert!(error.starts_with("this member has stopped"), "{error}");
+    }
 }

@@ -61,13 +61,30 @@ impl Jobs {
 
     /// How many batches of a machine that leaves no machine that stays has confirmed. This looks at each batch.
     pub fn count_left_behind(&self) -> usize {
+        self.left_behind().count()
+    }
+
+    /// How many of those are at risk. If all machines stop, a finished batch is not: it needs no
+    /// more work, and there is no machine to which it could have been handed over.
+    pub fn count_at_risk(&self) -> usize {
+        let is_leaving = |machine: &KeeperId| {
+            let status = self.peers.status(*machine);
+            status.is_some_and(|it| it.storage == Storage::Leaving)
+        };
+        if !self.machines.members.iter().all(is_leaving) {
+            return self.count_left_behind();
+        }
+        self.left_behind().filter(|list| list.is_open()).count()
+    }
+
+    fn left_behind(&self) -> impl Iterator<Item = &List> {
         let lists = self.lists.iter().filter(|(id, list)| {
             let is_gone = list.state.end == Some(End::Deleted) || self.is_passed_on(list);
             !is_gone
                 && self.confirmed_replicas(**id, list).next().is_none()
                 && !self.may_be_over(&list.state.terms)
         });
-        lists.count()
+        lists.map(|(_, list)| list)
     }
 
     /// Whether a batch is lost with the disk of this machine, as far as it knows: no other member has it, or not all results of a finished

@@ -95,10 +95,9 @@ impl Tombstones {
         there.for_each(|tombstone| tombstone.left = true);
     }
 
-    /// The address of the member `id`, unless it is forgotten.
+    /// The address of the member `id`.
     pub(crate) fn url_of(&self, id: &NodeId) -> Option<&Url> {
-        let tombstone = self.entries.get(id).filter(|one| !one.is_forgotten);
-        tombstone.map(|one| &one.url)
+        self.entries.get(id).map(|one| &one.url)
     }
 
     /// The addresses that are not forgotten.

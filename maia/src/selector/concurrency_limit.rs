@@ -80,12 +80,19 @@ pub struct Permit {
     _load: Option<Running>,
 }
 
-/// The queue of a [`ConcurrencyLimit`] is full, and no other client has more requests in it. Nothing was run.
+/// The queue of a [`ConcurrencyLimit`] or a [`WaitingList`](super::WaitingList) is full, and no other client has more requests in it. Nothing was run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueFull {
     /// The time after which there may be room, by the rate at which requests have finished lately.
     pub retry_after: Duration,
+}
+
+impl QueueFull {
+    /// For a queue that does not see how fast requests finish.
+    pub(super) const WITHOUT_RATE: Self = Self {
+        retry_after: DEFAULT_RETRY_AFTER,
+    };
 }
 
 impl ConcurrencyLimit {
@@ -122,7 +129,20 @@ impl ConcurrencyLimit {
     /// # Errors
     /// If the queue is full, now or later: a client with fewer requests in it takes the place.
     pub async fn acquire(self: &Arc<Self>, client: &str) -> Result<Permit, QueueFull> {
-        self.wait(client, None).await
+        self.wait(client, Duration::ZERO, false).await
+    }
+
+    /// Like [`acquire`](Self::acquire), for a request that has waited for the time `age` in other queues of this member. It stands in the
+    /// queue as if it had waited here.
+    ///
+    /// # Errors
+    /// As for [`acquire`](Self::acquire).
+    pub async fn acquire_after(
+        self: &Arc<Self>,
+        client: &str,
+        age: Duration,
+    ) -> Result<Permit, QueueFull> {
+        self.wait(client, age, false).await
     }
 
     /// Like [`acquire`](Self::acquire), for a request that has been waiting at its gateway for the time `age`. It stands in the queue as
@@ -135,7 +155,7 @@ impl ConcurrencyLimit {
         client: &str,
         age: Duration,
     ) -> Result<Permit, QueueFull> {
-        self.wait(client, Some(age)).await
+        self.wait(client, age, true).await
     }
 
     /// Changes how many requests may run at once. Requests that run already go on.
@@ -181,11 +201,11 @@ impl ConcurrencyLimit {
         Some(self.permit(client, None, state.order.running()))
     }
 
-    /// `age` is that of a reservation.
     async fn wait(
         self: &Arc<Self>,
         client: &str,
-        age: Option<Duration>,
+        age: Duration,
+        is_reservation: bool,
     ) -> Result<Permit, QueueFull> {
         let (mut permit, ticket) = {
             let mut state = locked(&self.state);
@@ -193,7 +213,8 @@ impl ConcurrencyLimit {
                 return Ok(permit);
             }
             let (client, now) = (client.into(), (self.now)());
-            let ticket = state.enqueue(&client, age, now);
+            state.order.advance(now);
+            let ticket = state.enqueue(&client, age, is_reservation);
             if state.order.queued() > self.max_queued {
                 state.reject_one(now);
             }
@@ -230,11 +251,10 @@ impl ConcurrencyLimit {
 }
 
 impl State {
-    fn enqueue(&mut self, client: &Arc<str>, age: Option<Duration>, now: Instant) -> Ticket {
-        self.order.advance(now);
-        let ticket = self.order.enqueue(client, age.unwrap_or_default());
+    fn enqueue(&mut self, client: &Arc<str>, age: Duration, is_reservation: bool) -> Ticket {
+        let ticket = self.order.enqueue(client, age);
         let waiter = Waiter {
-            is_reservation: age.is_some(),
+            is_reservation,
             result: None,
             waker: None,
         };
@@ -315,6 +335,17 @@ impl Permit {
     /// How many slots were in use when this one was taken, including itself.
     pub fn running(&self) -> usize {
         self.running
+    }
+
+    /// Counts the time in this slot for `client` from now on. A gateway may use a reserved slot for another client than it has named.
+    pub fn transfer(&mut self, client: &str) {
+        if *self.client == *client {
+            return;
+        }
+        let (mut state, client) = (self.limit.locked(), client.into());
+        state.order.begin(&client);
+        state.order.end(&self.client);
+        self.client = client;
     }
 
     /// Whether it stood in the queue.

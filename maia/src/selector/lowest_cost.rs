@@ -1,4 +1,4 @@
-//! Cache-aware load balancing: the text that a member would have to read, times its load per slot.
+//! Cache-aware load balancing: the text that a member would have to read, times its load, plus the text that it has to read first.
 
 use crate::id::NodeId;
 use crate::rng::Rng;
@@ -10,17 +10,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A conversation waits a second for its cache for so much text that another member would have to read again.
-const BYTES_PER_SECOND: f64 = 2_048.0;
+/// How fast a member is taken to read that does not say it: a small model on a processor, or a large one on a small GPU.
+const ASSUMED_BYTES_PER_SECOND: u64 = 2_048;
 
 /// Each number of slots up to 16 divides this, so that equal costs stay equal.
 const UNIT: u128 = 720_720;
 
-/// Chooses the member with the lowest cost for one prompt: **(length − ⅞ × cached) × (load + 1) ÷ slots**.
+/// Chooses the member with the lowest cost for one prompt: **((length − ⅞ × cached) × (load + 1) + backlog) ÷ slots**.
 ///
 /// Make one for each request, from the [quotes](Quote) of the candidates. The longest match counts as cached, and the youngest among equal
 /// ones. On other members only the recent part counts, because their servers may have removed the rest. A member without a quote has
-/// nothing cached. Among equal costs, the [affinity key](RequestInfo::affinity_key) decides.
+/// nothing cached. The backlog is 0 unless you [set it](Self::set_backlog). Among equal costs, the [affinity key](RequestInfo::affinity_key) decides.
 ///
 /// Use it together with [late binding](crate::Choices::wait), and only if the [slots](Candidate::slots) are the true numbers. Otherwise
 /// requests queue at the member with the cache while others are idle.
@@ -38,6 +38,9 @@ pub struct LowestCost {
     prompt_bytes: usize,
     /// The members that have a part of the prompt, with its length.
     cached: BTreeMap<NodeId, usize>,
+    backlogs: BTreeMap<NodeId, usize>,
+    /// In bytes a second.
+    speeds: BTreeMap<NodeId, u64>,
     is_conversation: bool,
 }
 
@@ -64,12 +67,26 @@ impl LowestCost {
         Self {
             prompt_bytes: prompt.bytes(),
             cached: cached.collect(),
+            backlogs: BTreeMap::new(),
+            speeds: BTreeMap::new(),
             is_conversation: false,
         }
     }
 
+    /// The member still has to read so many `bytes` of other prompts. A model server reads them in their order, so this one would wait.
+    pub fn set_backlog(&mut self, member: NodeId, bytes: usize) {
+        self.backlogs.insert(member, bytes);
+    }
+
+    /// The member reads so many bytes of uncached text in a second. Otherwise 2 KiB are assumed. It decides how long a
+    /// [conversation](Self::in_conversation) waits for its cache before this member may run it.
+    pub fn set_speed(&mut self, member: NodeId, bytes_per_second: u64) {
+        self.speeds.insert(member, bytes_per_second.max(1));
+    }
+
     /// Says whether the prompt contains an earlier answer. If so, and the chosen member has no free slot, the request waits for it about
-    /// as long as reading again would take: another member may run it after 1 s for each 2 KiB that it has cached less.
+    /// as long as reading again would take: another member may run it after the time that it [needs](Self::set_speed) for the text that
+    /// it has cached less.
     #[must_use]
     pub fn in_conversation(self, is_conversation: bool) -> Self {
         Self {
@@ -104,13 +121,16 @@ impl Selector for LowestCost {
             _ => Turn::Free,
         };
         let rank = |member: &Candidate<'_>| {
-            let unread = 8 * self.prompt_bytes.max(1) as u128 - 7 * self.cached(member) as u128;
+            // A request with a short prompt still takes the time for its answer.
+            let length = self.prompt_bytes.max(Prompt::MIN_BYTES);
+            let backlog = 8 * self.backlogs.get(member.id()).copied().unwrap_or(0) as u128;
+            let unread = 8 * length as u128 - 7 * self.cached(member) as u128;
             let load = (u128::from(member.load.in_flight()) + 1) * UNIT / slots(member);
             let warm_up = u128::from(member.warm_up) * UNIT / fewest_slots;
             (
                 turn(member),
                 member.load.is_full(),
-                unread * (load + warm_up),
+                unread * (load + warm_up) + backlog * UNIT / slots(member),
                 member.pressure(capacity),
                 member.swap,
             )
@@ -136,6 +156,8 @@ impl Selector for LowestCost {
     ) -> Option<Duration> {
         let lost = self.cached(chosen).saturating_sub(self.cached(other));
         let lost = if self.is_conversation { lost } else { 0 };
-        Some(Duration::from_secs_f64(lost as f64 / BYTES_PER_SECOND))
+        let speed = self.speeds.get(other.id()).copied();
+        let speed = speed.unwrap_or(ASSUMED_BYTES_PER_SECOND);
+        Some(Duration::from_secs_f64(lost as f64 / speed as f64))
     }
 }

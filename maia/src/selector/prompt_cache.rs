@@ -4,14 +4,14 @@ use crate::selector::prompt::Prompt;
 use crate::selector::routing_table::MAX_SLOTS;
 use std::collections::BTreeMap;
 
-/// How much text is remembered for each slot of a server.
-const BYTES_PER_SLOT: usize = 512 * 1_024;
+/// How much text is remembered: about 16 million tokens. GPUs that offload their cache keep some millions.
+const REMEMBERED_BYTES: usize = 64 * 1_024 * 1_024;
 
 /// A prefix is recent if the server has read at most so much new text for each slot since its last use.
 const RECENT_BYTES: u64 = 8 * 1_024;
 
-/// The prefixes of the prompts that a member has sent to one server: about 512 KiB of text for each slot, at most for eight. The least
-/// recently used ones are removed first. It stores hashes, and no text.
+/// The prefixes of the prompts that a member has sent to one server: about 64 MiB of text. The least recently used ones are removed
+/// first. It stores hashes and no text, and grows to about 3 MB.
 ///
 /// ```
 /// use maia::selector::{Prompt, PromptCache};
@@ -65,8 +65,10 @@ impl PromptCache {
         quote
     }
 
-    /// The server gets a prompt now. Returns its new prefixes: [remove](Self::remove) them if the server fails the request.
+    /// The server gets a prompt now. Returns its new prefixes: [remove](Self::remove) them if the server fails the request. All
+    /// servers are remembered alike, whatever their `slots` are.
     pub fn insert<'a>(&mut self, prefixes: &'a [u64], slots: u32) -> &'a [u64] {
+        let _ = slots;
         let known = prefixes.partition_point(|hash| self.prefixes.contains_key(hash));
         let new = &prefixes[known..];
         self.read_bytes += (new.len() * Prompt::BLOCK_BYTES) as u64;
@@ -79,7 +81,7 @@ impl PromptCache {
             };
             self.prefixes.insert(*hash, used);
         }
-        self.shrink(weight(slots) * BYTES_PER_SLOT / Prompt::BLOCK_BYTES);
+        self.shrink(REMEMBERED_BYTES / Prompt::BLOCK_BYTES);
         new
     }
 

@@ -3,11 +3,13 @@
 use crate::id::NodeId;
 use crate::record::Fingerprint;
 use crate::rng::Rng;
+use crate::selector::concurrency_limit::QueueFull;
 use crate::selector::replica_request::ReplicaRequest;
 use crate::selector::replicas::Placement;
-use crate::selector::waiting_list::{Offer, Reservation, WaitingList};
-use crate::selector::{Candidate, Candidates, RequestInfo, Selector, Turn};
+use crate::selector::waiting_list::{Offer, QueueKey, Reservation, WaitingList};
+use crate::selector::{Candidate, Candidates, Capacity, RequestInfo, Selector, Turn};
 use crate::time::Instant;
+use std::mem::replace;
 use std::time::Duration;
 
 /// How much longer a request waits before it takes a slot of a member that [waits for its turn](Turn::Waiting). A member that refuses
@@ -52,6 +54,9 @@ pub struct Selection<S> {
     rng: Rng,
     tried: Vec<NodeId>,
     may_decline: bool,
+    /// Whether another member could run the request in place of the one that was chosen last.
+    has_alternative: bool,
+    expects_members: bool,
     /// The warm-up of the member that was chosen last.
     warm_up: u32,
     binding: Binding,
@@ -80,10 +85,20 @@ impl<S: Selector> Selection<S> {
             rng,
             tried: Vec::new(),
             may_decline: false,
+            has_alternative: false,
+            expects_members: false,
             warm_up: 0,
             binding: Binding::Late,
             waits_since: None,
         }
+    }
+
+    /// Lets the only member [decline](Selection::may_decline) the request too, so that members which join while it waits can run it. If the
+    /// waiting list is full, the request waits in the queue of that member.
+    #[must_use]
+    pub fn expecting_members(mut self) -> Self {
+        self.expects_members = true;
+        self
     }
 
     /// Chooses the next member; `None` if there is no other one. `suits` says whether a member can run the request, and may set
@@ -109,8 +124,15 @@ impl<S: Selector> Selection<S> {
         };
         self.may_decline = false;
         if self.binding != Binding::Early {
-            self.may_decline =
-                granted.is_none() && chosen.slots.is_some() && suitable.iter().any(is_alternative);
+            self.has_alternative = suitable.iter().any(is_alternative);
+            let may_move = || {
+                self.selector
+                    .spill_delay(request, &chosen, &chosen)
+                    .is_some()
+            };
+            self.may_decline = granted.is_none()
+                && chosen.slots.is_some()
+                && (self.has_alternative || self.expects_members && may_move());
             self.binding = Binding::Late;
         }
         self.warm_up = chosen.warm_up;
@@ -155,8 +177,8 @@ impl<S: Selector> Selection<S> {
     /// current members, and `suits` is that of [`Selection::next`]. `start` spawns [`Reservation::keep`].
     ///
     /// The request waits for all available members with [slots](Candidate::slots), each after the [delay](Selector::spill_delay) of the
-    /// selector, but not for one that would have to [warm up](Candidate::warm_up). Meanwhile it counts as load of the member that has
-    /// declined it. There is no time limit: drop the future to give up.
+    /// selector. One that would have to [warm up](Candidate::warm_up) counts only if it is less busy even with that. Meanwhile the request
+    /// counts as load of the member that has declined it. There is no time limit: drop the future to give up.
     pub async fn wait<G>(
         &mut self,
         list: &WaitingList<G>,
@@ -166,6 +188,28 @@ impl<S: Selector> Selection<S> {
         suits: impl Fn(&mut Candidate<'_>) -> bool,
         start: impl FnMut(Reservation<G>),
     ) -> Option<(NodeId, G)> {
+        let key = QueueKey {
+            queue,
+            client: queue,
+        };
+        let waiting = self.wait_as(list, key, candidates, request, suits, start);
+        waiting.await.ok().flatten()
+    }
+
+    /// Like [`Selection::wait`], in a queue that all clients share, so that the number of reservations does not grow with theirs. `start`
+    /// spawns [`Reservation::keep_for_clients`].
+    ///
+    /// # Errors
+    /// If the list is [full](WaitingList::with_limit), now or later. The member that has declined the request then counts as tried.
+    pub async fn wait_as<G>(
+        &mut self,
+        list: &WaitingList<G>,
+        key: QueueKey<'_>,
+        candidates: impl Fn() -> Candidates,
+        request: &RequestInfo<'_>,
+        suits: impl Fn(&mut Candidate<'_>) -> bool,
+        start: impl FnMut(Reservation<G>),
+    ) -> Result<Option<(NodeId, G)>, QueueFull> {
         let since = *self.waits_since.get_or_insert_with(|| list.now());
         let _load = {
             let candidates = candidates();
@@ -173,12 +217,21 @@ impl<S: Selector> Selection<S> {
             chosen.map(|chosen| chosen.load.begin_waiting())
         };
         let offers = |refusals: &[NodeId]| self.offers(&candidates(), request, &suits, refusals);
-        let grant = list.wait(queue, since, offers, start).await;
+        let grant = match list.wait(key, since, offers, start).await {
+            Ok(grant) => grant,
+            Err(_) if !self.has_alternative => None,
+            Err(full) => {
+                if let Binding::Declined(member) = replace(&mut self.binding, Binding::Late) {
+                    self.tried.push(member);
+                }
+                return Err(full);
+            }
+        };
         self.binding = match &grant {
             Some((member, _)) => Binding::Granted(member.clone()),
             None => Binding::Early,
         };
-        grant
+        Ok(grant)
     }
 
     /// The member that was chosen last.
@@ -227,14 +280,20 @@ impl<S: Selector> Selection<S> {
         refusals: &[NodeId],
     ) -> Vec<Offer> {
         let mut members = self.suitable(candidates, request, |member| suits(member));
+        members.retain(|member| member.slots.is_some() && !refusals.contains(member.id()));
+        let capacity = Capacity::common_to(&members);
+        let chosen = members.iter().copied().find(|it| self.has_declined(it));
         members.retain(|member| {
-            // The chosen member may be warming up for an earlier request.
-            let warm_up = if self.has_declined(member) {
-                self.warm_up
-            } else {
-                0
-            };
-            member.slots.is_some() && member.warm_up <= warm_up && !refusals.contains(member.id())
+            if self.has_declined(member) {
+                // It may be warming up for an earlier request.
+                return member.warm_up <= self.warm_up;
+            }
+            // The request is in the load of the chosen member already.
+            let mut with_request = *member;
+            with_request.warm_up = member.warm_up.saturating_add(1);
+            let is_busier =
+                |it: Candidate<'_>| it.pressure(capacity) > with_request.pressure(capacity);
+            member.warm_up == 0 || chosen.is_some_and(is_busier)
         });
         let chosen = members.iter().find(|member| self.has_declined(member));
         let delay = |member: &Candidate<'_>| {

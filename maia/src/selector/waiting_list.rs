@@ -1,28 +1,30 @@
 //! Late binding: a request that finds no free slot waits at its gateway, and goes to the member that has one first.
-//!
-//! The gateway keeps one reservation at each member for all waiting requests of a kind, and gives each granted slot to the oldest of them.
 //! (Ousterhout, Wendell, Zaharia and Stoica, “Sparrow: Distributed, Low Latency Scheduling”, 2013, section 3.3.)
+//!
+//! This file is the side of the requests. A `reservation` asks a member for slots, and the `queue` decides for which client.
+
+mod queue;
+mod reservation;
+#[cfg(test)]
+#[cfg(feature = "tokio")]
+mod tests;
+
+pub use reservation::Reservation;
 
 use crate::driver::{Clock, ReadClock};
 use crate::id::NodeId;
+use crate::selector::concurrency_limit::QueueFull;
 use crate::selector::health::locked;
 use crate::time::Instant;
 use crate::view::Member;
-use std::collections::{BTreeMap, BTreeSet};
+use queue::{Place, Queue, REVIEW_INTERVAL, Request};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
-use std::mem::take;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
-
-/// How often a waiting request looks which members can run it, and how long it avoids one that has refused a reservation.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How often a reservation looks whether a request still needs it. It is not withdrawn at once, because the next request would have to
-/// make it again, and because a slot that is granted at that moment stays held.
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -33,8 +35,18 @@ pub struct WaitingList<G> {
     shared: Arc<Shared<G>>,
 }
 
+/// Where a request stands in a [`WaitingList`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueKey<'a> {
+    /// Names the requests that can use each other's slots, such as those for one service or model.
+    pub queue: &'a str,
+    /// Whose request it is. The clients of a queue take turns, and have at most eight reservations at a member together.
+    pub client: &'a str,
+}
+
 struct Shared<G> {
     queues: Mutex<Queues<G>>,
+    max_waiting: usize,
     now: ReadClock,
     sleep_until: Box<dyn Fn(Instant) -> Sleep + Send + Sync>,
 }
@@ -44,50 +56,28 @@ struct Queues<G> {
     last_id: u64,
 }
 
-/// Requests that can use each other's slots.
-struct Queue<G> {
-    requests: BTreeMap<Place, Request<G>>,
-    /// The members at which a [`Reservation`] is kept.
-    reserved: BTreeSet<NodeId>,
-}
-
-/// Since when a request waits, and a number that tells it from others.
-type Place = (Instant, u64);
-
-struct Request<G> {
-    /// The members that may run it now.
-    members: Vec<NodeId>,
-    /// The members that have refused a reservation since it last looked.
-    refusals: Vec<NodeId>,
-    grant: Option<(NodeId, G)>,
-    waker: Option<Waker>,
-}
-
 /// A member that may run a request when that has waited for the time `after`.
 pub(super) struct Offer {
     pub(super) member: Member,
     pub(super) after: Duration,
 }
 
-/// A request in the list, until this is dropped.
+/// A request in the list, until this is dropped or a request of another client takes its place.
 struct Entry<'a, G> {
     list: &'a WaitingList<G>,
     queue: Arc<str>,
+    client: Arc<str>,
     place: Place,
 }
 
-/// The task to keep a reservation at one member, for as long as requests wait for it. Spawn [`Reservation::keep`].
-#[must_use = "the member gets no reservation unless `keep` runs"]
-pub struct Reservation<G> {
-    list: WaitingList<G>,
-    queue: Arc<str>,
-    member: Member,
-    is_kept: bool,
-}
-
 impl<G> WaitingList<G> {
-    /// An empty list. It starts no task and opens no socket.
+    /// An empty list for any number of requests. It starts no task and opens no socket.
     pub fn new(clock: impl Clock) -> Self {
+        Self::with_limit(usize::MAX, clock)
+    }
+
+    /// An empty list for at most `max_waiting` requests. If one more comes, the client with the most requests loses its last one.
+    pub fn with_limit(max_waiting: usize, clock: impl Clock) -> Self {
         let clock = Arc::new(clock);
         let timer = Arc::clone(&clock);
         let shared = Arc::new(Shared {
@@ -95,6 +85,7 @@ impl<G> WaitingList<G> {
                 by_name: BTreeMap::new(),
                 last_id: 0,
             }),
+            max_waiting,
             now: Arc::new(move || clock.now()),
             sleep_until: Box::new(move |deadline| Box::pin(timer.sleep_until(deadline))),
         });
@@ -103,14 +94,24 @@ impl<G> WaitingList<G> {
 
     /// How many requests wait.
     pub fn waiting(&self) -> usize {
-        let queues = locked(&self.shared.queues);
-        queues.by_name.values().map(|it| it.requests.len()).sum()
+        locked(&self.shared.queues).waiting()
+    }
+
+    /// The name of each queue in which requests wait, with their number.
+    pub fn queues(&self) -> Vec<(String, usize)> {
+        let mut counts = Vec::new();
+        for (name, queue) in &locked(&self.shared.queues).by_name {
+            if queue.waiting() > 0 {
+                counts.push((name.to_string(), queue.waiting()));
+            }
+        }
+        counts
     }
 
     /// How many reservations are kept.
     pub fn reservations(&self) -> usize {
         let queues = locked(&self.shared.queues);
-        queues.by_name.values().map(|it| it.reserved.len()).sum()
+        queues.by_name.values().map(Queue::reservations).sum()
     }
 
     pub(super) fn now(&self) -> Instant {
@@ -121,33 +122,28 @@ impl<G> WaitingList<G> {
     /// reservation lately. Returns `None` if there are none.
     pub(super) async fn wait(
         &self,
-        queue: &str,
+        key: QueueKey<'_>,
         since: Instant,
         offers: impl Fn(&[NodeId]) -> Vec<Offer>,
         mut start: impl FnMut(Reservation<G>),
-    ) -> Option<(NodeId, G)> {
-        let entry = self.enter(queue, since);
-        let (mut refusals, mut review) = (Vec::new(), self.now() + REVIEW_INTERVAL);
+    ) -> Result<Option<(NodeId, G)>, QueueFull> {
+        let entry = self.enter(key, since);
         loop {
-            let grant = entry.change(|request| {
-                refusals.append(&mut request.refusals);
-                request.grant.take()
-            });
-            let (offers, now) = (offers(&refusals), self.now());
+            let now = self.now();
+            let grant = entry.change(Request::take_grant)?;
+            let refusals = self.change(&entry.queue, |queue| queue.refusals(now));
+            let offers = offers(&refusals.unwrap_or_default());
             // The member may have failed other requests since it was asked.
             let is_offered = |id: &NodeId| offers.iter().any(|offer| offer.member.id() == id);
             let grant = grant.filter(|(id, _)| is_offered(id));
             if grant.is_some() || offers.is_empty() {
-                return grant;
-            }
-            if now >= review {
-                refusals.clear();
-                review = now + REVIEW_INTERVAL;
+                return Ok(grant);
             }
             let times = offers.iter().map(|offer| since + offer.after);
-            let deadline = times.filter(|at| *at > now).fold(review, Instant::min);
+            let times = times.filter(|at| *at > now);
+            let deadline = times.fold(now + REVIEW_INTERVAL, Instant::min);
             let due = offers.into_iter().filter(|it| since + it.after <= now);
-            let reservations = entry.offer_to(due.map(|offer| offer.member).collect());
+            let reservations = entry.offer_to(due.map(|offer| offer.member).collect(), now);
             reservations.into_iter().for_each(&mut start);
             let mut timer = (self.shared.sleep_until)(deadline);
             poll_fn(|context| match entry.poll_news(context) {
@@ -158,187 +154,101 @@ impl<G> WaitingList<G> {
         }
     }
 
-    fn enter(&self, queue: &str, since: Instant) -> Entry<'_, G> {
+    fn enter(&self, key: QueueKey<'_>, since: Instant) -> Entry<'_, G> {
         let mut queues = locked(&self.shared.queues);
         queues.last_id += 1;
-        let (queue, place) = (Arc::from(queue), (since, queues.last_id));
-        let request = Request {
-            members: Vec::new(),
-            refusals: Vec::new(),
-            grant: None,
-            waker: None,
-        };
-        let waiting = queues.by_name.entry(Arc::clone(&queue));
-        let waiting = waiting.or_insert_with(|| Queue {
-            requests: BTreeMap::new(),
-            reserved: BTreeSet::new(),
-        });
-        waiting.requests.insert(place, request);
-        Entry {
+        let entry = Entry {
             list: self,
-            queue,
-            place,
+            queue: key.queue.into(),
+            client: key.client.into(),
+            place: (since, queues.last_id),
+        };
+        let queue = queues.by_name.entry(Arc::clone(&entry.queue)).or_default();
+        queue.add(&entry.client, entry.place);
+        let is_full = queues.waiting() > self.shared.max_waiting;
+        let rejected = is_full.then(|| queues.reject_one()).flatten();
+        drop(queues);
+        if let Some(mut request) = rejected {
+            request.wake();
         }
+        entry
     }
 
     /// Changes a queue, which exists as long as it has a request or a reservation. `change` must not drop a grant: that runs code of the
     /// user under the lock.
-    fn change<T>(&self, name: &str, change: impl FnOnce(&mut Queue<G>) -> T) -> T {
-        let queues = &mut locked(&self.shared.queues).by_name;
-        let queue = queues.get_mut(name);
-        let queue = queue.expect("the caller has a request or a reservation in it");
+    fn change<T>(&self, name: &str, change: impl FnOnce(&mut Queue<G>) -> T) -> Option<T> {
+        locked(&self.shared.queues).change(name, change)
+    }
+}
+
+impl<G> Queues<G> {
+    fn waiting(&self) -> usize {
+        self.by_name.values().map(Queue::waiting).sum()
+    }
+
+    fn change<T>(&mut self, name: &str, change: impl FnOnce(&mut Queue<G>) -> T) -> Option<T> {
+        let queue = self.by_name.get_mut(name)?;
         let result = change(queue);
-        if queue.requests.is_empty() && queue.reserved.is_empty() {
-            queues.remove(name);
+        if queue.waiting() == 0 && queue.reservations() == 0 {
+            self.by_name.remove(name);
         }
-        result
+        Some(result)
     }
-}
 
-impl<G> Queue<G> {
-    /// The requests that `member` may run, the oldest first.
-    fn requests_for<'a>(
-        &'a mut self,
-        member: &'a NodeId,
-    ) -> impl Iterator<Item = (&'a Place, &'a mut Request<G>)> {
-        let requests = self.requests.iter_mut();
-        requests.filter(|(_, request)| request.grant.is_none() && request.members.contains(member))
-    }
-}
-
-impl<G> Request<G> {
-    fn wake(&mut self) {
-        self.waker.take().into_iter().for_each(Waker::wake);
+    /// Removes the last request of the client that has the most in all queues.
+    fn reject_one(&mut self) -> Option<Request<G>> {
+        let mut clients = BTreeMap::new();
+        for (name, queue) in &self.by_name {
+            for (client, count, last) in queue.clients() {
+                let (all, latest) = clients.entry(client).or_insert((0, (last, name)));
+                *all += count;
+                *latest = (*latest).max((last, name));
+            }
+        }
+        let (client, (_, (place, name))) = clients.into_iter().max_by_key(|(_, share)| *share)?;
+        let (client, name) = (Arc::clone(client), Arc::clone(name));
+        self.change(&name, |queue| queue.remove(&client, place))?
     }
 }
 
 impl<G> Entry<'_, G> {
-    fn change<T>(&self, change: impl FnOnce(&mut Request<G>) -> T) -> T {
-        self.list.change(&self.queue, |queue| {
-            let request = queue.requests.get_mut(&self.place);
-            change(request.expect("it is there until the entry is dropped"))
-        })
-    }
-
-    /// These members may run the request from now on. Returns the reservations that do not exist yet.
-    fn offer_to(&self, mut members: Vec<Member>) -> Vec<Reservation<G>> {
-        let ids = members.iter().map(|member| member.id().clone()).collect();
-        self.change(|request| request.members = ids);
-        self.list.change(&self.queue, |queue| {
-            members.retain(|member| queue.reserved.insert(member.id().clone()));
+    /// Changes the request, unless it has lost its place.
+    fn change<T>(&self, change: impl FnOnce(&mut Request<G>) -> T) -> Result<T, QueueFull> {
+        let changed = self.list.change(&self.queue, |queue| {
+            queue.request(&self.client, self.place).map(change)
         });
-        let reservation = |member| Reservation {
-            list: self.list.clone(),
-            queue: Arc::clone(&self.queue),
-            member,
-            is_kept: true,
-        };
-        members.into_iter().map(reservation).collect()
+        changed.flatten().ok_or(QueueFull::WITHOUT_RATE)
     }
 
-    /// Ready if a member has granted a slot or refused a reservation.
-    fn poll_news(&self, context: &Context<'_>) -> Poll<()> {
-        self.change(|request| {
-            if request.grant.is_some() || !request.refusals.is_empty() {
-                return Poll::Ready(());
+    /// These members may run the request from now on. Returns the reservations to make for that.
+    fn offer_to(&self, members: Vec<Member>, now: Instant) -> Vec<Reservation<G>> {
+        let mut new = Vec::new();
+        self.list.change(&self.queue, |queue| {
+            if let Some(request) = queue.request(&self.client, self.place) {
+                request.members = members.iter().map(|it| it.id().clone()).collect();
             }
-            request.waker = Some(context.waker().clone());
-            Poll::Pending
-        })
+            for member in members {
+                if let Some(client) = queue.add_reservation(member.id(), &self.client, now) {
+                    new.push((member, client));
+                }
+            }
+        });
+        let reservation =
+            |(member, client)| Reservation::new(self.list, &self.queue, member, client);
+        new.into_iter().map(reservation).collect()
+    }
+
+    /// Ready if a member has granted a slot, all have refused, or the request has lost its place.
+    fn poll_news(&self, context: &Context<'_>) -> Poll<()> {
+        let news = self.change(|request| request.poll_news(context));
+        news.unwrap_or(Poll::Ready(()))
     }
 }
 
 impl<G> Drop for Entry<'_, G> {
     fn drop(&mut self) {
-        let remove = |queue: &mut Queue<G>| queue.requests.remove(&self.place);
+        let remove = |queue: &mut Queue<G>| queue.remove(&self.client, self.place);
         drop(self.list.change(&self.queue, remove));
-    }
-}
-
-impl<G> Reservation<G> {
-    /// The member to ask for slots.
-    pub fn member(&self) -> &Member {
-        &self.member
-    }
-
-    /// Reserves one slot after the other, until no request waits for the member.
-    ///
-    /// `reserve` gets the age of the oldest request. It asks the member, which calls
-    /// [`ConcurrencyLimit::reserve`](crate::selector::ConcurrencyLimit::reserve), and returns when the member holds a slot. It returns
-    /// `None` if the member refuses or cannot be reached; requests then ask again after half a second. Its future is dropped if no request
-    /// needs the slot any more.
-    pub async fn keep<F: Future<Output = Option<G>>>(
-        mut self,
-        mut reserve: impl FnMut(Duration) -> F,
-    ) {
-        while let Some(age) = self.age_or_end() {
-            let (mut reserving, mut idle) = (pin!(reserve(age)), pin!(self.wait_until_idle()));
-            let grant = poll_fn(|context| match reserving.as_mut().poll(context) {
-                Poll::Pending => idle.as_mut().poll(context).map(|()| None),
-                ready => ready,
-            });
-            match grant.await {
-                Some(grant) => self.give(grant),
-                None => return,
-            }
-        }
-    }
-
-    /// The age of the oldest request for the member. Without one, the reservation ends under the same lock, so that the next request
-    /// makes a new one.
-    fn age_or_end(&mut self) -> Option<Duration> {
-        let id = self.member.id();
-        let since = self.list.change(&self.queue, |queue| {
-            let since = queue.requests_for(id).next().map(|((since, _), _)| *since);
-            if since.is_none() {
-                queue.reserved.remove(id);
-            }
-            since
-        });
-        self.is_kept = since.is_some();
-        Some(self.list.now().since(since?))
-    }
-
-    async fn wait_until_idle(&self) {
-        let is_needed =
-            |queue: &mut Queue<G>| queue.requests_for(self.member.id()).next().is_some();
-        loop {
-            (self.list.shared.sleep_until)(self.list.now() + IDLE_INTERVAL).await;
-            if !self.list.change(&self.queue, is_needed) {
-                return;
-            }
-        }
-    }
-
-    /// Gives a slot to the oldest request for the member, or drops it.
-    fn give(&self, grant: G) {
-        let id = self.member.id();
-        let unused = self.list.change(&self.queue, |queue| {
-            let Some((_, request)) = queue.requests_for(id).next() else {
-                return Some(grant);
-            };
-            request.grant = Some((id.clone(), grant));
-            request.wake();
-            None
-        });
-        drop(unused);
-    }
-}
-
-/// A reservation that ends while requests wait for it counts as refused.
-impl<G> Drop for Reservation<G> {
-    fn drop(&mut self) {
-        if !take(&mut self.is_kept) {
-            return;
-        }
-        let id = self.member.id();
-        self.list.change(&self.queue, |queue| {
-            queue.reserved.remove(id);
-            for (_, request) in queue.requests_for(id) {
-                request.refusals.push(id.clone());
-                request.wake();
-            }
-        });
     }
 }
 
@@ -355,14 +265,5 @@ impl<G> fmt::Debug for WaitingList<G> {
             .field("waiting", &self.waiting())
             .field("reservations", &self.reservations())
             .finish()
-    }
-}
-
-impl<G> fmt::Debug for Reservation<G> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reservation")
-            .field("queue", &self.queue)
-            .field("member", self.member.id())
-            .finish_non_exhaustive()
     }
 }

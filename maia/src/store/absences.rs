@@ -4,16 +4,17 @@
 use super::Conditions;
 use crate::jobs::KeeperId;
 use crate::time::Instant;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// After this time, the machines are taken to be gone for good.
 const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// The machines that were dead, and have not come back.
+/// The machines that were dead, have not come back, and were not forgotten on request.
 #[derive(Debug, Default)]
 pub(super) struct Absences {
-    machines: BTreeSet<KeeperId>,
+    /// Each with the hash of its address.
+    machines: BTreeMap<KeeperId, u32>,
     /// When the member list last had one of them.
     listed_at: Instant,
 }
@@ -24,7 +25,9 @@ impl Absences {
             self.machines.extend(&conditions.dead);
             self.listed_at = now;
         }
-        self.machines.retain(|it| !conditions.members.contains(it));
+        self.machines.retain(|id, address| {
+            !conditions.members.contains(id) && !conditions.forgotten.contains(address)
+        });
         if now.since(self.listed_at) >= TIMEOUT {
             self.machines.clear();
         }
@@ -42,11 +45,10 @@ mod tests {
     /// Whether objects may be hidden after each step: the minute, the living and the dead machines.
     fn hidden(steps: &[(u64, &[u64], &[u64])]) -> Vec<bool> {
         let mut absences = Absences::default();
-        let ids = |ids: &[u64]| ids.iter().copied().map(KeeperId).collect();
         let step = |(minute, alive, dead): &(u64, &[u64], &[u64])| {
             let conditions = Conditions {
-                members: ids(alive),
-                dead: ids(dead),
+                members: alive.iter().copied().map(KeeperId).collect(),
+                dead: dead.iter().map(|id| (KeeperId(*id), 0)).collect(),
                 ..Conditions::default()
             };
             let now = Instant::after_start(Duration::from_secs(minute * 60));

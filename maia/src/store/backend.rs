@@ -1,9 +1,10 @@
 //! What differs between the jobs of the library and the batches of the daemon.
 
 use crate::jobs::{Attempts, End, KeeperId, ListId, Message, ResultId, Terms};
+use crate::record::url_hash;
 use crate::time::UnixTime;
 use crate::view::{Member, Status, View};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -87,8 +88,10 @@ pub struct Conditions {
     pub members: BTreeSet<KeeperId>,
     /// Whether further machines that store objects have stopped answering, and are not dead yet.
     pub has_suspects: bool,
-    /// The machines that store objects and are dead.
-    pub dead: BTreeSet<KeeperId>,
+    /// The machines that store objects and are dead, each with the hash of its address.
+    pub dead: BTreeMap<KeeperId, u32>,
+    /// The hashes of the addresses whose machines will not return, as an operator has said.
+    pub forgotten: BTreeSet<u32>,
     /// Whether no seed has answered this machine yet.
     pub is_joining: bool,
     /// Whether this machine has left its mesh.
@@ -102,21 +105,24 @@ pub struct Conditions {
 impl Conditions {
     /// What a view says, for the machine `me`. `id_of` reads the id under which a member stores objects.
     pub fn of_view(view: &View, me: KeeperId, id_of: impl Fn(&Member) -> Option<KeeperId>) -> Self {
-        let with = |status: Status| -> BTreeSet<KeeperId> {
+        let with = |status: Status| -> BTreeMap<KeeperId, u32> {
             let others = view.members.iter();
             let others = others.filter(|it| !it.is_local && it.confirmed && it.status == status);
-            others.filter_map(&id_of).collect()
+            others
+                .filter_map(|it| Some((id_of(it)?, url_hash(it.url()))))
+                .collect()
         };
-        let members = with(Status::Alive);
+        let members: BTreeSet<KeeperId> = with(Status::Alive).into_keys().collect();
         // After a restart, the view still has the earlier process of a machine.
         let absent = |status| {
             let mut ids = with(status);
-            ids.retain(|id| *id != me && !members.contains(id));
+            ids.retain(|id, _| *id != me && !members.contains(id));
             ids
         };
         Self {
             has_suspects: !absent(Status::Suspect).is_empty(),
             dead: absent(Status::Dead),
+            forgotten: view.forgotten_hashes().collect(),
             is_joining: !view.joined,
             has_left: view.left,
             // The others no longer answer a machine that has left.

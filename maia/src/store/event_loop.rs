@@ -15,7 +15,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{sleep, sleep_until};
 
 /// How long a machine accepts no replicas after it could not store one.
@@ -56,6 +56,9 @@ struct EventLoop<B: Backend> {
 
 impl Outputs {
     /// Replicates the objects of `store` and runs their requests, until this future is dropped.
+    ///
+    /// # Panics
+    /// If one of its tasks does. Otherwise a request would stay claimed, and never run.
     pub async fn process<B: Backend>(mut self, store: Arc<Store>, backend: Arc<B>) {
         let (results, new_results) = mpsc::unbounded_channel();
         let writer = write_results(Arc::clone(&store), Arc::clone(&backend), new_results);
@@ -73,7 +76,7 @@ impl Outputs {
                 tokio::select! {
                     Some(output) = self.0.recv() => event_loop.carry_out(output).await,
                     Some(ended) = event_loop.tasks.join_next_with_id() => {
-                        if let Ok((task, Some(request))) = ended {
+                        if let Some((task, Some(request))) = resume_panic(ended) {
                             event_loop.forget(request, task);
                         }
                     }
@@ -89,9 +92,25 @@ async fn send_messages<B: Backend>(
     mut messages: mpsc::UnboundedReceiver<(KeeperId, Message)>,
 ) {
     let mut calls = JoinSet::new();
-    while let Some((to, message)) = messages.recv().await {
-        calls.spawn(Arc::clone(&backend).send(to, message));
-        while calls.try_join_next().is_some() {}
+    loop {
+        tokio::select! {
+            Some((to, message)) = messages.recv() => {
+                calls.spawn(Arc::clone(&backend).send(to, message));
+            }
+            Some(ended) = calls.join_next() => {
+                resume_panic(ended);
+            }
+            else => return,
+        }
+    }
+}
+
+/// The result of a task, or `None` if it was aborted. Its panic goes on in the caller.
+fn resume_panic<T>(ended: Result<T, JoinError>) -> Option<T> {
+    match ended {
+        Ok(result) => Some(result),
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_) => None,
     }
 }
 
@@ -273,7 +292,9 @@ async fn write_results<B: Backend>(
                 }
             });
         }
-        while writes.join_next().await.is_some() {}
+        while let Some(ended) = writes.join_next().await {
+            resume_panic(ended);
+        }
         lock(&store.faults).has_unwritten_results = false;
     }
 }

@@ -3,10 +3,11 @@
 mod attempts;
 mod policy;
 
-pub use policy::{AffinityKey, Idempotent};
+pub use policy::{AffinityKey, ClientName, Idempotent};
 
 use super::Mesh;
 use super::body::BoxError;
+use super::clock::SystemClock;
 use super::member_body::MemberBody;
 use super::replay_body::ReplayBody;
 use super::send_error::SendError;
@@ -15,7 +16,7 @@ use super::transport::HttpTransport;
 use super::verdict::Verdict;
 use crate::balancer::Balancer;
 use crate::id::NodeId;
-use crate::selector::Selector;
+use crate::selector::{Selector, WaitingList};
 use attempts::Outcome;
 use hyper::body::{Body, Bytes};
 use hyper::http::response::Parts;
@@ -45,6 +46,7 @@ use tower_service::Service;
 ///
 /// It is a `tower::Service` for requests with any body, and is always ready. Bodies stream in both directions. A request with the version
 /// HTTP/2 is sent so, which needs the feature `http2`. Those of tonic have that version: `LimiterClient::new(mesh.client("limit"))`.
+/// The [guide](crate::guide#grpc) describes their deadlines and codes.
 ///
 /// # Retries
 ///
@@ -52,14 +54,14 @@ use tower_service::Service;
 ///
 /// | outcome of an attempt | retried |
 /// | --- | --- |
-/// | The member did not get the request, for example because it refused the connection. | yes |
-/// | The response has the verdict [`NotRun`](Verdict::NotRun). | yes |
+/// | The member did not get the request, for example because it refused the connection. | always, until the timeout |
+/// | The response has the verdict [`NotRun`](Verdict::NotRun), or the queue of a [limited service](Mesh::limit) is full. | yes |
 /// | The connection broke, the member died, or the [timeout of the attempt](Self::attempt_timeout) has passed. | if the request may run twice |
 /// | The response has the verdict [`Failure`](Verdict::Failure), by default for a status from 500 on. | if the request may run twice |
 /// | The response has another verdict, or breaks off after its head. | no |
 ///
 /// A request may run twice if its method is GET, HEAD, OPTIONS or TRACE, or if you say so with [`Client::idempotent`] or [`Idempotent`].
-/// Retries end with the [timeout](Self::timeout), their [number](Self::retries), and the [`RetryBudget`](super::RetryBudget), which all
+/// Retries of a request that a member has got end with the [timeout](Self::timeout), their [number](Self::retries), and the [`RetryBudget`](super::RetryBudget), which all
 /// clients of a mesh share. The caller then gets the response or the error of the last attempt that may have reached a member.
 #[derive(Clone, Debug)]
 #[must_use = "a client does nothing until it sends a request"]
@@ -71,10 +73,19 @@ pub struct ResponseFuture(Pin<Box<dyn Future<Output = Outcome> + Send>>);
 
 impl Mesh {
     /// A client for the members that offer `service`, among which may be this one. It uses the selector of the mesh, and TLS if the mesh has
-    /// a key. All clients of a mesh share their connections, so it is cheap to make one. A client does not keep the node running.
+    /// a key. All clients of a mesh share their connections, so it is cheap to make one.
+    ///
+    /// A client does not keep the node running. Once the last clone of the `Mesh` has been dropped
+    /// without leaving, each request fails with [`NoMember`](super::SendErrorKind::NoMember).
     pub fn client(&self, service: &str) -> Client {
         let (sender, budget) = (Arc::clone(&self.0.sender), Arc::clone(&self.0.retry_budget));
-        let policy = Policy::new(sender, budget, self.balancer(), service);
+        let policy = Policy::new(
+            sender,
+            budget,
+            self.0.waiting.clone(),
+            self.balancer(),
+            service,
+        );
         Client(Arc::new(policy))
     }
 }
@@ -85,7 +96,8 @@ impl Client {
     pub fn new(balancer: Balancer, service: &str) -> Self {
         let may_call_loopback = Arc::new(AtomicBool::new(true));
         let sender = Sender::new(HttpTransport::new([], may_call_loopback), None);
-        let policy = Policy::new(Arc::new(sender), Arc::default(), balancer, service);
+        let waiting = WaitingList::new(SystemClock::start());
+        let policy = Policy::new(Arc::new(sender), Arc::default(), waiting, balancer, service);
         Self(Arc::new(policy))
     }
 
@@ -107,17 +119,22 @@ impl Client {
     /// Sets the time until the head of the response, for all attempts together. Defaults to 30 s. `Duration::MAX` turns it off.
     ///
     /// The body of the response may take any time, so that a stream can stay open. It ends with an error if its member is marked dead.
+    ///
+    /// The deadline of a gRPC call replaces the default, and also limits the body. If you set both,
+    /// the head has the shorter time.
     pub fn timeout(self, timeout: Duration) -> Self {
-        self.with(|policy| policy.timeout = timeout)
+        self.with(|policy| policy.timeout = Some(timeout))
     }
 
     /// Sets the time until the head of the response at one member. Defaults to none, so a member that hangs uses up the whole
-    /// [timeout](Self::timeout). With a shorter time, the next member gets a request that may run twice.
+    /// [timeout](Self::timeout). With a shorter time, the next member gets a request that may run twice, and any
+    /// request whose connection has not opened.
     pub fn attempt_timeout(self, timeout: Duration) -> Self {
         self.with(|policy| policy.attempt_timeout = Some(timeout))
     }
 
-    /// Sets how many further members may get a request after the first. Defaults to 2.
+    /// Sets how many further members may get a request after the first. Defaults to 2. A member that
+    /// did not get the request does not count.
     pub fn retries(self, retries: u32) -> Self {
         self.with(|policy| policy.retries = retries)
     }
@@ -126,6 +143,25 @@ impl Client {
     /// that of one request.
     pub fn idempotent(self) -> Self {
         self.with(|policy| policy.is_idempotent = true)
+    }
+
+    /// Lets a request that finds no free slot wait at this member, and sends it to the member that has
+    /// one first. Without this, it may queue behind a long request while another member is idle. The
+    /// members must serve a [limited service](Mesh::limit); others get their requests at once.
+    /// ```
+    /// use maia::{Client, Mesh};
+    /// use std::time::Duration;
+    ///
+    /// fn renderers(mesh: &Mesh) -> Client {
+    ///     mesh.client("render").late_binding().timeout(Duration::from_secs(120))
+    /// }
+    /// ```
+    ///
+    /// The wait counts against the [timeout](Self::timeout), but uses up no retry. Requests get their
+    /// slots in the order of their age, and those with different [`ClientName`]s take turns. A request
+    /// with an [`AffinityKey`] waits at the member for its key.
+    pub fn late_binding(self) -> Self {
+        self.with(|policy| policy.binds_late = true)
     }
 
     /// Sets how much of a request's body is kept in memory for a retry. Defaults to 1 MiB. A longer body is sent all the same, but is not
@@ -146,8 +182,11 @@ impl Client {
     ///     })
     /// }
     /// ```
+    ///
+    /// A `Success` counts when the body has ended: a body that breaks off is a failure. If a gRPC
+    /// call has an error in its trailers, the rule is called again, with the trailers as headers.
     pub fn classify(self, rule: impl Fn(&Parts) -> Verdict + Send + Sync + 'static) -> Self {
-        self.with(|policy| policy.classify = Arc::new(rule))
+        self.with(|policy| policy.classify = Some(Arc::new(rule)))
     }
 
     /// Replaces the rule that chooses a member, for this client only.

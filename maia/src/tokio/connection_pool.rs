@@ -7,6 +7,9 @@ mod failure;
 #[cfg(feature = "http2")]
 mod http2;
 
+#[cfg(feature = "tonic")]
+pub(super) use failure::StreamReset;
+
 use super::breaker::{Breakable, Breaker};
 use super::replay_body::AttemptBody;
 use super::send_error::Cause;
@@ -18,6 +21,7 @@ use hyper::client::conn::http1;
 use hyper::header::{HOST, HeaderValue};
 use hyper::{Request, Response, Uri, Version};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -49,6 +53,15 @@ struct Connection {
     breaker: Breaker,
 }
 
+/// The use of a connection by one response.
+#[derive(Debug)]
+pub(super) struct Loan {
+    pub(super) breaker: Breaker,
+    /// Counts the call on a connection with HTTP/2.
+    #[cfg(feature = "http2")]
+    _slot: Option<http2::Slot>,
+}
+
 impl ConnectionPool {
     pub(super) fn new(transport: HttpTransport) -> Self {
         let idle = IdleConnections {
@@ -65,17 +78,18 @@ impl ConnectionPool {
     }
 
     /// Sends `request` to `to`. Of its URI, path and query are used. A header `Host` stays. The response comes with the means to break
-    /// its connection.
+    /// its connection. `is_sent` is true while a connection has the request, for a caller that gives up.
     pub(super) async fn send(
         &self,
         to: &Url,
         mut request: Request<AttemptBody>,
-    ) -> Result<(Response<Incoming>, Breaker), Cause> {
+        is_sent: &AtomicBool,
+    ) -> Result<(Response<Incoming>, Loan), Cause> {
         match request.version() {
             Version::HTTP_10 | Version::HTTP_11 => {}
             #[cfg(feature = "http2")]
             Version::HTTP_2 => {
-                return self.http2.send(&self.transport, to, request).await;
+                return self.http2.send(&self.transport, to, request, is_sent).await;
             }
             version => {
                 return Err(invalid(format!(
@@ -98,14 +112,20 @@ impl ConnectionPool {
             let host = request.headers_mut().try_entry(HOST).map_err(invalid)?;
             host.or_try_insert(connection.host.clone())
                 .map_err(invalid)?;
+            is_sent.store(true, Ordering::Relaxed);
             match connection.sender.try_send_request(request).await {
                 Ok(response) => {
-                    let breaker = connection.breaker.clone();
+                    let loan = Loan {
+                        breaker: connection.breaker.clone(),
+                        #[cfg(feature = "http2")]
+                        _slot: None,
+                    };
                     self.keep(to, connection);
-                    return Ok((response, breaker));
+                    return Ok((response, loan));
                 }
                 Err(error) => request = unsent(error, is_reused)?,
             }
+            is_sent.store(false, Ordering::Relaxed);
         }
     }
 

@@ -1,9 +1,9 @@
 //! A task that one member of the mesh runs: the leader.
 
+use super::leader_tasks::{LeaderTasks, RunningTask};
 use super::{Mesh, SystemClock};
 use crate::driver::{Clock, Handle};
-use crate::election::term;
-use crate::identity::{Command, Metadata};
+use crate::identity::Command;
 use std::any::Any;
 use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,7 +28,9 @@ impl Mesh {
     /// this more than once must all do so for the same tasks.
     ///
     /// `job` gets the number of its term, with which a store can reject what an earlier leader still sends:
-    /// `UPDATE … SET term = $1 WHERE term <= $1`. A task that ends is done for this term.
+    /// `UPDATE … SET term = $1 WHERE term <= $1`. A task that returns is done for this term:
+    /// its member stays the leader, and reports [`Event::LeaderTaskReturned`](crate::Event::LeaderTaskReturned).
+    /// So let the task loop until an error is over.
     ///
     /// A task that panics starts again after 0.5 s, and [`Event::LeaderTaskPanicked`](crate::Event::LeaderTaskPanicked) reports it. From the
     /// third panic in a row on, this member pauses for 30 s, and another one takes the task over.
@@ -55,6 +57,9 @@ impl Mesh {
     /// | it dies | the lease, and a tenth more | [`Config::dead_timeout`](crate::Config::dead_timeout) or what the failure detector says, and two rounds | no |
     /// | the network is cut | the same; a side without a majority has no leader | the same | yes, until the network is whole again |
     /// | its process is frozen or suspended | the same; when it goes on, its task is dropped before it runs | the same | no, unless it is also cut off |
+    ///
+    /// A task is dropped at an `await`. If the leader leaves, drains or is replaced while it is healthy,
+    /// the next one waits up to 15 s for that, so a step that blocks its thread can finish first.
     ///
     /// # What is guaranteed
     ///
@@ -85,21 +90,25 @@ impl Mesh {
             node: self.0.node.clone(),
             clock: self.0.clock,
             views: self.0.views.clone(),
-            record_bytes: self.0.config.limits.record_bytes,
+            tasks: self.0.leader_tasks.clone(),
         };
         async move {
             let mut offer = Offer::new(&leadership.node);
             let mut panics = 0;
-            while let Some(term) = leadership.gained().await {
+            while let Some((term, running)) = leadership.gained().await {
                 let started = Instant::now();
                 let task = panic_of(async {
+                    // Declared first, so that it is dropped after the task.
+                    let _running = running;
                     job(term).await;
+                    leadership.node.tell(Command::LeaderTaskReturned { term });
                     pending::<()>().await;
                 });
                 let message = tokio::select! {
                     // Polled first, each time: a process that was suspended does not go on with the task.
                     biased;
                     () = leadership.lost(term) => None,
+                    () = leadership.tasks.leaving() => None,
                     message = task => Some(message),
                 };
                 if started.elapsed() >= HEALTHY_RUN {
@@ -160,7 +169,7 @@ struct Leadership {
     node: Handle,
     clock: SystemClock,
     views: watch::Receiver<()>,
-    record_bytes: usize,
+    tasks: LeaderTasks,
 }
 
 impl Leadership {
@@ -171,12 +180,18 @@ impl Leadership {
         is_valid.then(|| lease.term())
     }
 
-    /// Waits until the node has a lease, and returns its term; `None` if the node has left or stopped.
-    async fn gained(&mut self) -> Option<u64> {
+    /// Waits until the node may start the task, and returns its term; `None` if the node has left or
+    /// stopped.
+    async fn gained(&mut self) -> Option<(u64, RunningTask)> {
         while !self.node.view().left && !self.node.has_ended() {
             if let Some(term) = self.term() {
-                self.publish(term);
-                return Some(term);
+                self.tasks.wait_for_predecessor(&mut self.views).await;
+                if self.term() != Some(term) {
+                    continue;
+                }
+                if let Some(running) = self.tasks.begin(term) {
+                    return Some((term, running));
+                }
             }
             self.views.changed().await.ok()?;
         }
@@ -189,19 +204,6 @@ impl Leadership {
             .tell(Command::LeaderTaskPanicked { message, pause });
         let ended = async { while !self.node.view().left && self.views.changed().await.is_ok() {} };
         timeout(pause, ended).await.unwrap_or_default();
-    }
-
-    /// Members of releases that do not vote read the term in the metadata. If that is full, they rely on their clocks.
-    fn publish(&self, term: u64) {
-        let pair = Metadata::new([(term::METADATA, &*term.to_string())]);
-        let pair = pair.expect("digits are valid");
-        let view = self.node.view();
-        if view
-            .me()
-            .is_some_and(|me| me.record.check_room(&pair, self.record_bytes).is_ok())
-        {
-            self.node.tell(Command::UpdateMetadata(pair));
-        }
     }
 
     /// Waits until `term` is over. Whoever polls this learns it at once, also after a suspension.

@@ -1,8 +1,9 @@
 //! The body of a response from another member.
 
-use super::breaker::Breaker;
+use super::connection_pool::Loan;
+use super::grpc::DeadlineBody;
 use super::member_end::{MemberEnd, MemberWatch};
-use super::recipient::Recipient;
+use super::response_report::ResponseReport;
 use crate::view::Member;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use std::fmt;
@@ -12,25 +13,32 @@ use std::task::{Context, Poll};
 
 /// The body of a response from another member. The request counts as in flight until this is dropped.
 ///
-/// If the member is marked dead before the body is complete, the body ends with an error.
+/// If the member is marked dead before the body is complete, the body ends with an error. A body that
+/// breaks off counts as a failure of the member.
 pub struct MemberBody {
-    body: Incoming,
-    recipient: Recipient,
-    /// Finds the end of the member, and breaks the connection then.
-    watch: Option<(Arc<MemberWatch>, Breaker)>,
+    body: DeadlineBody<Incoming>,
+    connection: Loan,
+    report: ResponseReport,
+    /// Finds the end of the member, at which the connection is broken.
+    watch: Option<Arc<MemberWatch>>,
     /// Made when the body first has to wait. Most bodies arrive with their head.
     end: Option<MemberEnd>,
 }
 
 impl MemberBody {
     pub(super) fn new(
-        body: Incoming,
-        recipient: Recipient,
-        watch: Option<(Arc<MemberWatch>, Breaker)>,
+        body: DeadlineBody<Incoming>,
+        connection: Loan,
+        report: ResponseReport,
+        watch: Option<Arc<MemberWatch>>,
     ) -> Self {
+        if body.is_end_stream() {
+            report.ended();
+        }
         Self {
             body,
-            recipient,
+            connection,
+            report,
             watch,
             end: None,
         }
@@ -38,17 +46,17 @@ impl MemberBody {
 
     /// The member that sends it.
     pub fn member(&self) -> &Member {
-        self.recipient.member()
+        self.report.member()
     }
 
     fn break_if_member_has_ended(&mut self, context: &mut Context<'_>) {
-        let Some((watch, breaker)) = &self.watch else {
+        let Some(watch) = &self.watch else {
             return;
         };
-        let id = self.recipient.member().id();
+        let id = self.report.member().id();
         let end = self.end.get_or_insert_with(|| watch.end_of(id));
         if end.as_mut().poll(context).is_ready() {
-            breaker.break_connection();
+            self.connection.breaker.break_connection();
             self.watch = None;
         }
     }
@@ -63,8 +71,17 @@ impl Body for MemberBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(context);
-        if frame.is_pending() {
-            self.break_if_member_has_ended(context);
+        match &frame {
+            Poll::Pending => self.break_if_member_has_ended(context),
+            // The caller has chosen the deadline, so it is no failure of the member.
+            Poll::Ready(_) if self.body.has_expired() => self.report.ended(),
+            Poll::Ready(None) => self.report.ended(),
+            Poll::Ready(Some(Err(_))) => self.report.broke(),
+            Poll::Ready(Some(Ok(frame))) => {
+                if let Some(trailers) = frame.trailers_ref() {
+                    self.report.ended_with(trailers);
+                }
+            }
         }
         frame
     }

@@ -1,7 +1,6 @@
 //! The member that gets a request of the program, and the reports on its health.
 
 use super::send_error::SendErrorKind;
-use super::verdict::Verdict;
 use crate::choice::Choice;
 use crate::view::Member;
 
@@ -22,22 +21,19 @@ impl Recipient {
         }
     }
 
-    pub(super) fn report_response(&self, verdict: Verdict) {
-        let Self::Chosen(choice) = self else { return };
-        match verdict {
-            Verdict::Success => choice.answered(),
-            // A member that runs nothing always looks idle. Rejections make it wait for its turn.
-            Verdict::Rejected | Verdict::NotRun => choice.rejected(),
-            Verdict::Failure => choice.failed(),
+    pub(super) fn report_declined(&self) {
+        if let Self::Chosen(choice) = self {
+            choice.declined();
         }
     }
 
     pub(super) fn report_error(&self, kind: SendErrorKind) {
         let Self::Chosen(choice) = self else { return };
         match kind {
-            SendErrorKind::Connect | SendErrorKind::MemberEnded | SendErrorKind::NoResponse => {
-                choice.unreachable();
-            }
+            SendErrorKind::Connect | SendErrorKind::MemberEnded => choice.unreachable(),
+            // One request can cause this, if its handler panics or does not read its body. A dead
+            // member also refuses the next connection.
+            SendErrorKind::NoResponse => choice.failed(),
             // The timeout may be too short. A dropped choice compares the wait with the usual latency.
             SendErrorKind::Timeout => {}
             // The caller is at fault.

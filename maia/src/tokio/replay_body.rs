@@ -9,8 +9,11 @@ use hyper::HeaderMap;
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use std::any::Any;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
+
+/// The error with which a body has ended, once it has.
+pub(super) type BodyFailure = Arc<OnceLock<String>>;
 
 /// A body for several attempts. When this is dropped, the last attempt goes on, and keeps no further frames.
 #[derive(Debug)]
@@ -48,8 +51,7 @@ struct Buffer {
     /// A longer body fails.
     max_bytes: usize,
     has_ended: bool,
-    /// The error with which the body has ended.
-    failure: Option<String>,
+    failure: BodyFailure,
     /// The attempt that may read.
     attempt: u32,
     /// Its task, if that has waited for the body.
@@ -94,7 +96,7 @@ impl ReplayBody {
             replay_bytes,
             max_bytes,
             has_ended: false,
-            failure: None,
+            failure: BodyFailure::default(),
             attempt: 0,
             reader: None,
         }))))
@@ -133,7 +135,12 @@ impl ReplayBody {
 
     /// The error with which the body has ended, if it has.
     pub fn failure(&self) -> Option<String> {
-        self.buffer()?.failure.clone()
+        self.buffer()?.failure.get().cloned()
+    }
+
+    /// The same for a later time, without keeping the body. `None` if the body cannot fail.
+    pub(super) fn watch_failure(&self) -> Option<BodyFailure> {
+        Some(Arc::clone(&self.buffer()?.failure))
     }
 
     fn buffer(&self) -> Option<MutexGuard<'_, Buffer>> {
@@ -225,7 +232,7 @@ impl Body for AttemptBody {
 
 impl Buffer {
     fn is_whole(&self) -> bool {
-        self.read_bytes <= self.replay_bytes && self.failure.is_none()
+        self.read_bytes <= self.replay_bytes && self.failure.get().is_none()
     }
 
     fn is_too_long(&self) -> bool {
@@ -246,7 +253,7 @@ impl Buffer {
         }
         match &frame {
             Poll::Ready(Some(Ok(_))) => {}
-            Poll::Ready(Some(Err(error))) => self.failure = Some(error.to_string()),
+            Poll::Ready(Some(Err(error))) => drop(self.failure.set(error.to_string())),
             Poll::Ready(None) => self.has_ended = true,
             Poll::Pending => self.reader = Some(context.waker().clone()),
         }

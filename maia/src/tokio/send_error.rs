@@ -11,14 +11,15 @@ pub struct SendError {
     /// `None` if no member was found.
     member: Option<(Name, Url)>,
     kind: SendErrorKind,
-    cause: io::Error,
+    pub(super) cause: io::Error,
+    may_have_run: bool,
 }
 
 /// Why a request got no response, and whether the member may have run it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum SendErrorKind {
-    /// The connection was refused, could not be made, or took no further request. The member did not get the request, so another member
+    /// The connection was refused, did not open in time, or took no further request. The member did not get the request, so another member
     /// can safely run it.
     Connect,
     /// The member was marked dead, or has left and did not finish in time. It may have run the request.
@@ -27,7 +28,8 @@ pub enum SendErrorKind {
     NoResponse,
     /// The [timeout](super::Client::timeout) of a client has passed. The member may have run the request, or may still be running it.
     Timeout,
-    /// No member offers the service, or the addressed member is not in the mesh. The request was not sent.
+    /// No member offers the service, the addressed member is not in the mesh, or the node of the client
+    /// has stopped. The request was not sent.
     NoMember,
     /// The request cannot be sent, for example because it needs HTTP/2 and the feature `http2` is off.
     InvalidRequest,
@@ -40,10 +42,12 @@ pub(super) type Cause = (SendErrorKind, io::Error);
 
 impl SendError {
     pub(super) fn new(member: &Member, kind: SendErrorKind, cause: io::Error) -> Self {
+        let is_unsent = matches!(kind, SendErrorKind::Connect | SendErrorKind::InvalidRequest);
         Self {
             member: Some((member.name().clone(), member.url().clone())),
             kind,
             cause,
+            may_have_run: !is_unsent,
         }
     }
 
@@ -52,7 +56,30 @@ impl SendError {
             member: None,
             kind,
             cause,
+            may_have_run: false,
         }
+    }
+
+    /// The same error for a request of which nothing was written.
+    pub(super) fn unsent(mut self) -> Self {
+        self.may_have_run = false;
+        self
+    }
+
+    /// The same error for a member that has not opened the connection in the time that it had.
+    pub(super) fn not_connected(mut self) -> Self {
+        self.kind = SendErrorKind::Connect;
+        self
+    }
+
+    /// The name of the member that has not responded. `None` if no member was chosen.
+    pub fn member_name(&self) -> Option<&Name> {
+        self.member.as_ref().map(|(name, _)| name)
+    }
+
+    /// The address of that member.
+    pub fn member_url(&self) -> Option<&Url> {
+        self.member.as_ref().map(|(_, url)| url)
     }
 
     /// The cause, for a decision about a retry.
@@ -62,11 +89,7 @@ impl SendError {
 
     /// Whether a member may have run the request. If not, it is safe to send it again, whatever it does.
     pub fn may_have_run(&self) -> bool {
-        let is_unsent = matches!(
-            self.kind,
-            SendErrorKind::Connect | SendErrorKind::InvalidRequest
-        );
-        self.member.is_some() && !is_unsent
+        self.may_have_run
     }
 }
 

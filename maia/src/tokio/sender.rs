@@ -1,12 +1,13 @@
 //! Sends one request of the program to one member. The connections are apart from those of the protocol, and run on the runtime of the
 //! program.
 
-use super::breaker::{Breaker, member_has_ended};
-use super::connection_pool::ConnectionPool;
+use super::breaker::member_has_ended;
+use super::connection_pool::{ConnectionPool, Loan};
+use super::grpc::DeadlineBody;
 use super::member_body::MemberBody;
 use super::member_end::MemberWatch;
-use super::recipient::Recipient;
 use super::replay_body::AttemptBody;
+use super::response_report::ResponseReport;
 use super::send_error::{Cause, SendError, SendErrorKind};
 use super::transport::HttpTransport;
 use crate::id::NodeId;
@@ -17,6 +18,7 @@ use hyper::{Request, Response};
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -41,8 +43,8 @@ pub(super) struct Deadline {
     timeout: Duration,
 }
 
-/// The body of a response, and the means to break its connection.
-pub(super) type RawBody = (Incoming, Breaker);
+/// The body of a response, and its use of the connection.
+pub(super) type RawBody = (Incoming, Loan);
 
 impl Sender {
     /// Connects as `transport` does.
@@ -60,29 +62,37 @@ impl Sender {
         request: Request<AttemptBody>,
         deadline: Option<Deadline>,
     ) -> Result<(Parts, RawBody), SendError> {
+        let is_sent = AtomicBool::new(false);
         let (kind, cause) = tokio::select! {
             biased;
-            response = self.pool.send(member.url(), request) => match response {
-                Ok((response, breaker)) => {
+            response = self.pool.send(member.url(), request, &is_sent) => match response {
+                Ok((response, loan)) => {
                     let (head, body) = response.into_parts();
-                    return Ok((head, (body, breaker)));
+                    return Ok((head, (body, loan)));
                 }
                 Err(cause) => cause,
             },
             cause = self.interruption(member.id(), deadline) => cause,
         };
-        Err(SendError::new(member, kind, cause))
+        let error = SendError::new(member, kind, cause);
+        if is_sent.load(Ordering::Relaxed) {
+            return Err(error);
+        }
+        Err(error.unsent())
     }
 
-    /// The response for the caller. It keeps `recipient` until its body is dropped.
+    /// The response for the caller. It keeps `report` until its body is dropped. The body of a gRPC call
+    /// ends at `call_deadline`.
     pub(super) fn response(
         &self,
         head: Parts,
-        (body, breaker): RawBody,
-        recipient: Recipient,
+        (body, loan): RawBody,
+        report: ResponseReport,
+        call_deadline: Option<Instant>,
     ) -> Response<MemberBody> {
-        let watch = self.watch.clone().map(|watch| (watch, breaker));
-        Response::from_parts(head, MemberBody::new(body, recipient, watch))
+        let body = DeadlineBody::new(body, call_deadline);
+        let watch = self.watch.clone();
+        Response::from_parts(head, MemberBody::new(body, loan, report, watch))
     }
 
     /// Waits until a request to the member `id` is to be given up.

@@ -1,8 +1,10 @@
 //! Answers the requests of other nodes over HTTP/1.1.
 
 use super::body::{BoxError, READ_TIMEOUT, read_body};
+use super::grpc::{self, DeadlineBody};
 use super::jobs::{self, JobsByName};
 use super::protocol_thread::run_on;
+use super::sender::Deadline;
 use crate::driver::Handle;
 use crate::message::{MeshRejection, Reply};
 use crate::wire::{Endpoint, Peer, codec};
@@ -21,7 +23,7 @@ use std::convert::Infallible;
 use std::future::{Ready, pending, poll_fn, ready};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -31,7 +33,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 use tower_service::Service;
 
 /// The longest body of a request.
@@ -47,6 +49,19 @@ static MEMBER_LISTS: Semaphore = Semaphore::const_new(8);
 /// request at that moment. Members keep theirs for up to 50 s, and load balancers for 60 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// The most calls on one connection with HTTP/2.
+#[cfg(feature = "http2")]
+const MAX_STREAMS: u32 = 200;
+
+/// How much of a request with HTTP/2 may arrive before its handler reads it.
+#[cfg(feature = "http2")]
+const STREAM_WINDOW_BYTES: u32 = 1_024 * 1_024;
+
+/// The same for a client without the key. Its connection buffers at most 50 MiB, and one upload
+/// reaches 256 KiB for each round trip.
+#[cfg(feature = "http2")]
+const UNVERIFIED_STREAM_WINDOW_BYTES: u32 = 256 * 1_024;
+
 /// The pause after a failed `accept`. Usually the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -58,6 +73,9 @@ const PROTOCOL_PREFIX: &[u8] = b"POST /v1/mesh/";
 
 /// How many bytes are read to find that out.
 const PEEKED_BYTES: usize = 512;
+
+/// A response of the mesh, of the program, or of the program to a gRPC call with a deadline.
+type ResponseBody<B> = Either<Full<Bytes>, Either<B, DeadlineBody<Pin<Box<B>>>>>;
 
 /// See [`Mesh::answer`](super::Mesh::answer).
 pub(super) async fn answer<B>(
@@ -259,6 +277,9 @@ where
             asked.store(true, Ordering::Relaxed);
             self.clone().respond(request, peer, is_on_protocol_thread)
         });
+        #[cfg(feature = "http2")]
+        let http = protocols(peer.0);
+        #[cfg(not(feature = "http2"))]
         let http = protocols();
         #[cfg(feature = "http2")]
         let connection = http.serve_connection_with_upgrades(TokioIo::new(stream), respond);
@@ -289,7 +310,7 @@ where
         request: Request<Incoming>,
         (peer, address): (Peer, SocketAddr),
         is_on_protocol_thread: bool,
-    ) -> Result<Response<Either<Full<Bytes>, B>>, BoxError> {
+    ) -> Result<Response<ResponseBody<B>>, BoxError> {
         let Self {
             node,
             jobs,
@@ -302,11 +323,20 @@ where
         };
         request.extensions_mut().insert(peer);
         request.extensions_mut().insert(address);
+        let time = grpc::timeout(request.version(), request.headers());
         let call = async move {
             let ready = poll_fn(|context| service.poll_ready(context).map_err(Into::into));
             ready.await?;
             service.call(request).await.map_err(Into::<BoxError>::into)
         };
+        if let Some(time) = time {
+            let deadline = Deadline::after(time).at;
+            let Ok(response) = timeout_at(deadline, call).await else {
+                return Ok(grpc::deadline_exceeded().map(Either::Left));
+            };
+            let limited = |body| DeadlineBody::new(Box::pin(body), Some(deadline));
+            return Ok(response?.map(|body| Either::Right(Either::Right(limited(body)))));
+        }
         // Members of earlier releases send the requests of their program on the connections of the protocol.
         let response = if is_on_protocol_thread {
             run_on(&program, call)
@@ -315,19 +345,28 @@ where
         } else {
             call.await
         };
-        Ok(response?.map(Either::Right))
+        Ok(response?.map(|body| Either::Right(Either::Left(body))))
     }
 }
 
 /// HTTP/1.1, and HTTP/2 if a connection begins so. The timeout of hyper for a head begins with the end of the last response.
 #[cfg(feature = "http2")]
-fn protocols() -> auto::Builder<TokioExecutor> {
+fn protocols(peer: Peer) -> auto::Builder<TokioExecutor> {
+    let window = if peer.is_verified {
+        STREAM_WINDOW_BYTES
+    } else {
+        UNVERIFIED_STREAM_WINDOW_BYTES
+    };
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT);
     http.http2()
         .timer(TokioTimer::new())
+        .max_concurrent_streams(MAX_STREAMS)
+        .initial_stream_window_size(window)
+        // Each stream has its own share, so requests that wait do not stop the one that is read.
+        .initial_connection_window_size(MAX_STREAMS * window)
         .keep_alive_interval(READ_TIMEOUT)
         .keep_alive_timeout(READ_TIMEOUT);
     http

@@ -5,6 +5,7 @@ use super::Tls;
 use super::body::BoxError;
 use super::member_body::MemberBody;
 use super::recipient::Recipient;
+use super::response_report::ResponseReport;
 use super::send_error::SendError;
 use super::verdict::Verdict;
 use super::{Events, Mesh, protocol_thread, server};
@@ -24,9 +25,11 @@ use tower_service::Service;
 const LATE_REQUESTS: Duration = Duration::from_millis(100);
 
 impl Mesh {
-    /// Sends `request` to a member that was chosen with [`Mesh::choose`], and reports how it went. Of its URI only path and query
-    /// are used. The connections are those of the mesh: with TLS if it has a key. This is one attempt: [`Mesh::client`] also chooses the
-    /// member, and has a timeout and retries.
+    /// Makes one attempt at a member that was chosen with [`Mesh::choose`], and reports how it went.
+    /// Prefer [`Mesh::client`], which also chooses the member, and has a timeout, retries and streamed
+    /// bodies.
+    ///
+    /// Of the URI only path and query are used. The connections are those of the mesh: with TLS if it has a key.
     ///
     /// A response with a status of 500 or more counts as a failure of the member, and is returned like any other. If the member
     /// [may decline](Choice::may_decline) the request, 429 counts as that.
@@ -52,14 +55,14 @@ impl Mesh {
         }
         let recipient = Recipient::Chosen(member);
         let (head, body) = response.inspect_err(|error| recipient.report_error(error.kind()))?;
-        recipient.report_response(Verdict::of(&head));
-        Ok(sender.response(head, body, recipient))
+        let report = ResponseReport::new(recipient, Verdict::of(&head), None, None);
+        Ok(sender.response(head, body, report, None))
     }
 
     /// Serves the mesh and `service` on one port. Requests of other nodes are answered as by [`Mesh::answer`], and `service`
     /// gets the others, for example an `axum::Router`. The client is in their extensions, as a [`Peer`](crate::wire::Peer) and as
     /// a `SocketAddr`. If the mesh has a key, members connect with TLS, and other clients without it. With the feature `http2`, clients can
-    /// also speak HTTP/2, as those of gRPC do: `service` can be a `tonic::service::Routes`.
+    /// also speak HTTP/2, as those of gRPC do: `service` can be a `tonic::service::Routes`. A gRPC call ends at its deadline.
     ///
     /// Connections have `TCP_NODELAY`. A new one has 10 s for its first request, and one with HTTP/1.1 is closed after 90 s without a request.
     ///

@@ -2,6 +2,7 @@
 
 use super::Mesh;
 use super::body::BoxError;
+use super::jobs::LeftBehind;
 use super::signal::shutdown_signal;
 use crate::identity::Command;
 use hyper::body::{Body, Bytes, Incoming};
@@ -35,13 +36,17 @@ pub struct Shutdown {
     /// Whether all responses were finished in [time](GracefulServer::response_timeout). If not, their connections were closed. Any client can
     /// cause that, so it is no error.
     pub has_finished_responses: bool,
+    /// Whether a member that stays has each job and result. If not, all members have stopped and all
+    /// jobs are done, so it is no error. The results then survive only in the folders of the members.
+    pub has_handed_over: bool,
 }
 
 /// Why [`Mesh::serve_until_signal`] has failed.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// No member that stays has a copy of some jobs or results: see [`Mesh::try_leave`]. The shutdown is complete otherwise.
+    /// No member that stays has a copy of a job that is not done, or the members that stay could not
+    /// copy a result. The shutdown is complete otherwise.
     Handover(io::Error),
     /// The system does not let the process handle signals. The member has shut down gracefully at once.
     Signal(io::Error),
@@ -69,7 +74,7 @@ impl Mesh {
     /// ```
     ///
     /// # Errors
-    /// [`ServeError::Handover`] if a job has no copy on another member. Keep the folder of the jobs then.
+    /// [`ServeError::Handover`] if work is at risk, because no member that stays has a copy of it. Keep the folder of the jobs then.
     pub fn serve_until_signal<S, B>(&self, listener: TcpListener, service: S) -> GracefulServer
     where
         S: Service<Request<Incoming>, Response = Response<B>> + Clone + Send + 'static,
@@ -127,7 +132,9 @@ impl GracefulServer {
         };
         let leave = async {
             mesh.drain().await;
-            mesh.try_leave().await
+            let left_behind = mesh.0.jobs.hand_over().await;
+            mesh.leave().await;
+            left_behind
         };
         let too_late = async {
             mesh.until_left().await;
@@ -141,11 +148,12 @@ impl GracefulServer {
                 () = too_late => false,
             }
         };
-        let (handover, has_finished_responses) = tokio::join!(leave, finish);
-        handover.map_err(ServeError::Handover)?;
+        let (left_behind, has_finished_responses) = tokio::join!(leave, finish);
+        LeftBehind::check(left_behind.at_risk).map_err(ServeError::Handover)?;
         signal.map_err(ServeError::Signal)?;
         Ok(Shutdown {
             has_finished_responses,
+            has_handed_over: left_behind.jobs == 0,
         })
     }
 }

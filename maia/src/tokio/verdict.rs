@@ -3,6 +3,10 @@
 use hyper::Version;
 use hyper::header::HeaderValue;
 use hyper::http::response::Parts;
+use std::sync::Arc;
+
+/// A rule of the caller that judges a response by its head.
+pub(super) type Rule = Arc<dyn Fn(&Parts) -> Verdict + Send + Sync>;
 
 /// What a response says about the member that sent it, and whether another member should get the request. See
 /// [`Client::classify`](super::Client::classify).
@@ -24,7 +28,7 @@ pub enum Verdict {
 impl Verdict {
     /// The default rule. A status from 500 on is a `Failure`, one from 400 to 499 is `Rejected`, and any other one is a `Success`.
     ///
-    /// If a gRPC call ends before its first message, its code is in the head, and counts instead. `UNKNOWN`, `DEADLINE_EXCEEDED`,
+    /// The code of a gRPC call counts instead of its status. `UNKNOWN`, `DEADLINE_EXCEEDED`,
     /// `INTERNAL`, `UNAVAILABLE` and `DATA_LOSS` are a `Failure`, and the other errors are `Rejected`.
     pub fn of(head: &Parts) -> Self {
         if head.status.is_server_error() {
@@ -40,6 +44,14 @@ impl Verdict {
             None | Some(b"0") => Self::Success,
             Some(b"2" | b"4" | b"13" | b"14" | b"15") => Self::Failure,
             Some(_) => Self::Rejected,
+        }
+    }
+
+    /// The verdict of `rule`, or of the default rule.
+    pub(super) fn by(rule: Option<&Rule>, head: &Parts) -> Self {
+        match rule {
+            Some(rule) => rule(head),
+            None => Self::of(head),
         }
     }
 }

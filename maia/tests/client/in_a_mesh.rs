@@ -85,6 +85,59 @@ async fn a_client_does_not_keep_its_node_running() {
     eventually("the node has stopped", || node.has_ended()).await;
 }
 
+#[tokio::test]
+async fn a_client_whose_mesh_was_dropped_says_so() {
+    let (ana, _bob) = two_members(None).await;
+    let clients = [ana.client("bob"), maia::Client::new(ana.balancer(), "bob")];
+    let node = ana.node().clone();
+    drop(ana);
+    eventually("the node has stopped", || node.has_ended()).await;
+    for client in clients {
+        let error = client.send(get()).await.expect_err("its list is frozen");
+        assert_eq!(error.kind(), SendErrorKind::NoMember);
+        assert!(error.to_string().contains("keep the `Mesh`"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_last_handlers_of_a_member_that_has_left_reach_the_others() {
+    let (ana, _bob) = two_members(None).await;
+    let (client, node) = (ana.client("bob"), ana.node().clone());
+    ana.leave().await;
+    drop(ana);
+    eventually("the node has stopped", || node.has_ended()).await;
+    assert!(read(client.send(get()).await).await.starts_with("bob "));
+}
+
+/// The port of bob accepts connections, but nothing answers the TLS handshake, as if its process were frozen.
+#[tokio::test]
+async fn a_request_whose_connection_has_not_opened_has_not_run() {
+    let keys = Keys::from(Key::generate());
+    let (bob, listener) = member("bob", None, Some(&keys)).await;
+    let listener = listener.into_std().expect("it is open");
+    let copy = listener.try_clone().expect("a second handle");
+    let copy = tokio::net::TcpListener::from_std(copy).expect("it is open");
+    let serving = tokio::spawn(bob.serve(copy));
+    let ana = start("ana", Some(&bob), Some(&keys)).await;
+    let knows_bob = || ana.members().iter().any(|it| !it.is_local && it.verified);
+    eventually("ana knows bob", knows_bob).await;
+    serving.abort();
+    drop(serving.await);
+    // This passes the protocol thread, which has then dropped the server.
+    bob.node()
+        .tell(Command::Agents(vec!["x".parse().expect("a label")]));
+    eventually("bob has a new view", || !bob.me().agents().is_empty()).await;
+
+    let (client, short) = (ana.client("bob"), Duration::from_millis(100));
+    for (client, kind) in [
+        (client.clone().timeout(short), SendErrorKind::Timeout),
+        (client.attempt_timeout(short), SendErrorKind::Connect),
+    ] {
+        let error = client.send(get()).await.expect_err("bob is frozen");
+        assert_eq!((error.kind(), error.may_have_run()), (kind, false));
+    }
+}
+
 /// Sends a request on an open connection. The response is empty if the server has closed it.
 async fn request_on(stream: &mut TcpStream) -> String {
     drop(

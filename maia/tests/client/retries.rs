@@ -31,6 +31,25 @@ async fn a_request_that_no_member_has_got_is_retried() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_that_no_member_has_got_uses_up_no_retry() {
+    let refuses = RefusesConnections;
+    let servers = Servers::start(&[refuses, refuses, refuses, Echoes]).await;
+    let response = servers.client().retries(0).send(post("job")).await;
+    assert_eq!(responder(response), "s3");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_no_member_has_got_needs_no_retry_budget() {
+    let servers = Servers::start(&[RefusesConnections, Echoes]).await;
+    let (client, mut burst) = (servers.client(), tokio::task::JoinSet::new());
+    for _ in 0..300 {
+        burst.spawn(client.send(request(&Method::POST, Version::HTTP_2)));
+    }
+    let responses = burst.join_all().await;
+    assert_eq!(responses.iter().filter(|it| it.is_ok()).count(), 300);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refused_stream_is_retried() {
     let servers = Servers::start(&[RefusesStreams, Echoes]).await;
     let response = servers

@@ -34,6 +34,10 @@ pub(crate) enum Behaviour {
     Responds(u16),
     /// Reads the request, and closes the connection or resets the stream.
     Breaks,
+    /// Responds with 200, and breaks the body after its first part.
+    BreaksStreams,
+    /// Responds with 200, and ends the body with this gRPC code.
+    EndsWithCode(u16),
     /// Reads the request, and resets its HTTP/2 stream with `REFUSED_STREAM`.
     RefusesStreams,
     /// Echoes, and closes the connection 50 ms after it was opened.
@@ -52,7 +56,7 @@ pub(crate) struct Servers {
 }
 
 /// Chooses the first of the healthy members.
-struct InOrder;
+pub(crate) struct InOrder;
 
 impl Selector for InOrder {
     fn select<'a>(
@@ -177,6 +181,20 @@ async fn respond(behaviour: Behaviour, request: Request<Incoming>) -> Reply {
             let mut response = text(String::new());
             *response.status_mut() = status.try_into()?;
             Ok(response)
+        }
+        Behaviour::BreaksStreams | Behaviour::EndsWithCode(_) => {
+            let end = async move {
+                sleep(Duration::from_millis(20)).await;
+                let Behaviour::EndsWithCode(code) = behaviour else {
+                    return Some(Err("the disk has failed".into()));
+                };
+                let mut trailers = hyper::HeaderMap::new();
+                trailers.insert("grpc-status", code.into());
+                Some(Ok(trailers))
+            };
+            let (parts, body) = channel();
+            drop(parts.send(Ok(Frame::data("first".into()))));
+            Ok(Response::new(body.with_trailers(end).boxed_unsync()))
         }
         Behaviour::Hangs => std::future::pending().await,
         Behaviour::RefusesStreams => Err(h2::Error::from(h2::Reason::REFUSED_STREAM).into()),

@@ -2,8 +2,8 @@
 
 use crate::{Instance, TIMEOUT};
 use astromesh_core::api::{AgentList, RunAnswer};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::{Answer, Client, empty, full};
-use astromesh_core::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request};

@@ -82,7 +82,7 @@ async fn a_generated_client_reads_streams_and_errors_through_the_mesh() {
 
     let mut nobody = HealthClient::new(mesh.client("other"));
     let status = nobody.check(about("prices")).await.expect_err("no member");
-    assert_eq!(status.code(), tonic::Code::Unknown);
+    assert_eq!(status.code(), tonic::Code::Unavailable);
     let cause = status
         .source()
         .and_then(|it| it.downcast_ref::<SendError>());

@@ -1,20 +1,29 @@
 //! The attempts of one request: which member gets it, and whether another one may get it afterwards.
 
+mod late_binding;
+
 use super::policy::{AffinityKey, Idempotent, Policy, Target};
 use crate::choice::Choices;
 use crate::id::NodeId;
+use crate::tokio::grpc;
 use crate::tokio::member_body::MemberBody;
 use crate::tokio::recipient::Recipient;
 use crate::tokio::replay_body::{AttemptBody, ReplayBody};
+use crate::tokio::response_report::ResponseReport;
 use crate::tokio::send_error::{SendError, SendErrorKind};
-use crate::tokio::sender::Deadline;
+use crate::tokio::sender::{Deadline, RawBody};
+use crate::tokio::slot_messages::{DECLINED, FULL, IF_FREE, SLOT};
 use crate::tokio::verdict::Verdict;
 use crate::view::{Capability, Status};
 use hyper::http::request::Parts;
-use hyper::{Request, Response};
+use hyper::http::response;
+use hyper::{HeaderMap, Request, Response, StatusCode};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) type Outcome = Result<Response<MemberBody>, SendError>;
 
@@ -23,45 +32,79 @@ struct Attempts<'a> {
     policy: &'a Policy,
     head: Parts,
     body: ReplayBody,
+    /// For the head of the response.
     deadline: Deadline,
+    /// For a whole gRPC call.
+    call_deadline: Option<Deadline>,
     may_run_twice: bool,
+}
+
+/// How a request went at one member.
+struct Attempt {
+    outcome: Outcome,
+    /// Whether the next member may get the request.
+    may_retry: bool,
+    /// Whether the member had no free slot, and was asked to decline the request then.
+    is_declined: bool,
 }
 
 /// Sends a request to one member after the other, as far as `policy` allows.
 pub(super) async fn send(policy: Arc<Policy>, mut head: Parts, body: ReplayBody) -> Outcome {
     let key = head.extensions.remove::<AffinityKey>();
     let is_idempotent = head.extensions.remove::<Idempotent>().is_some() || policy.is_idempotent;
+    let call_deadline = grpc::timeout(head.version, &head.headers).map(Deadline::after);
+    let deadline = match (policy.timeout.map(Deadline::after), call_deadline) {
+        (Some(own), Some(call)) => own.min(call),
+        (Some(only), None) | (None, Some(only)) => only,
+        (None, None) => Deadline::after(DEFAULT_TIMEOUT),
+    };
     let attempts = Attempts {
         may_run_twice: is_idempotent || head.method.is_safe(),
-        deadline: Deadline::after(policy.timeout),
+        deadline,
+        call_deadline,
         policy: &policy,
         head,
         body,
     };
-    match &policy.target {
-        Target::Service(Ok(service)) => {
-            let mut members = policy.balancer.choose(Capability::Service(service));
-            if let Some(key) = &key {
-                members = members.for_key(key.as_str());
-            }
-            let none = || no_member(format!("no member offers the service \"{service}\""));
-            let first = attempts.choose(&mut members).await?.ok_or_else(none)?;
-            attempts.run(first, Some(&mut members)).await
-        }
-        Target::Service(Err(invalid)) => Err(no_member(format!(
-            "the name of the service is not valid: {}",
-            invalid.reason()
-        ))),
-        Target::Member(id) => attempts.run(attempts.find(id).await?, None).await,
-        Target::Leader => {
-            let leader = policy.balancer.members().view().leader.clone();
-            let leader = leader.ok_or_else(|| no_member("the mesh has no leader now".into()))?;
-            attempts.run(attempts.find(&leader).await?, None).await
-        }
+    let outcome = attempts.send(key.as_ref()).await;
+    #[cfg(feature = "tonic")]
+    if grpc::is_call(attempts.head.version, &attempts.head.headers) {
+        return outcome.map_err(grpc::status::attach);
     }
+    outcome
 }
 
 impl Attempts<'_> {
+    async fn send(&self, key: Option<&AffinityKey>) -> Outcome {
+        let balancer = &self.policy.balancer;
+        if balancer.is_frozen() {
+            let reason = "the node of this client has stopped; keep the `Mesh` for as long as its clients are used";
+            return Err(no_member(reason.into()));
+        }
+        match &self.policy.target {
+            Target::Service(Ok(service)) => {
+                let mut members = balancer.choose(Capability::Service(service));
+                if let Some(key) = key {
+                    members = members.for_key(key.as_str());
+                }
+                let none = || no_member(format!("no member offers the service \"{service}\""));
+                let first = self.choose(&mut members).await?.ok_or_else(none)?;
+                self.run(first, Some(&mut members)).await
+            }
+            Target::Service(Err(invalid)) => Err(no_member(format!(
+                "the name of the service is not valid: {}",
+                invalid.reason()
+            ))),
+            Target::Member(id) => self.run(self.find(id).await?, None).await,
+            Target::Leader => {
+                let leader = balancer.members().view().leader.clone();
+                let leader =
+                    leader.ok_or_else(|| no_member("the mesh has no leader now".into()))?;
+                self.run(self.find(&leader).await?, None).await
+            }
+        }
+    }
+
     /// The next member that offers the service, if one is left.
     async fn choose(&self, members: &mut Choices<'_>) -> Result<Option<Recipient>, SendError> {
         let choice = timeout_at(self.deadline.at, members.next()).await;
@@ -94,45 +137,81 @@ impl Attempts<'_> {
         let mut body = self.body.start().expect("no attempt has read it");
         let (mut retries, mut earlier) = (self.policy.retries, None);
         loop {
-            let (outcome, may_retry) = self.attempt(recipient, body).await;
+            let Attempt {
+                outcome, may_retry, ..
+            } = match (recipient, &mut others) {
+                (Recipient::Chosen(choice), Some(members)) if self.policy.binds_late => {
+                    // Other requests need none of the memory for this.
+                    Box::pin(self.attempt_with_slot(choice, body, members)).await
+                }
+                (recipient, _) => self.attempt(recipient, body, HeaderMap::new()).await,
+            };
             // A failed connection must not hide that an earlier member may have run the request.
             let is_unsent = outcome.as_ref().is_err_and(|error| !error.may_have_run());
             let outcome = earlier.take().filter(|_| is_unsent).unwrap_or(outcome);
-            let next = match &mut others {
-                Some(others) if may_retry && retries > 0 => self.prepare_retry(others).await,
-                _ => None,
+            let Some(others) = &mut others else {
+                return outcome;
             };
-            let Some(next) = next else {
+            if !may_retry || (!is_unsent && retries == 0) {
+                return outcome;
+            }
+            let Some(next) = self.prepare_retry(others, is_unsent).await else {
                 return outcome;
             };
             (recipient, body) = next;
-            (retries, earlier) = (retries - 1, Some(outcome));
+            earlier = Some(outcome);
+            if !is_unsent {
+                retries -= 1;
+            }
         }
     }
 
-    /// Returns the outcome at one member, and whether the next one may get the request.
-    async fn attempt(&self, recipient: Recipient, body: AttemptBody) -> (Outcome, bool) {
+    /// Sends the request to one member, with `headers` in addition to its own.
+    async fn attempt(
+        &self,
+        recipient: Recipient,
+        body: AttemptBody,
+        headers: HeaderMap,
+    ) -> Attempt {
         let (sender, member) = (&self.policy.sender, recipient.member());
         let deadline = match self.policy.attempt_timeout {
             Some(timeout) => self.deadline.min(Deadline::after(timeout)),
             None => self.deadline,
         };
-        let request = Request::from_parts(self.head.clone(), body);
-        let error = match sender.exchange(member, request, Some(deadline)).await {
-            Ok((head, body)) => {
-                let verdict = (self.policy.classify)(&head);
-                recipient.report_response(verdict);
-                let may_retry = match verdict {
-                    Verdict::Success | Verdict::Rejected => false,
-                    Verdict::NotRun => true,
-                    Verdict::Failure => self.may_run_twice,
-                };
-                return (Ok(sender.response(head, body, recipient)), may_retry);
+        let mut request = Request::from_parts(self.head.clone(), body);
+        let may_decline = headers.get(SLOT).is_some_and(|it| it == IF_FREE);
+        for (name, value) in &headers {
+            if let Err(full) = request.headers_mut().try_insert(name, value.clone()) {
+                let error = SendError::new(
+                    member,
+                    SendErrorKind::InvalidRequest,
+                    io::Error::other(full),
+                );
+                recipient.report_error(error.kind());
+                return Attempt::failed(error, false);
             }
+        }
+        let call_deadline = self.call_deadline.map(|it| it.at);
+        if let Some(at) = call_deadline {
+            grpc::set_timeout(request.headers_mut(), at);
+        }
+        let error = match sender.exchange(member, request, Some(deadline)).await {
+            // The member ends the call at the same deadline, which is no failure of its own.
+            Ok(_) if call_deadline.is_some_and(|at| Instant::now() >= at) => {
+                SendError::new(member, SendErrorKind::Timeout, self.deadline.error())
+            }
+            Ok(response) => return self.judge(recipient, response, may_decline),
             Err(error) => match self.body.failure() {
                 Some(failure) => {
                     let cause = format!("the body of the request has failed: {failure}");
                     SendError::new(member, SendErrorKind::RequestBody, io::Error::other(cause))
+                }
+                // The short timeout of a whole request says nothing about the member.
+                None if error.kind() == SendErrorKind::Timeout
+                    && !error.may_have_run()
+                    && deadline < self.deadline =>
+                {
+                    error.not_connected()
                 }
                 None => error,
             },
@@ -142,20 +221,74 @@ impl Attempts<'_> {
             SendErrorKind::InvalidRequest | SendErrorKind::RequestBody => false,
             _ => self.may_run_twice || !error.may_have_run(),
         };
-        (Err(error), may_retry)
+        Attempt::failed(error, may_retry)
     }
 
-    /// The next member and its body, if there are time, a member and budget for a retry, and the body is still there.
-    async fn prepare_retry(&self, members: &mut Choices<'_>) -> Option<(Recipient, AttemptBody)> {
+    /// Judges a response by its head.
+    fn judge(
+        &self,
+        recipient: Recipient,
+        (mut head, body): (response::Parts, RawBody),
+        may_decline: bool,
+    ) -> Attempt {
+        // A handler that passes this response on has run, so its caller must not see the mark.
+        let mark = match head.status {
+            StatusCode::TOO_MANY_REQUESTS => head.headers.remove(SLOT),
+            _ => None,
+        };
+        let is_declined = may_decline && mark == Some(DECLINED);
+        if is_declined {
+            recipient.report_declined();
+        }
+        let rule = self.policy.classify.clone();
+        let verdict = if is_declined || mark == Some(FULL) {
+            Verdict::NotRun
+        } else {
+            Verdict::by(rule.as_ref(), &head)
+        };
+        let report = ResponseReport::new(recipient, verdict, rule, self.body.watch_failure());
+        let may_retry = match verdict {
+            Verdict::Success | Verdict::Rejected => false,
+            Verdict::NotRun => true,
+            Verdict::Failure => self.may_run_twice,
+        };
+        let call_deadline = self.call_deadline.map(|it| it.at);
+        Attempt {
+            outcome: Ok(self
+                .policy
+                .sender
+                .response(head, body, report, call_deadline)),
+            may_retry,
+            is_declined,
+        }
+    }
+
+    /// The next member and its body, if there are time, a member and budget for a retry, and the body is still there. An attempt
+    /// that `was_unsent` has added no load, so its retry needs no budget.
+    async fn prepare_retry(
+        &self,
+        members: &mut Choices<'_>,
+        was_unsent: bool,
+    ) -> Option<(Recipient, AttemptBody)> {
         if Instant::now() >= self.deadline.at || !self.body.can_start() {
             return None;
         }
         let recipient = self.choose(members).await.ok()??;
-        if !self.policy.budget.try_retry() {
+        if !was_unsent && !self.policy.budget.try_retry() {
             return None;
         }
         // This is last, because it ends the upload of the earlier attempt, whose response the caller gets otherwise.
         Some((recipient, self.body.start()?))
+    }
+}
+
+impl Attempt {
+    fn failed(error: SendError, may_retry: bool) -> Self {
+        Self {
+            outcome: Err(error),
+            may_retry,
+            is_declined: false,
+        }
     }
 }
 

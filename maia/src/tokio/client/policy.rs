@@ -3,10 +3,14 @@
 use crate::balancer::Balancer;
 use crate::error::Invalid;
 use crate::id::{Label, NodeId};
+use crate::record::Fingerprint;
+use crate::selector::WaitingList;
+use crate::tokio::reserved_slot::ReservedSlot;
 use crate::tokio::retry_budget::RetryBudget;
 use crate::tokio::sender::Sender;
-use crate::tokio::verdict::Verdict;
-use hyper::http::response::Parts;
+use crate::tokio::verdict::Rule;
+use hyper::header::HeaderValue;
+use hyper::http::request::Parts;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,19 +36,36 @@ pub struct AffinityKey(Arc<str>);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Idempotent;
 
+/// An extension of a request that says whose it is, for a client with
+/// [late binding](super::Client::late_binding). Requests with different names take turns for free
+/// slots, so one name with many requests does not delay the others. Requests without it share one name.
+/// ```
+/// use maia::tokio::ClientName;
+///
+/// let request = http::Request::post("/render").extension(ClientName::new("team-7")).body(String::new())?;
+/// # Ok::<(), http::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientName(u64);
+
 /// Where a client sends its requests, and how.
 #[derive(Clone)]
 pub(super) struct Policy {
     pub(super) sender: Arc<Sender>,
     pub(super) budget: Arc<RetryBudget>,
+    /// The requests that wait for a slot of any member.
+    pub(super) waiting: WaitingList<ReservedSlot>,
     pub(super) balancer: Balancer,
     pub(super) target: Target,
-    pub(super) timeout: Duration,
+    /// `None` unless the caller has set one.
+    pub(super) timeout: Option<Duration>,
     pub(super) attempt_timeout: Option<Duration>,
     pub(super) retries: u32,
     pub(super) replay_bytes: usize,
     pub(super) is_idempotent: bool,
-    pub(super) classify: Arc<dyn Fn(&Parts) -> Verdict + Send + Sync>,
+    pub(super) binds_late: bool,
+    /// `None` is the default rule.
+    pub(super) classify: Option<Rule>,
 }
 
 /// The members that may get the requests of a client.
@@ -68,25 +89,55 @@ impl AffinityKey {
     }
 }
 
+impl ClientName {
+    /// A name, such as that of a customer. Only its hash is sent.
+    pub fn new(name: &str) -> Self {
+        let mut hash = Fingerprint::default();
+        hash.text(name);
+        Self(hash.finish())
+    }
+
+    /// The name of a request as members get it.
+    pub(super) fn header_of(head: &Parts) -> HeaderValue {
+        head.extensions
+            .get::<Self>()
+            .map_or(0, |name| name.0)
+            .into()
+    }
+}
+
+impl Target {
+    /// The name of the service, which is empty for a single member.
+    pub(super) fn service(&self) -> &str {
+        match self {
+            Self::Service(Ok(service)) => service.as_str(),
+            _ => "",
+        }
+    }
+}
+
 impl Policy {
     /// The defaults, for requests to `service`.
     pub(super) fn new(
         sender: Arc<Sender>,
         budget: Arc<RetryBudget>,
+        waiting: WaitingList<ReservedSlot>,
         balancer: Balancer,
         service: &str,
     ) -> Self {
         Self {
             sender,
             budget,
+            waiting,
             balancer,
             target: Target::Service(Label::new(service)),
-            timeout: Duration::from_secs(30),
+            timeout: None,
             attempt_timeout: None,
             retries: 2,
             replay_bytes: 1_024 * 1_024,
             is_idempotent: false,
-            classify: Arc::new(Verdict::of),
+            binds_late: false,
+            classify: None,
         }
     }
 }
@@ -99,6 +150,7 @@ impl fmt::Debug for Policy {
             .field("attempt_timeout", &self.attempt_timeout)
             .field("retries", &self.retries)
             .field("is_idempotent", &self.is_idempotent)
+            .field("binds_late", &self.binds_late)
             .finish_non_exhaustive()
     }
 }

@@ -8,6 +8,21 @@ use hyper::client::conn::TrySendError;
 use std::error::Error;
 use std::io;
 
+/// The stream of one request was reset, and its connection is still open.
+#[cfg(feature = "http2")]
+#[derive(Debug)]
+pub(crate) struct StreamReset(pub(crate) h2::Reason);
+
+#[cfg(feature = "http2")]
+impl std::fmt::Display for StreamReset {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the HTTP/2 stream was reset: {}", self.0)
+    }
+}
+
+#[cfg(feature = "http2")]
+impl Error for StreamReset {}
+
 /// The request, if a connection from the pool was closed before any of it was written. Another connection can then take it.
 pub(super) fn unsent(
     mut error: TrySendError<Request<AttemptBody>>,
@@ -21,6 +36,10 @@ pub(super) fn unsent(
             #[cfg(feature = "http2")]
             if is_refused_stream(&error) {
                 return Err(not_connected(&error));
+            }
+            #[cfg(feature = "http2")]
+            if let Some(reset) = stream_reset(&error) {
+                return Err((SendErrorKind::NoResponse, io::Error::other(reset)));
             }
             Err((SendErrorKind::NoResponse, describe(&error)))
         }
@@ -39,6 +58,15 @@ fn is_refused_stream(error: &hyper::Error) -> bool {
         };
         cause.is_remote() && cause.reason() == Some(refusal)
     })
+}
+
+#[cfg(feature = "http2")]
+fn stream_reset(error: &hyper::Error) -> Option<StreamReset> {
+    let cause = error.source()?.downcast_ref::<h2::Error>()?;
+    if !cause.is_reset() {
+        return None;
+    }
+    cause.reason().map(StreamReset)
 }
 
 pub(super) fn invalid(cause: impl Into<BoxError>) -> Cause {

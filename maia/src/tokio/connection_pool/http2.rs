@@ -1,5 +1,6 @@
-//! HTTP/2: one connection to each member, which all requests share.
+//! HTTP/2: the requests to a member share a connection. If that is full, another one is opened.
 
+use super::Loan;
 use super::failure::{describe, invalid, not_connected, unsent};
 use crate::address::Url;
 use crate::tokio::breaker::{Breakable, Breaker};
@@ -13,6 +14,7 @@ use hyper::{Request, Response, Uri};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::OnceCell;
@@ -20,14 +22,25 @@ use tokio::sync::OnceCell;
 /// A connection that has received nothing for this long is tested. Otherwise all requests would keep using one that the network has dropped.
 const PING_AFTER: Duration = Duration::from_secs(10);
 
+/// The most calls on one connection. Servers should allow at least so many (RFC 9113, section
+/// 6.5.2). A call beyond the limit of its server would wait for a stream that may never end.
+const MAX_CALLS: usize = 100;
+
+/// How much of a response may arrive before the caller reads it.
+const STREAM_WINDOW_BYTES: u32 = 2 * 1_024 * 1_024;
+
+/// The largest window of HTTP/2. Unread responses cannot fill it, so they do not stop other calls.
+const CONNECTION_WINDOW_BYTES: u32 = u32::MAX / 2;
+
 /// A connection that is open or is being opened. All requests that wait for it get the same result.
-type Slot = Arc<OnceCell<io::Result<Connection>>>;
+/// The pool has one reference, and each call has one.
+pub(super) type Slot = Arc<OnceCell<io::Result<Connection>>>;
 
 #[derive(Debug, Default)]
-pub(super) struct Connections(Mutex<BTreeMap<Url, Slot>>);
+pub(super) struct Connections(Mutex<BTreeMap<Url, Vec<Slot>>>);
 
 #[derive(Debug)]
-struct Connection {
+pub(super) struct Connection {
     sender: SendRequest<AttemptBody>,
     authority: Authority,
     breaker: Breaker,
@@ -39,7 +52,8 @@ impl Connections {
         transport: &HttpTransport,
         to: &Url,
         mut request: Request<AttemptBody>,
-    ) -> Result<(Response<Incoming>, Breaker), Cause> {
+        is_sent: &AtomicBool,
+    ) -> Result<(Response<Incoming>, Loan), Cause> {
         loop {
             let slot = self.slot(to);
             let is_reused = slot.initialized();
@@ -54,28 +68,56 @@ impl Connections {
                 .get_or_insert_with(|| PathAndQuery::from_static("/"));
             *request.uri_mut() = Uri::from_parts(uri).map_err(invalid)?;
             let mut sender = connection.sender.clone();
+            is_sent.store(true, Ordering::Relaxed);
             match sender.try_send_request(request).await {
-                Ok(response) => return Ok((response, connection.breaker.clone())),
+                Ok(response) => {
+                    let loan = Loan {
+                        breaker: connection.breaker.clone(),
+                        _slot: Some(slot),
+                    };
+                    return Ok((response, loan));
+                }
                 Err(error) => request = unsent(error, is_reused)?,
             }
+            is_sent.store(false, Ordering::Relaxed);
         }
     }
 
+    /// The oldest connection to `to` that has room for a call, or a new one.
     fn slot(&self, to: &Url) -> Slot {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(slot) = slots.get(to).filter(|slot| is_usable(slot)) {
-            return Arc::clone(slot);
+        let mut members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(slots) = members.get_mut(to) {
+            let has_room = |slot: &&Slot| calls(slot) < MAX_CALLS && is_usable(slot);
+            if let Some(slot) = slots.iter().find(has_room).cloned() {
+                // Near the limit, a spare connection would be closed and opened again and again.
+                if calls(&slot) <= MAX_CALLS / 2 {
+                    slots.retain(|other| calls(other) > 0);
+                }
+                return slot;
+            }
         }
-        slots.retain(|_, slot| is_usable(slot));
-        Arc::clone(slots.entry(to.clone()).or_default())
+        members.retain(|_, slots| {
+            slots.retain(is_usable);
+            !slots.is_empty()
+        });
+        let slot = Slot::default();
+        members
+            .entry(to.clone())
+            .or_default()
+            .push(Arc::clone(&slot));
+        slot
     }
+}
+
+fn calls(slot: &Slot) -> usize {
+    Arc::strong_count(slot) - 1
 }
 
 fn is_usable(slot: &Slot) -> bool {
     match slot.get() {
         Some(connection) => connection.as_ref().is_ok_and(|it| !it.sender.is_closed()),
         // A request is opening it.
-        None => Arc::strong_count(slot) > 1,
+        None => calls(slot) > 0,
     }
 }
 
@@ -86,6 +128,8 @@ async fn connect(transport: &HttpTransport, to: &Url) -> io::Result<Connection> 
     let (stream, breaker) = Breakable::new(stream);
     let mut http = Builder::new(TokioExecutor::new());
     http.timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .keep_alive_interval(PING_AFTER);
     let (sender, connection) = http.handshake(stream).await.map_err(|it| describe(&it))?;
     // Its errors reach the requests.

@@ -2,6 +2,7 @@
 
 use super::Keeper;
 use super::calls::Question;
+use super::left_behind::LeftBehind;
 use crate::id::Label;
 use crate::tokio::protocol_thread;
 use http_body_util::Full;
@@ -39,14 +40,15 @@ impl JobsByName {
     }
 
     /// Hands the jobs of all names over to other members. Returns how many no other member has taken.
-    pub(crate) async fn hand_over(&self) -> usize {
+    pub(crate) async fn hand_over(&self) -> LeftBehind {
         let mut handovers = JoinSet::new();
         for keeper in self.queues().values().flatten() {
             handovers.spawn_on(Arc::clone(keeper).hand_over(), &protocol_thread::runtime());
         }
-        let mut left_behind = 0;
+        let mut left_behind = LeftBehind::default();
         while let Some(count) = handovers.join_next().await {
-            left_behind += count.unwrap_or(1);
+            left_behind.jobs += count.as_ref().map_or(1, |it| it.jobs);
+            left_behind.at_risk += count.map_or(1, |it| it.at_risk);
         }
         left_behind
     }

@@ -1,0 +1,9 @@
+//! A node on any async runtime, with a transport and a clock of your own.
+//!
+//! On tokio, use `Mesh`, which runs a [`Driver`] and gives you its [`Handle`]. [`Request`] and
+//! [`Response`] are the messages between nodes, and not those of your service.
+
+pub use crate::driver::{Clock, Driver, DriverBuilder, Handle, Transport};
+pub use crate::proto::exchange::{Request, Response};
+pub use crate::rng::Rng;
+pub use crate::time::{Instant, UnixTime};

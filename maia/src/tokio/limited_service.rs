@@ -1,0 +1,243 @@
+//! A service that runs only so many requests at once, and answers the reservations of clients.
+
+use super::body::{BoxError, READ_TIMEOUT, read_body};
+use super::slot_messages::{
+    self, AGE, CLIENT, DECLINED, DECLINED_BYTES, FULL, IF_FREE, RELEASE_PATH, RESERVE_PATH, SLOT,
+};
+use super::{Mesh, SystemClock};
+use crate::selector::{ConcurrencyLimit, HeldSlots, Permit, QueueFull};
+use crate::wire::Peer;
+use hyper::body::{Body, Bytes, Frame, SizeHint};
+use hyper::header::{HeaderValue, RETRY_AFTER};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, Response, StatusCode};
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::time::timeout;
+use tower_service::Service;
+
+/// Longer names of clients are ignored.
+const MAX_NAME_BYTES: usize = 64;
+
+/// No reservation counts as older.
+const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A tower service with a concurrency limit. Made by [`Mesh::limit`]. Clones share the slots.
+#[derive(Clone, Debug)]
+pub struct LimitedService<S> {
+    service: S,
+    slots: Arc<Slots>,
+}
+
+/// The body of a response of a [`LimitedService`]. Its request keeps the slot until this is dropped.
+pub struct LimitedBody<B> {
+    /// `None` if the request has not run.
+    running: Option<(Pin<Box<B>>, Permit)>,
+}
+
+#[derive(Debug)]
+struct Slots {
+    limit: Arc<ConcurrencyLimit>,
+    held: HeldSlots<Permit>,
+    clock: SystemClock,
+    requires_key: bool,
+}
+
+/// What a request says about its slot.
+struct Claim {
+    client: String,
+    /// Whether the sender may name a client and hold slots.
+    is_trusted: bool,
+    may_decline: bool,
+    held: Option<u64>,
+}
+
+impl Mesh {
+    /// Lets `service` run at most `slots` requests at once, and `max_queued` more wait. Serve the
+    /// result in its place, and call it through a client with [late binding](super::Client::late_binding).
+    /// Call this once for a member: the other members learn the number of slots, and compare loads per slot.
+    ///
+    /// A request keeps its slot until its response has ended, and counts as load of this member
+    /// without [`Mesh::running`]. Clients take turns in the queue. If it is full, a request gets the
+    /// status 429, and a [`Client`](super::Client) tries the next member.
+    ///
+    /// The result also answers the reservations of other members, below the path `/v1/slots/`. To keep
+    /// some routes out of the limit, make it the `fallback_service` of an axum router that has them.
+    /// In a mesh with a key, only a verified [`Peer`] can reserve a slot.
+    pub fn limit<S>(&self, slots: u32, max_queued: usize, service: S) -> LimitedService<S> {
+        let slots = Arc::new(Slots {
+            limit: self.0.node.limit(slots, max_queued),
+            held: HeldSlots::default(),
+            clock: SystemClock::start(),
+            requires_key: self.0.node.requires_key(),
+        });
+        LimitedService { service, slots }
+    }
+}
+
+impl<S> LimitedService<S> {
+    /// The limit, which says how many requests run and wait.
+    pub fn concurrency_limit(&self) -> &Arc<ConcurrencyLimit> {
+        &self.slots.limit
+    }
+}
+
+impl<S, R, B> Service<Request<R>> for LimitedService<S>
+where
+    S: Service<Request<R>, Response = Response<B>> + Clone + Send + 'static,
+    S::Future: Send,
+    R: Body<Data = Bytes> + Send + 'static,
+    R::Error: Into<BoxError>,
+{
+    type Response = Response<LimitedBody<B>>;
+    type Error = S::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, S::Error>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<R>) -> Self::Future {
+        let Self { mut service, slots } = self.clone();
+        Box::pin(async move {
+            let not_run =
+                |response: Response<()>| Ok(response.map(|()| LimitedBody { running: None }));
+            let (mut head, body) = request.into_parts();
+            let claim = slots.take_claim(&mut head);
+            if let Some(response) = slots.answer(&head, &claim).await {
+                return not_run(response);
+            }
+            let permit = match slots.admit(&claim).await {
+                Ok(permit) => permit,
+                Err(rejection) => {
+                    // With an unread body, HTTP/1.1 closes the connection, and the client may lose the response.
+                    if body.size_hint().upper().is_some() {
+                        drop(timeout(READ_TIMEOUT, read_body(body, DECLINED_BYTES)).await);
+                    }
+                    return not_run(*rejection);
+                }
+            };
+            poll_fn(|context| service.poll_ready(context)).await?;
+            let response = service.call(Request::from_parts(head, body)).await?;
+            Ok(response.map(|body| LimitedBody {
+                running: Some((Box::pin(body), permit)),
+            }))
+        })
+    }
+}
+
+impl Slots {
+    /// Removes the headers, so that a handler does not forward them.
+    fn take_claim(&self, head: &mut Parts) -> Claim {
+        let peer = head.extensions.get::<Peer>();
+        let is_trusted = !self.requires_key || peer.is_some_and(|it| it.is_verified);
+        let held = slot_messages::number(&head.headers, SLOT);
+        let may_decline = head.headers.remove(SLOT) == Some(IF_FREE);
+        let client = match head.headers.remove(CLIENT) {
+            Some(name) if is_trusted && name.len() <= MAX_NAME_BYTES => {
+                String::from_utf8_lossy(name.as_bytes()).into_owned()
+            }
+            _ => peer.map(|it| it.address.to_string()).unwrap_or_default(),
+        };
+        Claim {
+            client,
+            is_trusted,
+            may_decline,
+            held: held.filter(|_| is_trusted),
+        }
+    }
+
+    /// The response, if the request makes a reservation or gives a slot back.
+    async fn answer(&self, head: &Parts, claim: &Claim) -> Option<Response<()>> {
+        let path = head.uri.path();
+        if head.method != Method::POST || ![RESERVE_PATH, RELEASE_PATH].contains(&path) {
+            return None;
+        }
+        let mut response = Response::new(());
+        if !claim.is_trusted {
+            *response.status_mut() = StatusCode::FORBIDDEN;
+        } else if path == RELEASE_PATH {
+            drop(self.take_held(claim));
+        } else {
+            let age = Duration::from_millis(slot_messages::number(&head.headers, AGE).unwrap_or(0));
+            let permit = match self.limit.reserve(&claim.client, age.min(MAX_AGE)).await {
+                Ok(permit) => permit,
+                Err(full) => return Some(queue_full(full)),
+            };
+            let (number, expiry) = self.held.hold(permit, &self.clock);
+            tokio::spawn(async { drop(expiry.await) });
+            response.headers_mut().insert(SLOT, number.into());
+        }
+        Some(response)
+    }
+
+    /// A slot for a request, or the response that rejects it.
+    async fn admit(&self, claim: &Claim) -> Result<Permit, Box<Response<()>>> {
+        if let Some(mut permit) = self.take_held(claim) {
+            permit.transfer(&claim.client);
+            return Ok(permit);
+        }
+        if claim.may_decline {
+            let permit = self.limit.try_acquire(&claim.client);
+            return permit.ok_or_else(|| Box::new(too_many_requests(DECLINED)));
+        }
+        let permit = self.limit.acquire(&claim.client).await;
+        permit.map_err(|full| Box::new(queue_full(full)))
+    }
+
+    fn take_held(&self, claim: &Claim) -> Option<Permit> {
+        self.held.take(claim.held?)
+    }
+}
+
+fn queue_full(full: QueueFull) -> Response<()> {
+    let mut response = too_many_requests(FULL);
+    let seconds = full.retry_after.as_secs().max(1);
+    response.headers_mut().insert(RETRY_AFTER, seconds.into());
+    response
+}
+
+fn too_many_requests(reason: HeaderValue) -> Response<()> {
+    let mut response = Response::new(());
+    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+    response.headers_mut().insert(SLOT, reason);
+    response
+}
+
+impl<B: Body> Body for LimitedBody<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        match &mut self.running {
+            Some((body, _)) => body.as_mut().poll_frame(context),
+            None => Poll::Ready(None),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.running
+            .as_ref()
+            .is_none_or(|(body, _)| body.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.running {
+            Some((body, _)) => body.size_hint(),
+            None => SizeHint::with_exact(0),
+        }
+    }
+}
+
+impl<B> fmt::Debug for LimitedBody<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LimitedBody").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,85 @@
+//! The slots that other members hold for the requests of this one.
+
+use super::replay_body::AttemptBody;
+use super::sender::{Deadline, Sender};
+use super::slot_messages::{self, AGE, CLIENT, RELEASE_PATH, RESERVE_PATH, SLOT};
+use crate::selector::Reservation;
+use crate::view::Member;
+use http_body_util::Full;
+use hyper::Request;
+use hyper::http::request::Builder;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle as Runtime;
+
+/// A member frees a held slot by itself after this time.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A slot that a member holds. It is given back if this is dropped.
+pub(super) struct ReservedSlot {
+    sender: Arc<Sender>,
+    member: Member,
+    /// `None` once a request has it.
+    number: Option<u64>,
+}
+
+impl ReservedSlot {
+    /// The number with which a request claims the slot.
+    pub(super) fn into_number(mut self) -> Option<u64> {
+        self.number.take()
+    }
+}
+
+impl Drop for ReservedSlot {
+    fn drop(&mut self) {
+        let (Some(number), Ok(runtime)) = (self.number, Runtime::try_current()) else {
+            return;
+        };
+        let sender = Arc::clone(&self.sender);
+        let member = self.member.clone();
+        runtime.spawn(async move {
+            let request = Request::post(RELEASE_PATH).header(SLOT, number);
+            call(
+                &sender,
+                &member,
+                request,
+                Some(Deadline::after(RELEASE_TIMEOUT)),
+            )
+            .await;
+        });
+    }
+}
+
+/// Asks a member for one slot after the other, for as long as requests wait for it.
+pub(super) fn keep(sender: &Arc<Sender>, reservation: Reservation<ReservedSlot>) {
+    let sender = Arc::clone(sender);
+    let member = reservation.member().clone();
+    tokio::spawn(reservation.keep_for_clients(move |client, age| {
+        let millis = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let request = Request::post(RESERVE_PATH)
+            .header(CLIENT, client)
+            .header(AGE, millis);
+        reserve(Arc::clone(&sender), member.clone(), request)
+    }));
+}
+
+async fn reserve(sender: Arc<Sender>, member: Member, request: Builder) -> Option<ReservedSlot> {
+    let number = Some(call(&sender, &member, request, None).await?);
+    Some(ReservedSlot {
+        sender,
+        member,
+        number,
+    })
+}
+
+/// Sends a request without a body, and returns the number of the slot in its response.
+async fn call(
+    sender: &Sender,
+    member: &Member,
+    request: Builder,
+    deadline: Option<Deadline>,
+) -> Option<u64> {
+    let request = request.body(AttemptBody::from(Full::default())).ok()?;
+    let (head, _) = sender.exchange(member, request, deadline).await.ok()?;
+    slot_messages::number(&head.headers, SLOT)
+}

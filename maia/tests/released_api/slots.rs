@@ -1,0 +1,86 @@
+//! The released items for slots, late binding and cache-aware routing. This file does not compile if a signature changes.
+
+use super::spawnable;
+use maia::selector::{
+    Candidate, Candidates, ConcurrencyLimit, Conversation, HeldSlots, LeastConnections, LowestCost,
+    MAX_SLOTS, Permit, Prompt, PromptCache, QueueFull, Quote, ReplicaRequest, RequestInfo,
+    Reservation, SLOTS_KEY, Selection, Selector, WaitingList,
+};
+use maia::tokio::SystemClock;
+use maia::view::Member;
+use maia::{Choice, Choices, Handle, NodeId};
+use std::sync::Arc;
+use std::time::Duration;
+
+type Limit = Arc<ConcurrencyLimit>;
+type Quotes = Vec<(NodeId, Quote)>;
+
+// Slots.
+const _: (u32, &str) = (MAX_SLOTS, SLOTS_KEY);
+const _: fn(usize, usize, SystemClock) -> Limit = ConcurrencyLimit::new;
+const _: fn(&Handle, u32, usize) -> Limit = Handle::limit;
+const _: fn(&Limit, &str) -> Option<Permit> = ConcurrencyLimit::try_acquire;
+const _: fn(&ConcurrencyLimit, usize) = ConcurrencyLimit::set_slots;
+const _: fn(&ConcurrencyLimit) -> Duration = ConcurrencyLimit::retry_after;
+const _: [fn(&ConcurrencyLimit) -> usize; 4] = [
+    ConcurrencyLimit::slots,
+    ConcurrencyLimit::running,
+    ConcurrencyLimit::queued,
+    ConcurrencyLimit::reservations,
+];
+const _: fn(&Permit, &Limit) -> bool = Permit::is_of;
+const _: fn(&Permit) -> (usize, bool) = |permit| (permit.running(), permit.has_waited());
+const _: fn(QueueFull) -> Duration = |full| full.retry_after;
+const _: fn(&Candidate<'_>) -> Option<u32> = |candidate| candidate.slots;
+
+// Late binding.
+const _: fn(SystemClock) -> WaitingList<u64> = WaitingList::new;
+const _: [fn(&WaitingList<u64>) -> usize; 2] = [WaitingList::waiting, WaitingList::reservations];
+const _: fn(&Reservation<u64>) -> &Member = Reservation::member;
+const _: fn(&HeldSlots<Permit>, u64) -> Option<Permit> = HeldSlots::take;
+const _: fn(&Selection<LeastConnections>) -> bool = Selection::may_decline;
+const _: fn(&mut Selection<LeastConnections>, &NodeId) = Selection::declined;
+const _: fn(&Choice) -> bool = Choice::may_decline;
+const _: fn(&Choice) = Choice::declined;
+const _: fn(&ReplicaRequest) = ReplicaRequest::responded;
+const _: fn(Conversation) -> Conversation = Conversation::or_any_slot;
+const _: fn(&LowestCost, &RequestInfo<'_>, &Candidate<'_>, &Candidate<'_>) -> Option<Duration> =
+    Selector::spill_delay;
+
+// Cache-aware routing.
+const _: [usize; 3] = [Prompt::BLOCK_BYTES, Prompt::MAX_PREFIXES, Prompt::MIN_BYTES];
+const _: fn(&str) -> Prompt = Prompt::new;
+const _: fn(&mut Prompt, &[u8]) = Prompt::push;
+const _: fn(&Prompt) -> (usize, &[u64]) = |prompt| (prompt.bytes(), prompt.prefixes());
+const _: for<'a> fn(&mut PromptCache, &'a [u64], u32) -> &'a [u64] = PromptCache::insert;
+const _: fn(&PromptCache, &[u64], u32) -> Quote = PromptCache::quote;
+const _: fn(&mut PromptCache, &[u64]) = PromptCache::remove;
+const _: fn(&mut PromptCache) = PromptCache::clear;
+const _: fn(&Prompt, Quotes) -> LowestCost = LowestCost::new;
+const _: fn(LowestCost, bool) -> LowestCost = LowestCost::in_conversation;
+const _: Quote = Quote {
+    cached_bytes: 0,
+    age_bytes: 0,
+    recent_bytes: 0,
+};
+
+#[expect(dead_code, reason = "it only has to compile")]
+async fn futures(
+    limit: Limit,
+    list: WaitingList<u64>,
+    mut choices: Choices<'_>,
+    mut selection: Selection<LeastConnections>,
+) -> Result<(), QueueFull> {
+    let _: Permit = spawnable(limit.acquire("ana")).await?;
+    let permit = spawnable(limit.reserve("ana", Duration::ZERO)).await?;
+    let (_, expiry): (u64, _) = HeldSlots::default().hold(permit, &SystemClock::start());
+    let _: Option<Permit> = spawnable(expiry).await;
+    let keep = |reservation: Reservation<u64>| {
+        tokio::spawn(reservation.keep(|_: Duration| async { Some(1) }));
+    };
+    let _: Option<(Choice, Option<u64>)> = choices.wait(&list, "ana", keep).await;
+    let request = RequestInfo::default();
+    let waiting = selection.wait(&list, "ana", Candidates::default, &request, |_| true, keep);
+    let _: Option<(NodeId, u64)> = spawnable(waiting).await;
+    Ok(())
+}
