@@ -1,4 +1,11 @@
-//! The APIs of model servers: their paths and their names in settings.
+//! The APIs of model servers: their paths and their names in settings. The modules below know the formats of these APIs, and the
+//! programs that serve them.
+
+pub mod answer_failure;
+pub mod batch_file;
+pub mod error_reason;
+pub mod model_servers;
+pub mod token_counts;
 
 use serde::Deserialize;
 

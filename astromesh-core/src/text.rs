@@ -3,6 +3,10 @@
 //! Control characters could send commands to a terminal, and some format characters reorder the text around them. Both are
 //! written as in JSON, for example `\u001b`, so JSON keeps its meaning.
 
+pub mod secret_filter;
+pub mod suggest;
+pub mod text_file;
+
 use std::fmt::Write;
 
 /// Escapes text that may have several lines. It keeps its line breaks and tabs, and the marks of Arabic and Hebrew text.

@@ -1,8 +1,8 @@
 //! Agent files: valid files, errors, and changes while a node runs.
 
-use astromesh_core::agent::folder::Folder;
-use astromesh_core::agent::tool::ToolKind;
-use astromesh_core::agent::{Agent, AgentKind, Pattern};
+use astromesh_core::config::agent::folder::Folder;
+use astromesh_core::config::agent::tool::ToolKind;
+use astromesh_core::config::agent::{Agent, AgentKind, Pattern};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,7 +1,7 @@
 //! Random files, variables and flags: they must be valid or cause a short error, but no panic.
 
-use astromesh_core::agent::Agent;
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::agent::Agent;
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use proptest::prelude::*;
 use std::fs;
 use std::path::Path;

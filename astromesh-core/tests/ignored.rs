@@ -1,7 +1,7 @@
 //! No setting is accepted and then ignored without a warning, and no feature is missing without an error that says so.
 
-use astromesh_core::agent::Agent;
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::agent::Agent;
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use std::fs;
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! The key of the mesh comes from a variable or a file. Passwords are rejected.
 
-use astromesh_core::settings::{Environment, Flags, MeshKey, Settings};
+use astromesh_core::config::settings::{Environment, Flags, MeshKey, Settings};
 use maia::key::Key;
 use std::fs;
 use tempfile::TempDir;

@@ -1,6 +1,6 @@
 //! Errors in settings: each one shows the place, the key, the cause and the solution.
 
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use std::fs;
 
 /// A file with this `spec`, which begins in line 4.

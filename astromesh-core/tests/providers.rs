@@ -1,7 +1,9 @@
 //! Settings of model providers, from variables and from the file. Errors do not show keys.
 
+use astromesh_core::config::settings::{
+    Environment, Flags, ProviderKind, ProviderSettings, Settings,
+};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::settings::{Environment, Flags, ProviderKind, ProviderSettings, Settings};
 use secrecy::ExposeSecret;
 use std::fs;
 

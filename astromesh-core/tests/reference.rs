@@ -3,8 +3,8 @@
 //!
 //! After a change of a comment, `UPDATE_DOCS=1 cargo test reference` writes it to the files.
 
-use astromesh_core::agent::Agent;
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::agent::Agent;
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 /// The width of a comment.
 const WIDTH: usize = 120;
 
-const SETTINGS: &str = include_str!("../src/settings.rs");
-const PROVIDERS: &str = include_str!("../src/settings/providers.rs");
-const CERTIFICATE: &str = include_str!("../src/settings/certificate.rs");
-const CHANNELS: &str = include_str!("../src/settings/channels.rs");
-const MEMORY: &str = include_str!("../src/settings/memory.rs");
-const LIMITS: &str = include_str!("../src/settings/limits.rs");
-const SOURCE: &str = include_str!("../src/settings/layers.rs");
-const AGENT: &str = include_str!("../src/agent.rs");
-const TOOL: &str = include_str!("../src/agent/tool.rs");
+const SETTINGS: &str = include_str!("../src/config/settings.rs");
+const PROVIDERS: &str = include_str!("../src/config/settings/providers.rs");
+const CERTIFICATE: &str = include_str!("../src/config/settings/certificate.rs");
+const CHANNELS: &str = include_str!("../src/config/settings/channels.rs");
+const MEMORY: &str = include_str!("../src/config/settings/memory.rs");
+const LIMITS: &str = include_str!("../src/config/settings/limits.rs");
+const SOURCE: &str = include_str!("../src/config/settings/layers.rs");
+const AGENT: &str = include_str!("../src/config/agent.rs");
+const TOOL: &str = include_str!("../src/config/agent/tool.rs");
 
 /// Sections of `runtime.yaml`, each with the type that has its keys.
 const RUNTIME_SECTIONS: [(&str, &str, &str); 15] = [

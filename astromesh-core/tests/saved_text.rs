@@ -1,7 +1,7 @@
 //! Files and variables as editors, Windows and Docker save them.
 
-use astromesh_core::agent::folder::Folder;
-use astromesh_core::settings::{Environment, Flags, MeshKey, Settings};
+use astromesh_core::config::agent::folder::Folder;
+use astromesh_core::config::settings::{Environment, Flags, MeshKey, Settings};
 use maia::key::Key;
 use secrecy::ExposeSecret;
 use std::fs;

@@ -1,7 +1,7 @@
 //! Settings from profiles, files, variables and flags, and the order of precedence.
 
-use astromesh_core::agent::Pattern;
-use astromesh_core::settings::{
+use astromesh_core::config::agent::Pattern;
+use astromesh_core::config::settings::{
     Environment, FailureDetectorKind, Flags, HttpLimits, LogFormat, Origin, Service, Settings,
     Signed,
 };

@@ -1,7 +1,7 @@
 //! Deletes what the nodes keep about a client, or one session.
 
-use crate::client_name::ClientName;
-use crate::tombstones::{DataId, Tombstones};
+use crate::deletion::tombstones::{DataId, Tombstones};
+use crate::identity::client_name::ClientName;
 use serde::{Deserialize, Serialize};
 
 /// The body of `POST /v1/mesh/deletion`. Between nodes, it also has tombstones, and may have nothing else.

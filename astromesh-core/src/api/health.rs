@@ -1,7 +1,7 @@
 //! The health of agents and models. A replica is an agent or a model on one node, and a service is all replicas with one name.
 //!
 //! Each node judges its own replicas, whichever gateway sent the requests, and publishes a [`ReplicaReport`] with its servers. So all
-//! nodes derive the same [`ServiceHealth`]. The rules are in [`crate::health`].
+//! nodes derive the same [`ServiceHealth`]. The rules are in [`crate::report::health`].
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -221,6 +221,21 @@ pub struct Traffic {
     pub recent_errors: Vec<u32>,
 }
 
+/// The requests for agents and models that clients have sent to a node, including requests that reached no replica. Requests forwarded by
+/// other nodes do not count. A request has failed if its client got 5xx or 429, or a response that broke off or ended with an error.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ClientRequests {
+    /// Whether one has failed in the last ten minutes. Lists that nodes pass on to each other have only this field.
+    pub has_errors: bool,
+    /// Their numbers, without latencies and tokens.
+    pub traffic: Traffic,
+    /// The path, the status and the message of the last one that failed. Absent if `traffic` has no errors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+}
+
 /// How long requests took until the end of their response, without the time in queues. Each duration is rounded up by at most a quarter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -388,6 +403,16 @@ impl ReplicaReport {
         Some(Self {
             state: self.state,
             reason: Some(self.reason?),
+            ..Self::default()
+        })
+    }
+}
+
+impl ClientRequests {
+    /// The same without what changes with each request. `None` if nothing is left to say.
+    pub fn without_load(self) -> Option<Self> {
+        self.has_errors.then(|| Self {
+            has_errors: true,
             ..Self::default()
         })
     }

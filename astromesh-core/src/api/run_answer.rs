@@ -1,7 +1,7 @@
 //! The answer of an agent. Its server must only send the string `answer`, so no other field can make an answer unreadable.
 
 use super::Usage;
-use crate::token_counts::TokenCounts;
+use crate::model_api::token_counts::TokenCounts;
 use serde::de::{DeserializeOwned, Deserializer};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,7 +1,8 @@
 //! What the nodes offer: their agents and model servers. All lists of agents and models are made from this.
 
 use super::{
-    AgentList, Model, ModelList, QueuedRequests, ReplicaReport, ReplicaState, is_same_model,
+    AgentList, ClientRequests, Model, ModelList, QueuedRequests, ReplicaReport, ReplicaState,
+    Withheld, is_same_model,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -51,6 +52,39 @@ pub struct NodeServers {
     /// The requests in flight from the node to other nodes.
     #[serde(default)]
     pub forwarded_requests: u32,
+    /// The same in the last ten minutes: the most in each ten seconds, the latest last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recent_forwarded_requests: Vec<u32>,
+    /// The requests of its clients. Absent without any in the last ten minutes, and for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clients: Option<ClientRequests>,
+    /// What it has read from its files and does not use. Absent if there is nothing, and for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Rejected::is_empty")]
+    pub rejected: Rejected,
+}
+
+/// What a node has read from its files and does not use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "RejectedFiles"))]
+#[serde(default)]
+pub struct Rejected {
+    /// Why it keeps its earlier settings or keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<String>,
+    /// The agent files that have an error.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub agent_files: Vec<Withheld>,
+    /// The agents that its settings do not allow.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub agents: Vec<Withheld>,
+}
+
+impl Rejected {
+    /// Whether the node uses all that it has read.
+    pub fn is_empty(&self) -> bool {
+        self.settings.is_empty() && self.agent_files.is_empty() && self.agents.is_empty()
+    }
 }
 
 /// An agent of one node.
@@ -346,6 +380,8 @@ impl NodeServers {
             });
         }
         (self.queued, self.forwarded_requests) = (Vec::new(), 0);
+        self.recent_forwarded_requests = Vec::new();
+        self.clients = self.clients.and_then(ClientRequests::without_load);
         self
     }
 
@@ -355,6 +391,26 @@ impl NodeServers {
         let models = self.models.iter().map(|server| server.active_requests);
         let queued = self.queued.iter().map(|queue| queue.count);
         (agents.chain(models).chain(queued)).fold(self.forwarded_requests, u32::saturating_add)
+    }
+
+    /// Whether the node has no agents and no model servers, so that all its requests go to other nodes.
+    pub fn only_forwards(&self) -> bool {
+        self.agents.is_empty() && self.models.is_empty()
+    }
+
+    /// The requests in flight of the node, which runs so many itself. For a gateway, they are those that it has forwarded.
+    pub fn in_flight_requests(&self, running: u32) -> u32 {
+        match self.only_forwards() {
+            true => self.forwarded_requests,
+            false => running,
+        }
+    }
+
+    /// How many requests wait on the node for a slot. Earlier releases only name those that wait for a model server.
+    pub fn queued_requests(&self) -> u32 {
+        let named = self.queued.iter().map(|queue| queue.count);
+        let of_servers = self.models.iter().map(|server| server.queued_requests);
+        (named.fold(0, u32::saturating_add)).max(of_servers.fold(0, u32::saturating_add))
     }
 
     /// The servers that fail, each with its name and the reason.

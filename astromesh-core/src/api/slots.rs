@@ -1,6 +1,6 @@
 //! What nodes ask each other before they forward a request: a reservation of a slot, and how much of a prompt is cached.
 
-use crate::client_name::ClientName;
+use crate::identity::client_name::ClientName;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/mesh/reserve`: a gateway has requests that wait for a slot. The answer is a [`SlotGrant`].
@@ -82,4 +82,10 @@ pub struct PromptQuote {
     pub recent_bytes: usize,
     /// The requests in flight on the node, and the reservations that wait for the model.
     pub load: u32,
+    /// The uncached text of the requests that the server has got, and has not begun to answer. Absent in older releases.
+    #[serde(default)]
+    pub backlog_bytes: usize,
+    /// How much uncached text the server reads in a second with this model. Absent until the node has measured that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefill_bytes_per_second: Option<u64>,
 }

@@ -5,18 +5,20 @@
 //! complete uploads succeed, and slow uploads do not block others.
 //!
 //! A large body can wait for memory instead: it is read only when there is room for all of it, and claims that room. The claim of a
-//! slow upload does not count.
+//! slow upload does not count. One client can claim only a part of the memory, and its further bodies wait behind each other, so that its
+//! long queue leaves room for the requests of others.
 
 use crate::counters::NamedCounters;
 use crate::http::BoxError;
 use crate::http::response::{Response, error_response, retry_after};
+use crate::identity::client_name::ClientName;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -44,12 +46,29 @@ const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const NEW_CLAIM: Duration = Duration::from_secs(2);
 const MAX_SECONDS_LEFT: f64 = 60.0;
 
+/// The bodies of a client may take so many times the memory that they leave free. A client that is alone gets seven eighths, the next one
+/// seven eighths of the rest, and so on. (Choudhury and Hahne, “Dynamic queue length thresholds for shared-memory packet switches”, 1998.)
+const SHARE: usize = 7;
+
 /// Reads request bodies, and counts their memory.
 pub struct Bodies {
     rejections: Arc<NamedCounters>,
     memory: Arc<Memory>,
-    /// Held by the first of the bodies that wait for memory.
-    queue: tokio::sync::Mutex<()>,
+    /// Held by the first of the bodies that wait for memory. Each client has at most one body in this queue.
+    queue: Queue,
+    /// The same for the bodies of each client.
+    client_queues: Mutex<BTreeMap<ClientName, Weak<Queue>>>,
+}
+
+type Queue = tokio::sync::Mutex<()>;
+
+/// Who sends a body that may stay in memory for long.
+#[derive(Clone, Debug)]
+pub struct Uploader {
+    /// A large body is rejected if this client has more than its share of the memory.
+    pub client: ClientName,
+    /// How long a large body waits for memory before that.
+    pub max_wait: Duration,
 }
 
 /// The limit for the length of a body.
@@ -82,12 +101,15 @@ struct Memory {
 struct Used {
     /// Bytes of all bodies, complete or not.
     bytes: usize,
+    /// Bytes of the complete bodies of each client.
+    complete: BTreeMap<ClientName, usize>,
     next: u64,
     uploads: BTreeMap<u64, Upload>,
 }
 
 /// A body that is not complete.
 struct Upload {
+    client: Option<ClientName>,
     data: Vec<u8>,
     /// Its announced length, or the longest one allowed.
     expected: usize,
@@ -117,6 +139,7 @@ impl Upload {
 /// A complete body.
 struct Complete {
     memory: Arc<Memory>,
+    client: Option<ClientName>,
     data: Vec<u8>,
 }
 
@@ -165,7 +188,8 @@ impl Bodies {
         Self {
             rejections,
             memory,
-            queue: tokio::sync::Mutex::default(),
+            queue: Queue::default(),
+            client_queues: Mutex::default(),
         }
     }
 
@@ -189,11 +213,11 @@ impl Bodies {
         B: hyper::body::Body<Data = Bytes> + Unpin,
         B::Error: Into<BoxError>,
     {
-        let read = self.try_read(body, longest, patience, Duration::ZERO).await;
+        let read = self.try_read(body, longest, patience, None).await;
         read.map_err(|refusal| refusal.told_by(|status, detail| error_response(status, detail)))
     }
 
-    /// As [`Bodies::read`], for callers that write errors in a format of their own. A large body waits up to `max_wait` for memory.
+    /// As [`Bodies::read`], for callers that write errors in a format of their own, or that know the `uploader`.
     ///
     /// # Errors
     /// If the body exceeds a limit or ends early.
@@ -202,13 +226,13 @@ impl Bodies {
         body: B,
         longest: Longest,
         patience: Duration,
-        max_wait: Duration,
+        uploader: Option<Uploader>,
     ) -> Result<Bytes, Refusal>
     where
         B: hyper::body::Body<Data = Bytes> + Unpin,
         B::Error: Into<BoxError>,
     {
-        let body = self.collect(body, longest.bytes, patience, max_wait);
+        let body = self.collect(body, longest.bytes, patience, uploader);
         let (counted, refusal) = match body.await {
             Ok(bytes) => return Ok(bytes),
             Err(Refused::TooLong) => {
@@ -247,7 +271,7 @@ impl Bodies {
         mut body: B,
         longest: usize,
         patience: Duration,
-        max_wait: Duration,
+        mut uploader: Option<Uploader>,
     ) -> Result<Bytes, Refused>
     where
         B: hyper::body::Body<Data = Bytes> + Unpin,
@@ -259,15 +283,14 @@ impl Bodies {
         }
         let expected = size.exact().map_or(longest, |length| length as usize);
         let (mut start, mut read, mut at_once) = (Instant::now(), 0, 0);
-        let upload = self.begin(expected);
-        let mut may_wait = !max_wait.is_zero();
+        let upload = self.begin(expected, uploader.as_ref().map(|it| it.client.clone()));
         loop {
-            if may_wait && read.max(size.lower() as usize) > SMALL_BYTES {
-                may_wait = false;
+            let is_large = read.max(size.lower() as usize) > SMALL_BYTES;
+            if let Some(uploader) = uploader.take_if(|_| is_large) {
                 // Few bodies without a length are as long as they may be.
                 let guess = || expected.min(self.memory.most_bytes / 8);
                 let claim = size.exact().map_or_else(guess, |_| expected);
-                Box::pin(self.wait_for_room(&upload, claim, max_wait)).await;
+                Box::pin(self.wait_for_room(&upload, claim, &uploader)).await?;
                 start = Instant::now();
             }
             let pace = Duration::from_secs_f64(read as f64 / SLOWEST as f64);
@@ -296,25 +319,58 @@ impl Bodies {
         }
     }
 
-    /// Waits until `upload` has claimed so many bytes. After `max_wait`, it competes with the other uploads without a claim.
-    async fn wait_for_room(&self, upload: &Uploading, bytes: usize, max_wait: Duration) {
-        if bytes > self.memory.most_bytes || upload.claim(bytes) {
-            return;
+    /// Waits until `upload` has claimed so many bytes. If that takes too long, it competes with the other uploads without a claim, unless
+    /// its client has its share already.
+    async fn wait_for_room(
+        &self,
+        upload: &Uploading,
+        bytes: usize,
+        uploader: &Uploader,
+    ) -> Result<(), Refused> {
+        if bytes > self.memory.most_bytes {
+            return Ok(());
         }
         let claimed = async {
-            let _first = self.queue.lock().await;
-            while !upload.claim(bytes) {
+            let own_queue = self.queue_of(&uploader.client);
+            let _first_of_client = own_queue.lock().await;
+            let mut first = None;
+            loop {
+                match upload.claim(bytes) {
+                    Claim::Made => return,
+                    Claim::NoRoom if first.is_none() => {
+                        first = Some(self.queue.lock().await);
+                        continue;
+                    }
+                    Claim::NoRoom => {}
+                    Claim::OverShare => first = None,
+                }
                 sleep(ROOM_CHECK_INTERVAL).await;
             }
         };
-        drop(timeout(max_wait, claimed).await);
+        let is_late = timeout(uploader.max_wait, claimed).await.is_err();
+        if is_late && upload.claim(bytes) == Claim::OverShare {
+            return Err(Refused::NoRoom);
+        }
+        Ok(())
     }
 
-    fn begin(&self, expected: usize) -> Uploading {
+    fn queue_of(&self, client: &ClientName) -> Arc<Queue> {
+        let mut queues = self.client_queues.lock();
+        if let Some(queue) = queues.get(client).and_then(Weak::upgrade) {
+            return queue;
+        }
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        let queue = Arc::default();
+        queues.insert(client.clone(), Arc::downgrade(&queue));
+        queue
+    }
+
+    fn begin(&self, expected: usize, client: Option<ClientName>) -> Uploading {
         let mut used = self.memory.used.lock();
         let place = used.next;
         used.next += 1;
         let upload = Upload {
+            client,
             data: Vec::new(),
             expected,
             claim: 0,
@@ -354,28 +410,48 @@ struct Uploading {
     place: u64,
 }
 
+/// What becomes of a claim.
+#[derive(Debug, PartialEq, Eq)]
+enum Claim {
+    Made,
+    /// Complete bodies and other uploads need the memory.
+    NoRoom,
+    /// Other bodies of the same client take too much of it.
+    OverShare,
+}
+
 impl Uploading {
-    /// Claims so many bytes, unless complete bodies and other uploads need them. Returns whether it has.
-    fn claim(&self, bytes: usize) -> bool {
+    /// Claims so many bytes.
+    fn claim(&self, bytes: usize) -> Claim {
         let mut used = self.memory.used.lock();
-        let mut needed = used.bytes;
+        let client = used.uploads.get(&self.place);
+        let client = client.and_then(|upload| upload.client.as_ref());
+        let complete = client.and_then(|client| used.complete.get(client));
+        let (mut needed, mut own) = (used.bytes, complete.copied().unwrap_or(0));
         for (place, upload) in &used.uploads {
-            let needs = if *place == self.place {
-                bytes
-            } else {
-                upload.needs()
-            };
-            needed = (needed - upload.data.capacity()).saturating_add(needs);
+            needed -= upload.data.capacity();
+            if *place != self.place {
+                needed = needed.saturating_add(upload.needs());
+                if client.is_some() && upload.client.as_ref() == client {
+                    own = own.saturating_add(upload.needs());
+                }
+            }
         }
-        let fits = needed <= self.memory.most_bytes;
-        if fits && let Some(upload) = used.uploads.get_mut(&self.place) {
+        let free = self.memory.most_bytes.saturating_sub(needed);
+        if own > free.saturating_sub(bytes).saturating_mul(SHARE) {
+            return Claim::OverShare;
+        }
+        if bytes > free {
+            return Claim::NoRoom;
+        }
+        if let Some(upload) = used.uploads.get_mut(&self.place) {
             upload.claim = bytes;
             if upload.data.is_empty() {
                 // The wait says nothing about its rate.
                 upload.since = Instant::now();
             }
         }
-        fits
+        Claim::Made
     }
 
     /// Adds data. If there is not enough memory, other uploads or this one are rejected.
@@ -405,10 +481,18 @@ impl Uploading {
     }
 
     fn finish(self) -> Result<Bytes, Refused> {
-        let upload = self.memory.used.lock().uploads.remove(&self.place);
-        let data = upload.ok_or(Refused::NoRoom)?.data;
+        let mut used = self.memory.used.lock();
+        let Upload { client, data, .. } =
+            used.uploads.remove(&self.place).ok_or(Refused::NoRoom)?;
+        if let Some(client) = &client {
+            *used.complete.entry(client.clone()).or_default() += data.capacity();
+        }
         let memory = Arc::clone(&self.memory);
-        Ok(Bytes::from_owner(Complete { memory, data }))
+        Ok(Bytes::from_owner(Complete {
+            memory,
+            client,
+            data,
+        }))
     }
 }
 
@@ -426,7 +510,16 @@ impl AsRef<[u8]> for Complete {
 
 impl Drop for Complete {
     fn drop(&mut self) {
-        self.memory.used.lock().bytes -= self.data.capacity();
+        let mut used = self.memory.used.lock();
+        used.bytes -= self.data.capacity();
+        if let Some(client) = &self.client
+            && let Some(bytes) = used.complete.get_mut(client)
+        {
+            *bytes -= self.data.capacity();
+            if *bytes == 0 {
+                used.complete.remove(client);
+            }
+        }
     }
 }
 
@@ -464,9 +557,9 @@ mod tests {
     #[test]
     fn an_upload_that_is_nearly_complete_stays() {
         let bodies = bodies(10);
-        let (first, last) = (bodies.begin(6), bodies.begin(6));
+        let (first, last) = (bodies.begin(6, None), bodies.begin(6, None));
         assert!(push(&first, b"12345") && push(&last, b"1234"));
-        assert!(push(&first, b"6") && push(&bodies.begin(1), b"1"));
+        assert!(push(&first, b"6") && push(&bodies.begin(1, None), b"1"));
         assert!(!push(&last, b"5"), "it was rejected");
         assert!(last.finish().is_err());
         assert_eq!(&*first.finish().ok().expect("it is complete"), b"123456");
@@ -476,7 +569,7 @@ mod tests {
     #[test]
     fn a_slow_upload_gives_way_to_a_fast_one() {
         let bodies = bodies(10);
-        let (slow, fast) = (bodies.begin(9), bodies.begin(9));
+        let (slow, fast) = (bodies.begin(9, None), bodies.begin(9, None));
         assert!(push(&slow, b"12345678"));
         let minute = Duration::from_secs(60);
         let mut used = bodies.memory.used.lock();
@@ -490,20 +583,20 @@ mod tests {
     #[test]
     fn a_complete_body_counts_until_its_last_byte_is_dropped() {
         let bodies = bodies(10);
-        let first = bodies.begin(8);
+        let first = bodies.begin(8, None);
         assert!(push(&first, b"12345678"));
         let complete = first.finish().ok().expect("it is complete");
         let part = complete.slice(2..4);
         drop(complete);
-        assert!(!push(&bodies.begin(3), b"123"));
+        assert!(!push(&bodies.begin(3, None), b"123"));
         drop(part);
-        assert!(push(&bodies.begin(3), b"123"));
+        assert!(push(&bodies.begin(3, None), b"123"));
     }
 
     #[test]
     fn memory_of_a_rejected_upload_is_given_back() {
         let bodies = bodies(1_000);
-        let upload = bodies.begin(100);
+        let upload = bodies.begin(100, None);
         for _ in 0..90 {
             assert!(push(&upload, b"1"));
         }
@@ -537,14 +630,16 @@ mod tests {
     const PHOTO: usize = 2 * SMALL_BYTES;
 
     /// Reads a large body, and keeps it for `answer`. Returns after how many seconds it was read, or rejected.
-    async fn photo(bodies: &Bodies, answer: Duration) -> Result<u64, u64> {
+    async fn photo(bodies: &Bodies, client: &str, answer: Duration) -> Result<u64, u64> {
         let (start, body) = (Instant::now(), full(vec![b'x'; PHOTO]));
         let longest = Longest {
             bytes: PHOTO,
             ..LONGEST
         };
         let (patience, max_wait) = (Duration::from_secs(1), Duration::from_secs(30));
-        let read = bodies.try_read(body, longest, patience, max_wait).await;
+        let client = client.into();
+        let uploader = Some(Uploader { client, max_wait });
+        let read = bodies.try_read(body, longest, patience, uploader).await;
         let seconds = start.elapsed().as_secs();
         let _kept = read.map_err(|_| seconds)?;
         sleep(answer).await;
@@ -554,7 +649,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_bodies_wait_for_memory_in_their_order_and_not_for_ever() {
         let bodies = bodies(2 * PHOTO);
-        let photos = (0..7).map(|_| photo(&bodies, Duration::from_secs(12)));
+        let photos = ["a", "b", "c", "d", "e", "f", "g"]
+            .map(|client| photo(&bodies, client, Duration::from_secs(12)));
         let read = futures_util::future::join_all(photos).await;
         assert_eq!(
             read,
@@ -562,18 +658,33 @@ mod tests {
         );
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn the_bodies_of_one_client_leave_room_for_others() {
+        let bodies = bodies(16 * PHOTO);
+        let clients = ["script"; 20].into_iter().chain(["ana", "bob"]);
+        let photos = clients.map(|client| photo(&bodies, client, Duration::from_secs(40)));
+        let read = futures_util::future::join_all(photos).await;
+        assert_eq!(read[..14], [Ok(0); 14]);
+        assert_eq!(read[14..20], [Err(30); 6]);
+        assert_eq!(read[20..], [Ok(0); 2]);
+        assert!(bodies.memory.used.lock().complete.is_empty());
+    }
+
     #[test]
     fn the_claim_of_an_upload_that_sends_nothing_lapses() {
         let bodies = bodies(10);
-        let (silent, next) = (bodies.begin(9), bodies.begin(9));
-        assert!(silent.claim(9) && !next.claim(9));
+        let (silent, next) = (bodies.begin(9, None), bodies.begin(9, None));
+        assert_eq!(
+            [silent.claim(9), next.claim(9)],
+            [Claim::Made, Claim::NoRoom]
+        );
         let mut used = bodies.memory.used.lock();
         let upload = used.uploads.get_mut(&silent.place).expect("it was begun");
         upload.since = Instant::now()
             .checked_sub(NEW_CLAIM)
             .expect("a later moment");
         drop(used);
-        assert!(next.claim(9));
+        assert_eq!(next.claim(9), Claim::Made);
     }
 
     /// Frames that come one after the other, each after a pause.

@@ -2,7 +2,7 @@
 //! DNS answer cannot lead elsewhere.
 
 use super::body::{BoxError, causes, chain};
-use crate::allowed_hosts::AllowList;
+use crate::http::allowed_hosts::AllowList;
 use hyper::Uri;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;

@@ -3,7 +3,7 @@
 
 use super::body::{Body, BoxError, read_bounded};
 use super::response::{Response, disable_buffering, is_event_stream, is_json};
-use crate::event_splitter::{Delimiter, EventEnds};
+use crate::streams::event_splitter::{Delimiter, EventEnds};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, future, stream};
 use http_body_util::{BodyExt, StreamBody};

@@ -1,7 +1,7 @@
 //! An HTTP and HTTPS client for URLs from clients, models and messages. It calls only the hosts that the operator allows,
 //! also if a host name resolves to another address. It does not follow redirects, because they could lead to other hosts.
 
-use crate::allowed_hosts::AllowList;
+use crate::http::allowed_hosts::AllowList;
 use crate::http::local_address::LocalAddress;
 use crate::http::{Body, ConnectError, HttpError, Pool, PoolSettings, Reach, full};
 use hyper::body::Bytes;

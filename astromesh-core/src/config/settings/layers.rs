@@ -1,0 +1,499 @@
+//! The layers of the settings: a file or a built-in profile, then variables, then flags.
+
+use super::own_folder;
+use super::profile::PROFILES;
+use super::source_files::SourceFiles;
+use crate::config::config_file::ConfigFile;
+use crate::config::error::ConfigError;
+use crate::text::suggest::{nearest, quote, suggestion};
+use figment::value::Value;
+use maia::Invalid;
+use secrecy::{ExposeSecret, SecretString};
+use std::collections::BTreeMap;
+use std::env;
+use std::fmt;
+use std::fs;
+use std::path::{self, Path, PathBuf};
+
+/// The flags of the daemon's command line, unchecked. A flag overrides its variable and its key in the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Flags {
+    /// `--config`: a file, or a folder with `runtime.yaml` and `agents/`.
+    pub config: Option<PathBuf>,
+    /// `--host`: the address to listen on.
+    pub host: Option<String>,
+    /// `--port`: the port to listen on.
+    pub port: Option<String>,
+    /// `--log-level`: a level, `target=level`, or several of them with commas between.
+    pub log_level: Option<String>,
+    /// `--seed`: the seeds, one or several with commas between in each item. With any, the mesh is on.
+    pub seeds: Vec<String>,
+}
+
+/// The environment of a process: variables, host name, and where to look for a file. Tests construct their own.
+#[derive(Clone, Debug)]
+pub struct Environment {
+    /// Any variable may be a secret.
+    variables: BTreeMap<String, SecretString>,
+    hostname: String,
+    search: Vec<PathBuf>,
+    /// The file in the node's own folder, which `--invite` and `--join` write. It is looked for last.
+    own_file: Option<PathBuf>,
+    /// The files that were read for the settings.
+    pub(super) files: SourceFiles,
+}
+
+impl Environment {
+    /// The environment of this process on the host `hostname`.
+    pub fn of_process(hostname: &str) -> Self {
+        let text = |value: std::ffi::OsString| value.to_string_lossy().into_owned();
+        // `env $(cat FILE)` leaves the byte order mark of the file in the first name.
+        let name = |name| text(name).trim_start_matches(MARK).to_owned();
+        let variables = env::vars_os().map(|(key, value)| (name(key), text(value).into()));
+        let environment = Self {
+            variables: variables.collect(),
+            hostname: hostname.to_owned(),
+            search: places(),
+            own_file: None,
+            files: SourceFiles::default(),
+        };
+        let state = environment.state_file("");
+        Self {
+            own_file: own_folder::file(state.as_deref()),
+            ..environment
+        }
+    }
+
+    /// An environment without variables and files, on the host `localhost`.
+    pub fn empty() -> Self {
+        Self {
+            variables: BTreeMap::new(),
+            hostname: "localhost".to_owned(),
+            search: Vec::new(),
+            own_file: None,
+            files: SourceFiles::default(),
+        }
+    }
+
+    /// Sets a variable.
+    #[must_use]
+    pub fn with(mut self, name: &str, value: &str) -> Self {
+        self.variables.insert(name.to_owned(), value.into());
+        self
+    }
+
+    /// Sets the host name.
+    #[must_use]
+    pub fn on_host(mut self, hostname: &str) -> Self {
+        hostname.clone_into(&mut self.hostname);
+        self
+    }
+
+    /// Sets the files to look for. The first that exists is read.
+    #[must_use]
+    pub fn searching<P: Into<PathBuf>>(mut self, files: impl IntoIterator<Item = P>) -> Self {
+        self.search = files.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the configuration file in the node's own folder.
+    #[must_use]
+    pub fn with_own_file(mut self, path: PathBuf) -> Self {
+        self.own_file = Some(path);
+        self
+    }
+
+    /// The configuration file in the node's own folder, which `--invite` and `--join` write: `.astromesh/runtime.yaml` in the home folder,
+    /// or `runtime.yaml` in the folder that systemd gives a service.
+    pub fn own_file(&self) -> Option<&Path> {
+        self.own_file.as_deref()
+    }
+
+    /// The folder `agents` beside the configuration file. Without a file, it is beside the last one of those to look for. People who use a
+    /// package have their agents beside its file.
+    pub(super) fn agents_dir(&self, origin: &Origin) -> Option<PathBuf> {
+        let file = match origin {
+            Origin::File(path) if self.own_file.as_ref() == Some(path) => {
+                let mut searched = self.search.iter();
+                searched.find(|path| path.exists()).unwrap_or(path)
+            }
+            Origin::File(path) => path,
+            Origin::BuiltIn(_) => self.search.last()?,
+        };
+        let dir = file.with_file_name("agents");
+        Some(path::absolute(&dir).unwrap_or(dir))
+    }
+
+    /// The value of a variable, without white space and quotes around it. An empty one counts as not set, because Compose files
+    /// leave such variables.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        let value = unquoted(self.variables.get(name)?.expose_secret());
+        // If there is a service `astromesh`, Kubernetes sets `ASTROMESH_PORT` to its URL.
+        let is_service_link = name == "ASTROMESH_PORT" && value.starts_with("tcp://");
+        (!value.is_empty() && !is_service_link).then_some(value)
+    }
+
+    /// The path of a file in the folder where a service of systemd keeps its data.
+    pub(super) fn state_file(&self, name: &str) -> Option<PathBuf> {
+        let folders = self.get("STATE_DIRECTORY")?;
+        let first = folders.split(':').next()?;
+        Some(Path::new(first).join(name))
+    }
+
+    /// The path of a file in the node's own folder, if its configuration is there.
+    pub(super) fn beside_own_file(&self, origin: &Origin, name: &str) -> Option<PathBuf> {
+        let own_file = self.own_file.as_ref()?;
+        let is_own = matches!(origin, Origin::File(path) if path == own_file);
+        is_own.then(|| own_file.with_file_name(name))
+    }
+
+    /// The names of the variables that are set.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        let names = self.variables.keys().map(String::as_str);
+        names.filter(|name| self.get(name).is_some())
+    }
+
+    /// Checks the value of a variable, if it is set.
+    pub(super) fn parse<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, Invalid>,
+    ) -> Result<Option<T>, ConfigError> {
+        let value = self.get(name).map(parse).transpose();
+        value.map_err(|error| ConfigError::new(name, error.reason()))
+    }
+
+    /// Whether the variables for the role, the mesh, the name, the seeds and the port apply: `ASTROMESH_AUTO_CONFIG` is not off.
+    ///
+    /// # Errors
+    /// If that variable is neither on nor off.
+    pub fn is_automatic(&self) -> Result<bool, ConfigError> {
+        self.is_on(AUTO_CONFIG, true)
+    }
+
+    fn is_on(&self, name: &str, default: bool) -> Result<bool, ConfigError> {
+        let value = self.parse(name, |text| {
+            let value = Value::from(text).to_bool_lossy();
+            value.ok_or_else(|| Invalid::new(name, "expected true or false"))
+        });
+        Ok(value?.unwrap_or(default))
+    }
+}
+
+/// Where a configuration file may be: in the folder of the system, on Windows also beside the program, and in the working folder.
+fn places() -> Vec<PathBuf> {
+    let mut places: Vec<PathBuf> = Vec::new();
+    if cfg!(windows) {
+        let folder = env::var_os("ProgramData").map(PathBuf::from);
+        places.extend(folder.map(|folder| folder.join("astromesh").join("runtime.yaml")));
+        let program = env::current_exe();
+        places.extend(program.map(|program| program.with_file_name("runtime.yaml")));
+    } else {
+        places.push("/etc/astromesh/runtime.yaml".into());
+    }
+    places.push("./runtime.yaml".into());
+    places
+}
+
+/// Removes one pair of quotes around a value, which `docker run --env-file` keeps. `"a","b"` has two pairs, and stays.
+fn unquoted(value: &str) -> &str {
+    let value = trim(value);
+    let inner = ['"', '\''].into_iter().find_map(|quote| {
+        let inner = value.strip_prefix(quote)?.strip_suffix(quote)?;
+        (!inner.contains(quote)).then_some(inner)
+    });
+    inner.map_or(value, trim)
+}
+
+/// Removes white space, and the byte order mark that `$(cat FILE)` leaves in a value.
+fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || c == MARK)
+}
+
+/// The file or the profile that the settings are based on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// A file.
+    File(PathBuf),
+    /// A built-in profile.
+    BuiltIn(String),
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => path.display().fmt(f),
+            Self::BuiltIn(name) => write!(f, "built-in profile {name}"),
+        }
+    }
+}
+
+/// The byte order mark.
+const MARK: char = '\u{feff}';
+
+pub(super) const ROLE: &str = "ASTROMESH_ROLE";
+const AUTO_CONFIG: &str = "ASTROMESH_AUTO_CONFIG";
+pub(super) const MESH_ENABLED: &str = "ASTROMESH_MESH_ENABLED";
+
+/// Names the file with the key of the mesh.
+pub(super) const KEY_FILE: &str = "ASTROMESH_KEY_FILE";
+
+const SEEDS: &str = "ASTROMESH_SEEDS";
+
+/// The name of [`SEEDS`] in the documents of release 0.40.
+const MESH_SEEDS: &str = "ASTROMESH_MESH_SEEDS";
+
+/// How many of the first [`VARIABLES`] `ASTROMESH_AUTO_CONFIG=false` turns off.
+const AUTOMATIC: usize = 6;
+
+/// Variables with the keys that they set. Of two for one key, the later one wins.
+const VARIABLES: [(&str, &str); 22] = [
+    (ROLE, "metadata.name"),
+    (MESH_ENABLED, "spec.mesh.enabled"),
+    ("ASTROMESH_NODE_NAME", "spec.mesh.node_name"),
+    (MESH_SEEDS, "spec.mesh.seeds"),
+    (SEEDS, "spec.mesh.seeds"),
+    ("ASTROMESH_PORT", "spec.api.port"),
+    ("ASTROMESH_MESH_NAME", "spec.mesh.name"),
+    ("ASTROMESH_ADVERTISE", "spec.mesh.advertise"),
+    ("ASTROMESH_MESH_PRESET", "spec.mesh.preset"),
+    ("ASTROMESH_FAILURE_DETECTOR", "spec.mesh.failure_detector"),
+    ("ASTROMESH_SLEEP_AFTER", "spec.mesh.sleep_after"),
+    ("ASTROMESH_HOSTS", "spec.api.hosts"),
+    ("ASTROMESH_ORIGINS", "spec.api.origins"),
+    ("ASTROMESH_OPEN", "spec.api.open"),
+    (KEY_FILE, "spec.api.key_file"),
+    ("ASTROMESH_PLAIN", "spec.api.plain"),
+    ("ASTROMESH_MEMORY_URL", "spec.memory.url"),
+    ("ASTROMESH_FIND_SERVERS", "spec.find_servers"),
+    ("ASTROMESH_USAGE_FILE", "spec.usage_file"),
+    ("ASTROMESH_LOG", "spec.log.level"),
+    ("ASTROMESH_LOG_FORMAT", "spec.log.format"),
+    ("ASTROMESH_STOP_TIMEOUT", "spec.limits.stop_timeout"),
+];
+
+/// Variables that are read elsewhere: below, by the command line, by the image and by the recipes.
+const OTHER_VARIABLES: &str = "ASTROMESH_AUTO_CONFIG ASTROMESH_KEY ASTROMESH_TOKEN ASTROMESH_URL ASTROMESH_CA_CERT \
+    ASTROMESH_MEMORY_PASSWORD ASTROMESH_MEMORY_PASSWORD_FILE ASTROMESH_IMAGE ASTROMESH_CONTAINER ASTROMESH_PUBLISH ASTROMESH_ETC";
+
+/// Variables that libraries read themselves, with the quotes around their values.
+const OF_LIBRARIES: [&str; 7] = [
+    "OTEL_EXPORTER_OTLP_HEADERS",
+    "OTEL_EXPORTER_OTLP_TRACES_HEADERS",
+    "OTEL_RESOURCE_ATTRIBUTES",
+    "OTEL_TRACES_SAMPLER",
+    "OTEL_TRACES_SAMPLER_ARG",
+    "SSL_CERT_DIR",
+    "SSL_CERT_FILE",
+];
+
+/// Leaves out empty files, for `--print`: the shell has just made the file to which the output goes.
+pub(super) fn without_empty_files(
+    flags: &Flags,
+    environment: &Environment,
+) -> (Flags, Environment) {
+    let (mut flags, mut environment) = (flags.clone(), environment.clone());
+    let is_empty = |path: &Path| fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() == 0);
+    environment.search.retain(|path| !is_empty(path));
+    environment.own_file.take_if(|path| is_empty(path));
+    if flags
+        .config
+        .take_if(|path| is_empty(&file_in(path)))
+        .is_some()
+    {
+        environment.search.clear();
+        environment.own_file = None;
+    }
+    (flags, environment)
+}
+
+/// The configuration file at `path`, which may be its folder.
+fn file_in(path: &Path) -> PathBuf {
+    match path.is_dir() {
+        true => path.join("runtime.yaml"),
+        false => path.to_owned(),
+    }
+}
+
+/// Reads the file of `--config`, else the first that exists, else the built-in profile. Variables and flags override it. The
+/// file in the node's own folder replaces the unchanged file of a package.
+pub(super) fn read(
+    flags: &Flags,
+    environment: &Environment,
+) -> Result<(ConfigFile, Origin), ConfigError> {
+    // An error about a file that cannot be accessed is better than another configuration.
+    let mut searched = environment.search.iter();
+    let found = searched.find(|path| path.try_exists().unwrap_or(true));
+    // The home folder may belong to another user, and these variables select a profile.
+    let has_profile = [ROLE, MESH_ENABLED].map(|name| environment.get(name).is_some());
+    let own_file = environment.own_file.as_ref();
+    let own_file = own_file.filter(|path| has_profile == [false; 2] && path.exists());
+    let named = flags.config.as_ref().map(|path| file_in(path));
+    let mut source = None;
+    if let Some(path) = named.or_else(|| found.cloned()) {
+        source = Some((environment.files.read(&path)?, Origin::File(path)));
+    }
+    if let Some(path) = own_file
+        && source
+            .as_ref()
+            .is_none_or(|(text, _)| own_folder::is_of_package(text))
+    {
+        source = Some((environment.files.read(path)?, Origin::File(path.clone())));
+    }
+    let (text, origin) = match source {
+        Some(source) => source,
+        None => built_in(flags, environment)?,
+    };
+    let mut file = ConfigFile::new(&origin.to_string(), &text, "RuntimeConfig")?;
+    let file_role = file
+        .get("metadata.name")
+        .and_then(Value::into_string)
+        .unwrap_or_default();
+    let hostname = environment.hostname.as_str().into();
+    file.set_default(
+        "host name (ASTROMESH_NODE_NAME replaces it)",
+        "spec.mesh.node_name",
+        hostname,
+    );
+
+    let first = if environment.is_automatic()? {
+        0
+    } else {
+        AUTOMATIC
+    };
+    let variables = VARIABLES[first..]
+        .iter()
+        .map(|(name, key)| (*name, *key, environment.get(name)));
+    let seeds = (!flags.seeds.is_empty()).then(|| flags.seeds.join(","));
+    let flags = [
+        (
+            "--seed",
+            "spec.mesh.enabled",
+            seeds.as_ref().map(|_| "true"),
+        ),
+        ("--seed", "spec.mesh.seeds", seeds.as_deref()),
+        ("--host", "spec.api.host", flags.host.as_deref()),
+        ("--port", "spec.api.port", flags.port.as_deref()),
+        ("--log-level", "spec.log.level", flags.log_level.as_deref()),
+    ];
+    for (name, key, text) in variables.chain(flags) {
+        if let Some(text) = text
+            && (name != ROLE || text != file_role && format!("mesh-{text}") != file_role)
+        {
+            file.set(name, key, value(key, text));
+        }
+    }
+    Ok((file, origin))
+}
+
+/// The value of a variable or a flag as a file would have it.
+fn value(key: &str, text: &str) -> Value {
+    let value = Value::from(text);
+    match key {
+        "spec.api.port" => value.to_num_lossy().map_or(value, Value::from),
+        "spec.mesh.enabled" | "spec.api.open" | "spec.find_servers" => {
+            value.to_bool_lossy().map_or(value, Value::from)
+        }
+        "spec.mesh.seeds" | "spec.api.hosts" | "spec.api.origins" => {
+            let items = text.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
+            items
+                .filter(|item| !item.is_empty())
+                .collect::<Vec<_>>()
+                .into()
+        }
+        _ => value,
+    }
+}
+
+/// The profile that the variables and `--seed` select.
+fn built_in(flags: &Flags, environment: &Environment) -> Result<(String, Origin), ConfigError> {
+    if !environment.is_automatic()? {
+        let files = &environment.search;
+        let reason = format!(
+            "it is false, and there is no file: name one with --config, or create one of {files:?}"
+        );
+        return Err(ConfigError::new(AUTO_CONFIG, reason));
+    }
+    let role = environment.get(ROLE).unwrap_or("full");
+    let name = match environment.is_on(MESH_ENABLED, false)? || !flags.seeds.is_empty() {
+        // A full node needs no profile of its own: the variable also sets `spec.mesh.enabled`.
+        true if role != "full" && !role.starts_with("mesh-") => format!("mesh-{role}"),
+        _ => role.to_owned(),
+    };
+    let known = PROFILES.map(|(known, _)| known);
+    match PROFILES.iter().find(|(known, _)| *known == name) {
+        Some((_, text)) => Ok(((*text).to_owned(), Origin::BuiltIn(name))),
+        None => {
+            let advice = nearest(&name, &known).map(|name| format!(" (did you mean {name}?)"));
+            let (name, known) = (quote(&name), known.join(", "));
+            let reason = format!(
+                "there is no profile {name}{}, only {known}; {MESH_ENABLED}=true selects those with mesh-",
+                advice.unwrap_or_default()
+            );
+            Err(ConfigError::new(ROLE, reason))
+        }
+    }
+}
+
+/// Warns of variables that have no effect.
+pub(super) fn warnings(
+    environment: &Environment,
+    has_mesh: bool,
+) -> Result<Vec<String>, ConfigError> {
+    let is_automatic = environment.is_automatic()?;
+    let mut warnings = Vec::new();
+    for (index, (name, key)) in VARIABLES.iter().enumerate() {
+        let of_mesh = [
+            "seeds",
+            "name",
+            "advertise",
+            "preset",
+            "failure_detector",
+            "sleep_after",
+        ];
+        let needs_mesh = of_mesh.iter().any(|it| *key == format!("spec.mesh.{it}"));
+        let reason = match environment.get(name) {
+            Some(_) if index < AUTOMATIC && !is_automatic => format!("{AUTO_CONFIG} is false"),
+            Some(_) if needs_mesh && !has_mesh => {
+                format!("the mesh is off; {MESH_ENABLED}=true turns it on")
+            }
+            Some(_) if *name == MESH_SEEDS && environment.get(SEEDS).is_some() => {
+                format!("{SEEDS} is set too")
+            }
+            _ => continue,
+        };
+        warnings.push(format!("{name} is ignored, because {reason}"));
+    }
+    for name in OF_LIBRARIES {
+        let value = environment.variables.get(name);
+        let value = value.map_or("", |value| trim(value.expose_secret()));
+        if value != unquoted(value) {
+            warnings.push(format!(
+                "{name} is misread: remove the quotes around its value"
+            ));
+        }
+    }
+    let others = OTHER_VARIABLES.split_whitespace();
+    let known: Vec<&str> = VARIABLES
+        .iter()
+        .map(|(name, _)| *name)
+        .chain(others)
+        .collect();
+    let ours = environment
+        .variables
+        .keys()
+        .filter(|name| name.starts_with("ASTROMESH_"))
+        // Kubernetes sets these as well.
+        .filter(|name| {
+            let mut links = ["ASTROMESH_PORT_", "ASTROMESH_SERVICE_"].into_iter();
+            !links.any(|link| name.starts_with(link))
+        });
+    for name in ours.filter(|name| !known.contains(&name.as_str())) {
+        let advice = suggestion(name, &known);
+        warnings.push(format!(
+            "unknown variable {}; {advice}",
+            name.escape_debug()
+        ));
+    }
+    Ok(warnings)
+}

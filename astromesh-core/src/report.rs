@@ -1,0 +1,4 @@
+//! What the web page, the command line and the metrics say about a mesh. Each state and each problem is computed here, once.
+
+pub mod health;
+pub mod mesh_summary;

@@ -1,0 +1,5 @@
+//! Readers of streamed responses: server-sent events and JSON lines.
+
+pub mod event_splitter;
+pub mod json_lines;
+pub mod sse;
