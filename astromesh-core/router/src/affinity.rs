@@ -1,20 +1,36 @@
 //! Session affinity: later requests of a session go to the node that ran the earlier ones.
 //!
 //! Every gateway computes the same node from the session's name (see [`session_id`]). A node that joins would change the result
-//! for some sessions, so a gateway also remembers where the recent ones ran.
+//! for some sessions, and so does an ejection. So a gateway remembers where the recent ones ran, and asks for the others.
 
 use crate::Router;
-use astromesh_core::session_id;
+use astromesh_core::identity::session_id;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
 use maia::NodeId;
 use maia::selector::{Candidate, Candidates, Health, Trust};
 use maia::view::Member;
 use parking_lot::Mutex;
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::Arc;
 
 /// At least so many sessions are remembered, and at most twice as many. A conversation with a model has one for each turn.
 const CAPACITY: usize = 65_536;
+
+/// So many nodes are asked for a session that a gateway does not know. It is on a later one only if all of them were ejected, or have
+/// joined since it began.
+const ASKED_NODES: usize = 4;
+
+/// What a node is asked about a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionQuestion {
+    /// Whether it has run the session since its start.
+    HasRun,
+    /// Whether it has that or a copy of the turns.
+    HasHistory,
+}
 
 /// The session of a request.
 #[derive(Clone, Debug)]
@@ -54,18 +70,22 @@ impl RecentSessions {
 }
 
 impl Router {
-    /// Returns the session with this key, and the node among `candidates` that should run it. An ejected node keeps only the sessions that
-    /// it has run before. If this node does not know that, `has_history` asks the ejected one.
+    /// Returns the session with this key, and the node among `candidates` that should run it. A known session stays on its node. For an
+    /// unknown one, `ask` finds out whether a node has it. A new session is placed by the hash of its key, and never on an ejected node.
     pub async fn session<F: Future<Output = bool>>(
         &self,
         key: String,
         name: &str,
         candidates: &Candidates,
-        has_history: impl Fn(Member) -> F,
+        ask: impl Fn(Member, SessionQuestion) -> F,
     ) -> Session {
         let mut nodes: Vec<Candidate<'_>> = candidates.iter().filter(can_have_sessions).collect();
         let is_candidate = |id: &NodeId| nodes.iter().any(|node| node.id() == id);
         let mut node = self.recent_sessions.get(&key).filter(is_candidate);
+        // A minted id names the node of its first run.
+        if node.is_none() && nodes.len() > 1 && !session_id::is_minted(name) {
+            node = find_earlier_node(name, &nodes, &ask).await;
+        }
         while node.is_none() {
             let Some(index) = session_id::holder(name, nodes.iter().map(|node| node.id())) else {
                 break;
@@ -74,7 +94,7 @@ impl Router {
             let stays = !is_ejected(&holder)
                 || session_id::is_minted(name)
                 || nodes.iter().all(is_ejected)
-                || has_history(holder.member.clone()).await;
+                || ask(holder.member.clone(), SessionQuestion::HasHistory).await;
             node = stays.then(|| holder.id().clone());
         }
         Session {
@@ -87,6 +107,28 @@ impl Router {
     pub fn remember_session(&self, session: &Session, node: NodeId) {
         self.recent_sessions.insert(&session.key, node);
     }
+}
+
+/// The node that has run the session for another gateway. The first nodes in the order of its name are asked at once.
+async fn find_earlier_node<F: Future<Output = bool>>(
+    name: &str,
+    nodes: &[Candidate<'_>],
+    ask: &impl Fn(Member, SessionQuestion) -> F,
+) -> Option<NodeId> {
+    let mut nodes = nodes.to_vec();
+    nodes.retain(|node| node.load.health() != Health::Unreachable);
+    nodes.sort_by_cached_key(|node| Reverse(session_id::rank(name, node.id())));
+    nodes.truncate(ASKED_NODES);
+    let mut answers = FuturesOrdered::new();
+    for node in &nodes {
+        answers.push_back(ask(node.member.clone(), SessionQuestion::HasRun));
+    }
+    for node in &nodes {
+        if answers.next().await? {
+            return Some(node.id().clone());
+        }
+    }
+    None
 }
 
 /// Whether sessions can begin on that node. Nodes that are unreachable or about to leave get none.

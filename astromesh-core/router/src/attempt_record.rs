@@ -185,8 +185,10 @@ struct RecordedBody {
 impl RecordedBody {
     /// Records `outcome`, unless the last event says that the answer has failed.
     fn end(&mut self, outcome: &Outcome) {
-        if !self.record.has_ended && self.stream_end.is_error() {
-            let error = || format!("{}: {}", Outcome::ErrorEvent, self.stream_end.message());
+        if !self.record.has_ended
+            && let Some(message) = self.stream_end.error()
+        {
+            let error = || format!("{}: {message}", Outcome::ErrorEvent);
             self.record.end_run(&Outcome::ErrorEvent, error);
             self.record.end(&Outcome::ErrorEvent);
         }

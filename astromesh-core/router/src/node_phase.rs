@@ -4,6 +4,7 @@ use crate::Router;
 use astromesh_core::clock;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Whether this node accepts requests.
@@ -24,6 +25,10 @@ const LATE_CHECK: Duration = Duration::from_millis(1_500);
 /// peers does not know of the shutdown: its requests are rejected, and it sends them to another peer.
 const NOTICE: Duration = Duration::from_secs(1);
 
+/// Why a request gets 503 after [`Lifecycle::close_queues`].
+pub const QUEUES_CLOSED: &str =
+    "this node has stopped while the request waited for a slot; nothing was run, so send it again";
+
 /// The phase, and when another node last sent a request.
 #[derive(Debug)]
 pub struct Lifecycle {
@@ -32,6 +37,7 @@ pub struct Lifecycle {
     phase: AtomicU8,
     /// When the node was told to stop, plus 1; 0 if it was not.
     stopped_millis: AtomicU64,
+    are_queues_closed: watch::Sender<bool>,
     last_forwarded_millis: AtomicU64,
     /// When a load balancer last asked for `/readyz`, plus 1; 0 for never.
     last_check_millis: AtomicU64,
@@ -46,6 +52,7 @@ impl Default for Lifecycle {
             start_time: clock::now(),
             phase: AtomicU8::new(Phase::Running as u8),
             stopped_millis: AtomicU64::new(0),
+            are_queues_closed: watch::Sender::new(false),
             last_forwarded_millis: AtomicU64::new(0),
             last_check_millis: AtomicU64::new(0),
             check_interval_millis: AtomicU64::new(0),
@@ -72,6 +79,17 @@ impl Lifecycle {
     pub fn stop(&self) {
         let millis = self.uptime_millis() + 1;
         self.stopped_millis.store(millis, Ordering::Relaxed);
+    }
+
+    /// Ends the wait of all requests for a slot, because the process ends before they would be answered.
+    pub fn close_queues(&self) {
+        self.are_queues_closed.send_replace(true);
+    }
+
+    /// Waits until no request may wait for a slot any longer.
+    pub async fn queues_closed(&self) {
+        let mut closed = self.are_queues_closed.subscribe();
+        drop(closed.wait_for(|is_closed| *is_closed).await);
     }
 
     /// Whether connections should close after the present request, because the node is draining or about to end.

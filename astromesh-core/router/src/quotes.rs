@@ -4,7 +4,7 @@ use crate::Router;
 use crate::ask::json_post;
 use astromesh_core::api::{PromptQuote, QuoteRequest};
 use maia::NodeId;
-use maia::selector::{Candidate, Quote};
+use maia::selector::Candidate;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -31,8 +31,8 @@ impl Router {
         self: &Arc<Self>,
         nodes: &[Candidate<'_>],
         request: &QuoteRequest,
-        is_enough: impl Fn(&Quote) -> bool,
-    ) -> Vec<(NodeId, Quote)> {
+        is_enough: impl Fn(&PromptQuote) -> bool,
+    ) -> Vec<(NodeId, PromptQuote)> {
         let (request, mut asking) = (json_post(QUOTE_PATH, request), JoinSet::new());
         for node in nodes.iter().filter(|node| !node.is_local) {
             let (router, request) = (Arc::clone(self), request.clone());
@@ -41,18 +41,13 @@ impl Router {
                 let answer = router.ask(&member, request, MAX_QUOTE_BYTES, REQUEST_TIMEOUT);
                 let answer: PromptQuote = answer.await?;
                 load.report(answer.load);
-                let quote = Quote {
-                    cached_bytes: answer.cached_bytes,
-                    age_bytes: answer.age_bytes,
-                    recent_bytes: answer.recent_bytes,
-                };
-                Some((member.id().clone(), quote))
+                Some((member.id().clone(), answer))
             });
         }
         let (mut quotes, start) = (Vec::with_capacity(nodes.len()), Instant::now());
         // The request may need no match.
         let mut deadline = start
-            + if is_enough(&Quote::default()) {
+            + if is_enough(&PromptQuote::default()) {
                 WAIT
             } else {
                 LONG_WAIT

@@ -3,12 +3,12 @@
 
 use crate::{Phase, Router};
 use astromesh_core::api::SLOT_HEADER;
-use astromesh_core::client_name::ClientName;
 use astromesh_core::http::response::Response;
+use astromesh_core::identity::client_name::ClientName;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, StatusCode};
 use maia::NodeId;
-use maia::selector::{ConcurrencyLimit, Permit};
+use maia::selector::{ConcurrencyLimit, Permit, QueueFull};
 use maia::tokio::SystemClock;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -38,7 +38,16 @@ pub struct SlotQueues {
     /// It needs a slot of each of these, in this order.
     pub limits: Vec<Arc<ConcurrencyLimit>>,
     /// It then needs a slot of one of these, if there are any.
-    pub servers: Vec<Arc<ConcurrencyLimit>>,
+    pub servers: Vec<ServerQueue>,
+}
+
+/// The queue of one model server.
+#[derive(Debug)]
+pub struct ServerQueue {
+    /// Its slots.
+    pub limit: Arc<ConcurrencyLimit>,
+    /// A reservation joins the queue only when its request has waited for this time.
+    pub after: Duration,
 }
 
 /// What this node holds for a reservation.
@@ -92,6 +101,13 @@ impl SlotWish {
 }
 
 impl HeldSlot {
+    /// The slot is used for a request of `client`. It may have been reserved in the name of another one.
+    pub(crate) fn transfer(&mut self, client: &ClientName) {
+        for permit in self.permits.iter_mut().chain(&mut self.server) {
+            permit.transfer(client.as_str());
+        }
+    }
+
     /// Takes the permit of this limit.
     pub(crate) fn take(&mut self, limit: &Arc<ConcurrencyLimit>) -> Option<Permit> {
         let place = self.permits.iter().position(|it| it.is_of(limit))?;
@@ -108,14 +124,23 @@ impl HeldSlot {
     }
 }
 
+impl ServerQueue {
+    async fn reserve(&self, client: &str, age: impl Fn() -> Duration) -> Result<Permit, QueueFull> {
+        let delay = self.after.saturating_sub(age());
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        self.limit.reserve(client, age()).await
+    }
+}
+
 impl SlotQueues {
     fn is_same(&self, other: &Self) -> bool {
         let all = |it: &Self| -> Vec<_> {
-            it.limits
-                .iter()
-                .chain(&it.servers)
-                .map(Arc::as_ptr)
-                .collect()
+            let limits = it.limits.iter().map(|it| (Arc::as_ptr(it), Duration::ZERO));
+            let servers = it.servers.iter();
+            let servers = servers.map(|it| (Arc::as_ptr(&it.limit), it.after));
+            limits.chain(servers).collect()
         };
         all(self) == all(other)
     }
@@ -129,7 +154,7 @@ impl SlotQueues {
         if !self.servers.is_empty() {
             let servers = self.servers.iter();
             let mut all: Vec<_> = servers
-                .map(|it| Box::pin(it.reserve(client, age())))
+                .map(|it| Box::pin(it.reserve(client, &age)))
                 .collect();
             let first = poll_fn(|context| {
                 let mut results = all.iter_mut().map(|one| one.as_mut().poll(context));

@@ -6,7 +6,7 @@
 use crate::client_addr::is_sidecar;
 use crate::cross_origin::is_cross_site;
 use astromesh_core::api::OutdatedToken;
-use astromesh_core::settings::Api;
+use astromesh_core::config::settings::Api;
 use data_encoding::BASE64;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, FORWARDED, HeaderMap, HeaderName};

@@ -2,7 +2,7 @@
 
 use crate::Server;
 use crate::https::ClientConnection;
-use astromesh_core::settings::HttpLimits;
+use astromesh_core::config::settings::HttpLimits;
 use maia::key::{ClientToken, KeyId};
 use parking_lot::{Mutex, MutexGuard};
 use socket2::SockRef;
@@ -22,6 +22,9 @@ use tokio::time::{Instant, Sleep, sleep};
 /// How long a request runs on without a response after its client has closed its sending side. Some clients do so and wait for
 /// the response, such as `nc`; but a client that is gone looks the same until something is written to it.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A client that half-closes does so right after its request. If the stream ends later than this, the client has disconnected.
+const HALF_CLOSE_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a request may take that a node sent with a key which is revoked now.
 const REVOKED_TIMEOUT: Duration = Duration::from_secs(10);
@@ -291,6 +294,8 @@ pub(crate) struct ClientStream {
     stream: ClientConnection,
     activity: Arc<Activity>,
     half_closed: Option<HalfClosed>,
+    /// Since when it has sent nothing, and has had nothing to read.
+    quiet_since: Option<Instant>,
     /// The bytes that it has received since the others last had their turn.
     received: usize,
     /// Whether a part of a response waits for room in the system's buffer.
@@ -309,6 +314,7 @@ impl ClientStream {
             stream,
             activity,
             half_closed: None,
+            quiet_since: None,
             received: 0,
             is_sending: false,
         }
@@ -316,6 +322,12 @@ impl ClientStream {
 
     /// The client has closed its sending side. Returns when its connection should close.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let has_given_up = self
+            .quiet_since
+            .is_some_and(|since| since.elapsed() > HALF_CLOSE_DELAY);
+        if has_given_up && self.half_closed.is_none() && !self.is_sending {
+            return Poll::Ready(());
+        }
         let half_closed = self.half_closed.get_or_insert_with(|| HalfClosed {
             timeout: Box::pin(sleep(HALF_CLOSED_TIMEOUT)),
             has_sent: false,
@@ -350,6 +362,7 @@ impl ClientStream {
         if sent.is_ready() {
             let mut state = self.activity.state();
             state.since = Instant::now();
+            self.quiet_since = Some(state.since);
             if let Some(half_closed) = &mut self.half_closed {
                 half_closed.has_sent = true;
             }
@@ -375,11 +388,15 @@ impl AsyncRead for ClientStream {
             }
             let before = buffer.filled().len();
             let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-            if read.is_pending() && self.may_end() {
-                return Poll::Ready(Ok(()));
+            if read.is_pending() {
+                if self.may_end() {
+                    return Poll::Ready(Ok(()));
+                }
+                self.quiet_since.get_or_insert_with(Instant::now);
             }
             ready!(read)?;
             if buffer.filled().len() > before {
+                self.quiet_since = None;
                 self.received += buffer.filled().len() - before;
                 let phase = self.activity.state().phase;
                 if phase == ConnectionPhase::New {

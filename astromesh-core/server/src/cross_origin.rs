@@ -7,10 +7,10 @@
 //!
 //! Other programs may call the node by any host name. A `GET` of theirs looks like one of a browser, so it is checked too.
 
+use astromesh_core::config::settings::Settings;
 use astromesh_core::http::empty;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::unforwarded_fields::{ANSWER_FIELDS, is_browser_request_field};
-use astromesh_core::settings::Settings;
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,

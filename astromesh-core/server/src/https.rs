@@ -1,7 +1,7 @@
 //! HTTPS for clients, on the port that also accepts plain HTTP and members.
 
 use arc_swap::ArcSwapOption;
-use astromesh_core::settings::Certificate;
+use astromesh_core::config::settings::Certificate;
 use maia::key::KeyId;
 use maia::tokio::{Connection, Tls};
 use rustls::ServerConfig;

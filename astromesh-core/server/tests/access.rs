@@ -1,6 +1,6 @@
 //! Access rules: tokens, scopes and addresses.
 
-use astromesh_core::settings::Api;
+use astromesh_core::config::settings::Api;
 use astromesh_server::access::{Access, AccessRules, Denied, HttpCaller};
 use data_encoding::BASE64;
 use hyper::header::{HeaderMap, HeaderValue};
