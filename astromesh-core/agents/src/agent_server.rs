@@ -1,7 +1,7 @@
 //! The server of an agent: its address, its health check, and what checks and runs have found out about it.
 
 use crate::server_replicas::{self, Replicas};
-use astromesh_core::agent::HealthCheck;
+use astromesh_core::config::agent::HealthCheck;
 use astromesh_core::http::{
     Body, HttpError, Pool, PoolSettings, Reach, chain, empty, read_bounded,
 };

@@ -2,8 +2,8 @@
 //! server wrote it: the order of keys, the digits of numbers, and white space.
 
 use astromesh_core::api::Usage;
+use astromesh_core::model_api::token_counts::TokenCounts;
 use astromesh_core::text::excerpt;
-use astromesh_core::token_counts::TokenCounts;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;

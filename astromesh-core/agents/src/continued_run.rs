@@ -4,10 +4,10 @@
 //! something else than before. Then the answer breaks off, as without another node.
 
 use crate::event_stream::drive;
-use astromesh_core::event_splitter::{Delimiter, EventSplitter};
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, full, read_bounded};
-use astromesh_core::sse::Parser;
+use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter};
+use astromesh_core::streams::sse::Parser;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame};

@@ -4,9 +4,9 @@
 //! would see a deleted history in that moment, and the tombstone would then delete the new turn.
 
 use crate::session_cache::SessionCache;
-use astromesh_core::client_name::ClientName;
-use astromesh_core::session_owner::SessionOwner;
-use astromesh_core::tombstones::{DataId, Tombstones};
+use astromesh_core::deletion::tombstones::{DataId, Tombstones};
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::identity::session_owner::SessionOwner;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use maia::Label;

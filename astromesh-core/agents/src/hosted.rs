@@ -3,18 +3,19 @@
 use crate::memory::AgentMemory;
 use crate::registry::RegisteredAgent;
 use crate::run_log::IS_RESUMED;
+use crate::session_copies::HistoryQuery;
 use crate::{AgentRegistry, Run, SessionKey, run_request};
 use arc_swap::ArcSwap;
-use astromesh_core::agent::Agent;
-use astromesh_core::agent::folder::Folder;
 use astromesh_core::api::SessionStatus;
-use astromesh_core::client_name::ClientName;
-use astromesh_core::error::ConfigError;
+use astromesh_core::config::agent::Agent;
+use astromesh_core::config::agent::folder::Folder;
+use astromesh_core::config::error::ConfigError;
+use astromesh_core::config::settings::{Origin, Settings};
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::http::{Pool, PoolSettings, Reach};
-use astromesh_core::session_id;
-use astromesh_core::session_owner::SessionOwner;
-use astromesh_core::settings::{Origin, Settings};
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::identity::session_id;
+use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_models::Models;
 use astromesh_router::{RecentSessions, Router};
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
@@ -127,10 +128,11 @@ impl HostedAgents {
         result.map(|response| span.end_with(response))
     }
 
-    /// Whether this node has turns of the session, or has run it since its start.
-    pub(crate) fn has_history(&self, session: &SessionKey) -> bool {
-        self.ran_here.get(session).is_some()
-            || self.memory.sessions.turns(session).ids().next().is_some()
+    /// Whether this node has run the session since its start, or has turns of it.
+    pub(crate) fn has_history(&self, query: &HistoryQuery) -> bool {
+        let session = &query.history_of;
+        let has_turns = || self.memory.sessions.turns(session).ids().next().is_some();
+        self.ran_here.get(session).is_some() || !query.without_copies && has_turns()
     }
 
     /// An agent of this node, available or not.

@@ -4,15 +4,13 @@ use crate::MAX_ANSWER_BYTES;
 use crate::error::RunError;
 use crate::event_stream::EventSender;
 use crate::history_message::remove_empty_fields;
-use astromesh_core::error_reason::error_reason;
 use astromesh_core::http::{Body, chain, read_bounded};
-use astromesh_core::sse::Parser;
-use astromesh_core::token_counts::TokenCounts;
-use http_body_util::BodyExt;
+use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::model_api::token_counts::TokenCounts;
+use astromesh_models::{StreamError, WholeAnswer};
 use serde::{Deserialize, Serialize};
-use serde_json::map::Entry;
 use serde_json::{Map, Value, json as value};
-use std::mem::replace;
 
 /// A model's answer.
 #[derive(Debug, Default)]
@@ -45,11 +43,18 @@ fn invalid(reason: impl std::fmt::Display) -> RunError {
     RunError::bad_gateway(format!("the model returned an invalid response: {reason}"))
 }
 
+fn failed(reason: impl std::fmt::Display) -> RunError {
+    RunError::bad_gateway(format!("the model failed: {reason}"))
+}
+
 /// Reads an answer that is one JSON object.
 pub(crate) async fn read_whole(body: Body) -> Result<Completion, RunError> {
     let body = read_bounded(body, MAX_ANSWER_BYTES).await;
     let body = body.map_err(|error| invalid(chain(&error)))?;
     let mut response: Value = serde_json::from_slice(&body).map_err(invalid)?;
+    if let Some(failure) = AnswerFailure::of(&response) {
+        return Err(failed(failure));
+    }
     let mut completion = Completion::default();
     completion.add_fields(&response);
     let message = response.pointer_mut("/choices/0/message").map(Value::take);
@@ -106,17 +111,9 @@ impl Completion {
         self
     }
 
-    /// Returns an error if the server has aborted the answer, or if it is empty and the model did not end it by itself.
+    /// Returns an error if the answer is empty, and the model did not end it by itself.
     pub(crate) fn check(self) -> Result<Self, RunError> {
         const ENDED_BY_MODEL: [&str; 5] = ["stop", "end_turn", "eos", "eos_token", "stop_sequence"];
-        // vLLM and SGLang, OpenRouter and Mistral, and DeepSeek.
-        const ABORTED: [&str; 3] = ["abort", "error", "insufficient_system_resource"];
-        if let Some(reason) = self.finish_reason.as_deref()
-            && ABORTED.contains(&reason)
-        {
-            let detail = format!("the model's answer broke off (finish_reason {reason})");
-            return Err(RunError::bad_gateway(detail));
-        }
         let is_empty = self.calls.is_empty() && self.text.trim().is_empty();
         let reason = self.finish_reason.as_deref().filter(|_| is_empty);
         let cause = match reason {
@@ -153,158 +150,44 @@ impl ToolCall {
 /// Reads an answer from a stream of server-sent events, and passes its text on as it arrives. `beginning` is a text that the stream
 /// continues.
 pub(crate) async fn read_stream(
-    mut body: Body,
+    body: Body,
     beginning: String,
     events: &EventSender,
 ) -> Result<Completion, RunError> {
-    let mut parser = Parser::up_to(MAX_ANSWER_BYTES);
     if !beginning.is_empty() {
         events.send(&value!({ "delta": beginning }));
     }
-    let mut answer = StreamAccumulator::default();
-    let message = &mut answer.completion.message;
-    message.insert("content".to_owned(), value!(beginning));
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| {
-            RunError::bad_gateway(format!("the model's answer broke off: {error}"))
-        })?;
-        let Ok(data) = frame.into_data() else {
-            continue;
-        };
-        for event in parser.take(&data).map_err(invalid)? {
-            if event.data == "[DONE]" {
-                return Ok(answer.finish());
-            }
-            answer.add(&event.data, events)?;
-            if answer.bytes > MAX_ANSWER_BYTES {
-                return Err(invalid(format!("longer than {MAX_ANSWER_BYTES} bytes")));
-            }
-        }
-    }
-    match answer.completion.finish_reason.is_some() {
-        true => Ok(answer.finish()),
-        false => Err(RunError::bad_gateway(
-            "the model's answer broke off: the stream ended without a finish_reason",
-        )),
-    }
-}
-
-/// Puts a streamed answer together.
-#[derive(Default)]
-struct StreamAccumulator {
-    /// Each tool call with its index in the stream.
-    calls: Vec<(u64, Map<String, Value>)>,
-    /// The rest of the answer. Some models need all fields of the message back, such as `reasoning_content`.
-    completion: Completion,
-    /// The length of what is kept. The stream is some fifty times as long, because each event repeats the id and the model.
-    bytes: usize,
-}
-
-impl StreamAccumulator {
-    fn add(&mut self, event: &str, events: &EventSender) -> Result<(), RunError> {
-        let mut chunk: Value = serde_json::from_str(event).map_err(invalid)?;
-        if chunk["error"].is_object() || chunk["error"].is_string() {
-            let error = error_reason(event.as_bytes());
-            return Err(RunError::bad_gateway(format!("the model failed: {error}")));
-        }
-        self.completion.add_fields(&chunk);
-        let delta = chunk.pointer_mut("/choices/0/delta").map(Value::take);
-        let Some(Value::Object(mut delta)) = delta else {
-            return Ok(());
-        };
-        let text = parse_text(delta.get("content"));
-        delta.insert("content".to_owned(), value!(text));
-        let text = text + &parse_text(delta.get("refusal"));
+    let mut completion = Completion::default();
+    let on_chunk = |chunk: &Value| {
+        completion.add_fields(chunk);
+        let delta = &chunk["choices"][0]["delta"];
+        let text = parse_text(delta.get("content")) + &parse_text(delta.get("refusal"));
         if !text.is_empty() {
             events.send(&value!({ "delta": text }));
         }
-        if let Some(Value::Array(parts)) = delta.remove("tool_calls") {
-            for (position, part) in parts.into_iter().enumerate() {
-                if let Value::Object(part) = part {
-                    self.add_call(position as u64, part);
-                }
-            }
-        }
-        self.bytes += merge(&mut self.completion.message, delta);
-        Ok(())
-    }
-
-    fn add_call(&mut self, position: u64, mut part: Map<String, Value>) {
-        let index = part.remove("index").and_then(|index| index.as_u64());
-        let index = index.unwrap_or(position);
-        let id = part.get("id").and_then(Value::as_str).unwrap_or_default();
-        // Some servers give all calls the same index. A new id is a new call.
-        let known = self.calls.iter_mut().rev().find(|(known_index, call)| {
-            *known_index == index
-                && (id.is_empty() || call.get("id").is_none_or(|known| known == id))
-        });
-        match known {
-            Some((_, call)) => self.bytes += merge(call, part),
-            None => {
-                self.bytes += size_of::<Value>() + value!(part).to_string().len();
-                self.calls.push((index, part));
-            }
-        }
-    }
-
-    fn finish(mut self) -> Completion {
-        let message = &mut self.completion.message;
-        message.insert("role".to_owned(), value!("assistant"));
-        let calls = self.calls.into_iter().map(|(_, mut call)| {
-            call.entry("id").or_insert(value!(""));
-            call.entry("type").or_insert(value!("function"));
-            call
-        });
-        let calls: Vec<_> = calls.collect();
-        if !calls.is_empty() {
-            message.insert("tool_calls".to_owned(), value!(calls));
-        }
-        self.completion.finish()
-    }
-}
-
-/// Adds a part of a streamed object, and returns by how many bytes that has grown. Text comes in pieces, except for fields that servers
-/// send whole and may repeat.
-fn merge(object: &mut Map<String, Value>, part: Map<String, Value>) -> usize {
-    let length = |value: &Value| value.to_string().len();
-    let mut bytes = 0;
-    for (name, new) in part.into_iter().filter(|(_, new)| !new.is_null()) {
-        let is_whole = matches!(name.as_str(), "format" | "id" | "name" | "role" | "type");
-        bytes += match object.entry(name) {
-            Entry::Vacant(field) => field.key().len() + length(field.insert(new)),
-            Entry::Occupied(mut field) => match (field.get_mut(), new) {
-                (Value::String(text), Value::String(more)) if !is_whole => {
-                    text.push_str(&more);
-                    more.len()
-                }
-                (Value::Array(items), Value::Array(more)) => {
-                    more.into_iter().map(|item| add_item(items, item)).sum()
-                }
-                (Value::Object(fields), Value::Object(more)) => merge(fields, more),
-                (_, Value::String(text)) if text.is_empty() => 0,
-                (value, new) if *value == new => 0,
-                (value, new) => length(&new).saturating_sub(length(&replace(value, new))),
-            },
-        };
-    }
-    bytes
-}
-
-/// Adds an item to a streamed list, and returns by how many bytes that has grown. OpenRouter sends an item of `reasoning_details` for
-/// each token, and these are one item in a whole answer.
-fn add_item(items: &mut Vec<Value>, item: Value) -> usize {
-    let is_piece = item["type"] == "reasoning.text" || item["type"] == "reasoning.summary";
-    let is_continued = |last: &&mut Value| {
-        is_piece && last["type"] == item["type"] && last["index"] == item["index"]
     };
-    match (items.last_mut().filter(is_continued), item) {
-        (Some(Value::Object(last)), Value::Object(piece)) => merge(last, piece),
-        (_, item) => {
-            let bytes = item.to_string().len();
-            items.push(item);
-            bytes
+    let answer = WholeAnswer::read(ModelApi::ChatCompletions, body, MAX_ANSWER_BYTES, on_chunk);
+    let mut answer = answer.await.map_err(|error| match error {
+        StreamError::Unreadable(reason) => invalid(reason),
+        error => failed(error),
+    })?;
+    // Some models need all fields of the message back, such as `reasoning_content`.
+    let message = &mut completion.message;
+    if let Some(Value::Object(fields)) = answer.body.pointer_mut("/choices/0/message") {
+        message.append(fields);
+    }
+    let text = beginning + &parse_text(message.get("content"));
+    message.insert("content".to_owned(), value!(text));
+    message.insert("role".to_owned(), value!("assistant"));
+    let calls = message.get_mut("tool_calls").and_then(Value::as_array_mut);
+    for call in calls.into_iter().flatten().filter_map(Value::as_object_mut) {
+        for (name, default) in [("id", ""), ("type", "function")] {
+            if call.get(name).is_none_or(Value::is_null) {
+                call.insert(name.to_owned(), value!(default));
+            }
         }
     }
+    Ok(completion.finish())
 }
 
 /// The text of a message, which may come in parts.

@@ -6,11 +6,11 @@ use crate::http_agent::HttpAgent;
 use crate::llm_agent::LlmAgent;
 use crate::memory::AgentMemory;
 use crate::{Run, echo, run_record};
-use astromesh_core::agent::{Agent, AgentKind, Llm};
 use astromesh_core::api::{AgentServer, QueuedRequests, ServiceKind, Withheld};
+use astromesh_core::config::agent::{Agent, AgentKind, Llm};
+use astromesh_core::config::settings::{Environment, Service, Settings};
 use astromesh_core::http::Pool;
 use astromesh_core::http::response::{Response, error_response};
-use astromesh_core::settings::{Environment, Service, Settings};
 use astromesh_telemetry::replica_log::ReplicaLog;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
@@ -78,16 +78,14 @@ impl AgentRegistry {
                     let (limits, parallel) =
                         (&settings.limits, spec.and_then(|spec| spec.parallel));
                     let limit = |slots| {
-                        // The runs of the earlier file still have their slots.
+                        // The runs of the earlier file keep their slots, and their places in the queue.
                         let earlier = present.and_then(|agent| agent.limit.clone());
-                        let same = earlier.filter(|limit| limit.slots() == slots);
-                        same.unwrap_or_else(|| {
-                            ConcurrencyLimit::new(
-                                slots,
-                                limits.queued_requests,
-                                SystemClock::start(),
-                            )
-                        })
+                        let limit = earlier.unwrap_or_else(|| {
+                            let clock = SystemClock::start();
+                            ConcurrencyLimit::new(slots, limits.queued_requests, clock)
+                        });
+                        limit.set_slots(slots);
+                        limit
                     };
                     Arc::new(RegisteredAgent {
                         limit: parallel.map(limit),
@@ -140,6 +138,11 @@ impl AgentRegistry {
             Some(Withheld { name, reason })
         });
         self.rejected.iter().cloned().chain(failed).collect()
+    }
+
+    /// The agents that the settings do not allow.
+    pub fn rejected(&self) -> &[Withheld] {
+        &self.rejected
     }
 
     /// The keys in the files of the agents that have no effect.

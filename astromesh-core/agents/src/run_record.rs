@@ -1,7 +1,7 @@
 //! Counts a run for the health of its agent.
 
-use astromesh_core::error_reason::error_reason;
 use astromesh_core::http::response::Response;
+use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
 use http_body_util::BodyExt;
 use hyper::StatusCode;

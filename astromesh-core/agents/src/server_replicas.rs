@@ -1,8 +1,8 @@
 //! The replicas of an agent's server: the containers or pods behind a host name with several private addresses, as a scaled service of
 //! Compose or a headless Service of Kubernetes has.
 
-use astromesh_core::allowed_hosts::is_public;
-use astromesh_core::session_id::hash;
+use astromesh_core::http::allowed_hosts::is_public;
+use astromesh_core::identity::session_id::hash;
 use maia::{Host, Url};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

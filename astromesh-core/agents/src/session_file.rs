@@ -6,9 +6,10 @@
 use crate::session_cache::{SessionCache, last_deleted};
 use crate::session_copies::SessionUpdate;
 use astromesh_core::clock;
-use astromesh_core::settings::{Settings, lock_folder, node_folder};
-use astromesh_core::tombstones::Tombstones;
-use astromesh_core::{spare_space, text_file};
+use astromesh_core::config::settings::{Settings, lock_folder, node_folder};
+use astromesh_core::deletion::spare_space;
+use astromesh_core::deletion::tombstones::Tombstones;
+use astromesh_core::text::text_file;
 use maia::Name;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -294,8 +295,8 @@ mod tests {
     use super::*;
     use crate::SessionKey;
     use crate::turn_list::TurnList;
-    use astromesh_core::settings::{Environment, Flags};
-    use astromesh_core::tombstones::DataId;
+    use astromesh_core::config::settings::{Environment, Flags};
+    use astromesh_core::deletion::tombstones::DataId;
     use tempfile::TempDir;
 
     const HOUR: u64 = 3_600_000;

@@ -7,9 +7,9 @@ use crate::SessionKey;
 use crate::turn_list::TurnId;
 use arc_swap::ArcSwap;
 use astromesh_core::api::DataToDelete;
-use astromesh_core::client_name::ClientName;
-use astromesh_core::error::ConfigError;
-use astromesh_core::settings;
+use astromesh_core::config::error::ConfigError;
+use astromesh_core::config::settings;
+use astromesh_core::identity::client_name::ClientName;
 use redis::aio::MultiplexedConnection;
 use redis::streams::StreamRangeReply;
 use redis::{

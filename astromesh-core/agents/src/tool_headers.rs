@@ -2,7 +2,7 @@
 
 use crate::nesting::Depth;
 use astromesh_core::api::IDEMPOTENCY_KEY;
-use astromesh_core::session_owner::hmac_digits;
+use astromesh_core::identity::session_owner::hmac_digits;
 use astromesh_telemetry::traces::TraceHeaders;
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;

@@ -1,7 +1,7 @@
 //! Names of tools that all model servers and MCP clients accept: 1 to 64 of the characters `A-Z a-z 0-9 _ -`. One other name
 //! makes many of them reject the whole request.
 
-use astromesh_core::session_id::hash;
+use astromesh_core::identity::session_id::hash;
 use std::collections::BTreeMap;
 
 const MAX_BYTES: usize = 64;

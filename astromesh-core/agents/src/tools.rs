@@ -1,6 +1,6 @@
 //! The tools of an agent: their definitions for the model, and their calls. Those of MCP servers are listed for each run.
 //!
-//! To add a tool, add a variant to [`ToolKind`] in `astromesh_core::agent::tool` and to `ToolBackend` here, and a file in `tools/`
+//! To add a tool, add a variant to [`ToolKind`] in `astromesh_core::config::agent::tool` and to `ToolBackend` here, and a file in `tools/`
 //! with its description, parameters and call.
 
 mod datetime;
@@ -12,9 +12,9 @@ pub(crate) mod text;
 use crate::mcp::client::{McpServer, McpTool};
 use crate::tool_headers::{ToolCallContext, ToolCaller};
 use crate::tool_names;
-use astromesh_core::agent::tool::{ToolKind, ToolSpec};
+use astromesh_core::config::agent::tool::{ToolKind, ToolSpec};
+use astromesh_core::config::settings::Environment;
 use astromesh_core::http::outbound::OutboundClient;
-use astromesh_core::settings::Environment;
 use astromesh_telemetry::traces::TraceHeaders;
 use endpoint::{Arguments, ToolEndpoint};
 use futures_util::future::join_all;

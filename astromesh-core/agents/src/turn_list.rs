@@ -5,7 +5,7 @@
 
 use crate::history_message::HistoryMessage;
 use crate::last_use::LastUse;
-use astromesh_core::client_name::ClientName;
+use astromesh_core::identity::client_name::ClientName;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

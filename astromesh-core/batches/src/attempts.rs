@@ -1,21 +1,26 @@
 //! Sends one request to a model until it has a result, and decides what each response means.
+//!
+//! It asks for a stream. A whole answer must be complete within the timeout for its first byte, and a stream may go on for as long as
+//! tokens come.
 
 use crate::RunRequest;
 use crate::event_log::EventLog;
-use crate::json_text::raw;
+use crate::json_text::{RawObject, raw};
 use crate::throttle::Throttle;
-use crate::whole_answer::{StreamError, assemble, streamed_request};
 use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
-use astromesh_core::batch_file::BodyFields;
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, chain, full, read_bounded};
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::model_api::batch_file::BodyFields;
 use astromesh_core::text::excerpt;
-use astromesh_core::text_file::plain_json;
+use astromesh_core::text::text_file::plain_json;
+use astromesh_models::{StreamError, WholeAnswer};
 use hyper::body::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{HeaderMap, Request};
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -174,18 +179,29 @@ impl Attempts<'_> {
                 let answer = answer.as_ref().map(raw);
                 answer.ok_or_else(|| "the answer has broken off".to_owned())
             }
-            (Some(api), None) => match assemble(api, body, MAX_ANSWER_BYTES).await {
-                Ok(answer) => Ok(answer),
-                Err(StreamError::Reported(status, error)) => {
-                    return (judge(status), Ok((status, error)));
+            (Some(api), None) => match WholeAnswer::read(api, body, MAX_ANSWER_BYTES, |_| ()).await
+            {
+                Ok(answer) if answer.is_finished => Ok(raw(&answer.body)),
+                Ok(_) => {
+                    let reason = "the answer ends without a finish_reason".to_owned();
+                    return (Verdict::NoStream, Err(reason));
                 }
-                Err(StreamError::Unreadable(reason)) => return (Verdict::NoStream, Err(reason)),
+                Err(StreamError::Reported(error)) => {
+                    let (status, body) = error_response(&error);
+                    return (judge(status), Ok((status, body)));
+                }
+                Err(error @ StreamError::Unreadable(_)) => {
+                    return (Verdict::NoStream, Err(error.to_string()));
+                }
                 // Some servers send the headers at once, and then queue the request.
                 Err(StreamError::Silent(reason)) if start.elapsed() >= self.idle_timeout => {
                     return (Verdict::TimedOut, Err(reason));
                 }
-                Err(StreamError::Silent(reason) | StreamError::Broken(reason)) => Err(reason),
+                Err(error) => Err(error.to_string()),
             },
+            (None, _) if head.status.is_success() => {
+                read_json(body).await.and_then(without_failure)
+            }
             (None, _) => read_json(body).await,
         };
         match (judge(status), body) {
@@ -195,6 +211,42 @@ impl Attempts<'_> {
             (verdict, body) => (verdict, body.map(|body| (status, body))),
         }
     }
+}
+
+/// The same request for a stream. `None` if the API has no streams.
+fn streamed_request(api: ModelApi, body: &[u8]) -> Option<Bytes> {
+    let mut body = RawObject::read(body).ok()?;
+    match api {
+        ModelApi::ChatCompletions | ModelApi::Completions => {
+            body.set("stream_options", &json!({ "include_usage": true }));
+        }
+        ModelApi::Responses => {}
+        _ => return None,
+    }
+    body.set("stream", &true);
+    Some(serde_json::to_vec(&body).ok()?.into())
+}
+
+/// The status and the body with which a server would have reported this error of a stream in a whole answer.
+fn error_response(error: &Value) -> (u16, Box<RawValue>) {
+    let code = error["code"].as_u64().and_then(|code| code.try_into().ok());
+    let status = match code {
+        Some(status @ 400..=599) => status,
+        _ if error["type"] == "invalid_request_error" => 400,
+        _ => 500,
+    };
+    (status, raw(&json!({ "error": error })))
+}
+
+/// Returns a whole answer with a successful status, unless its body says that it has failed.
+fn without_failure(answer: Box<RawValue>) -> Result<Box<RawValue>, String> {
+    if AnswerFailure::may_be_in(answer.get().as_bytes()) {
+        let parsed = serde_json::from_str(answer.get()).unwrap_or_default();
+        if let Some(failure) = AnswerFailure::of(&parsed) {
+            return Err(failure.to_string());
+        }
+    }
+    Ok(answer)
 }
 
 /// Reads the body of a response that is no stream.

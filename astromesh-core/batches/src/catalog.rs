@@ -143,7 +143,7 @@ impl List {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_core::client_name::ClientName;
+    use astromesh_core::identity::client_name::ClientName;
 
     fn list(kind: Kind) -> List {
         let head = Head::new(ClientName::default(), 0, Vec::new(), None, kind);

@@ -1,8 +1,8 @@
 //! What never changes about a list: whose it is, when it ends, and what its client wants.
 
-use astromesh_core::batch_file::LineError;
-use astromesh_core::client_name::{ClientName, MachineTag};
 use astromesh_core::clock;
+use astromesh_core::identity::client_name::{ClientName, MachineTag};
+use astromesh_core::model_api::batch_file::LineError;
 use maia::UnixTime;
 use maia::jobs::{KeeperId, ListId, Terms};
 use serde::{Deserialize, Serialize};
@@ -61,7 +61,7 @@ pub(crate) enum Kind {
     /// A run of an agent whose client does not wait.
     Run {
         agent: String,
-        /// The text of the [`SessionOwner`](astromesh_core::session_owner::SessionOwner).
+        /// The text of the [`SessionOwner`](astromesh_core::identity::session_owner::SessionOwner).
         session_owner: Option<String>,
         /// The headers of the client's request that affect a run.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -2,7 +2,7 @@
 
 use crate::Batches;
 use crate::head::Head;
-use astromesh_core::client_name::{ClientName, MachineClients, MachineTag};
+use astromesh_core::identity::client_name::{ClientName, MachineClients, MachineTag};
 
 impl Batches {
     /// The machines in the mesh, as clients.

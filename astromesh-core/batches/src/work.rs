@@ -4,7 +4,7 @@ use crate::head::wall;
 use crate::nodes::NodeCall;
 use crate::result_log::StoredResult;
 use crate::{Batches, RunRequest};
-use astromesh_core::settings::Service;
+use astromesh_core::config::settings::Service;
 use astromesh_models::ECHO;
 use astromesh_router::Phase;
 use maia::UnixTime;

@@ -1,7 +1,7 @@
 //! The models that this machine has had. A model that a person has deleted comes back only if a person asks for it.
 
-use astromesh_core::settings::{Settings, node_folder};
-use astromesh_core::text_file;
+use astromesh_core::config::settings::{Settings, node_folder};
+use astromesh_core::text::text_file;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

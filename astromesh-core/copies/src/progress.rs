@@ -3,7 +3,7 @@
 use astromesh_core::api::PullProgress;
 use astromesh_core::http::response::{Response, disable_buffering, json};
 use astromesh_core::http::{Body, BoxError, chain};
-use astromesh_core::json_lines::JsonLines;
+use astromesh_core::streams::json_lines::JsonLines;
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::StatusCode;

@@ -1,7 +1,7 @@
 //! What a node does for its servers without being asked.
 
 use crate::Copies;
-use astromesh_core::model_servers::is_temporary;
+use astromesh_core::model_api::model_servers::is_temporary;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -2,7 +2,7 @@
 
 use astromesh_core::http::response::{Response, json, retry_after};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::suggest::did_you_mean;
+use astromesh_core::text::suggest::did_you_mean;
 use hyper::header::{ALLOW, CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json as value};

@@ -8,8 +8,9 @@ pub(crate) mod verdict;
 use crate::fit::history::{PauseState, covers};
 use crate::fit::names::NameMatch;
 use crate::request::Wanted;
-use astromesh_core::api::{ModelServer, NodeServers};
+use astromesh_core::api::{Model, ModelServer, NodeServers};
 use maia::selector::MAX_SLOTS;
+use serde_json::Value;
 use std::cmp::Ordering;
 
 /// Loading a model takes as long as a request. If another one has to leave the memory, somebody will wait for that one, too.
@@ -77,7 +78,14 @@ impl ServerFit {
         let must_load = server.unloaded.contains(listed);
         let must_replace = !must_load && !has_window(server, listed, wanted.window);
         let has_other = server.unloaded.len() < server.models.len();
-        let may_swap = server.models.len() > 1;
+        // vLLM lists each LoRA adapter with its model as `parent`, and has them in memory together.
+        let is_adapter = |model: &&Model| model.more.get("parent").is_some_and(Value::is_string);
+        let may_swap = server
+            .models
+            .iter()
+            .filter(|it| !is_adapter(it))
+            .nth(1)
+            .is_some();
         Some(Self {
             name,
             pause: listed_pause(server, listed, wanted),
@@ -253,6 +261,22 @@ mod tests {
             assert_eq!(fit, expected, "{:?}", node.models);
             let outdated = NodeFit::of_list(&node, false, &wanted("c"));
             assert_eq!(outdated.is_none(), node.models.is_empty());
+        }
+    }
+
+    #[test]
+    fn adapters_are_no_models_that_replace_each_other() {
+        for (parent, swap) in [(Value::Null, 1), ("a".into(), 0)] {
+            let server = server(|server| {
+                let mut second = server.models[0].clone();
+                second.id = "b".to_owned();
+                second.more.insert("parent".to_owned(), parent.clone());
+                server.models = vec![server.models[0].clone(), second];
+            });
+            assert_eq!(
+                ServerFit::of(&server, &wanted("a")).map(|fit| fit.swap),
+                Some(swap)
+            );
         }
     }
 

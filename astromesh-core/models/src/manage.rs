@@ -3,7 +3,7 @@
 use crate::Models;
 use crate::provider::Provider;
 use crate::provider::client::ProviderClient;
-use astromesh_core::settings::ProviderKind;
+use astromesh_core::config::settings::ProviderKind;
 use hyper::Request;
 use std::sync::Arc;
 

@@ -5,22 +5,25 @@
 mod capacity;
 pub(crate) mod client;
 mod description;
+pub(crate) mod give_up;
 mod header_allowlist;
 mod health_check;
 mod lists;
 pub(crate) mod model_list;
 mod model_states;
 pub(crate) mod open_request;
+mod prefill;
 mod probe;
 mod progress_check;
 mod replicas;
 pub(crate) mod rest_of_answer;
-mod slots;
+mod slot_report;
+pub(crate) mod slots;
 mod stall;
 pub(crate) mod stream_usage;
 pub(crate) mod trace_names;
 
-use crate::fit::history::{NewPause, PauseState, ServerHistory};
+use crate::fit::history::{Cause, NewPause, ServerHistory};
 use crate::fit::names::NameMatch;
 use crate::fit::verdict::{self, Ending, ErrorWords};
 use crate::fit::{REPLACING, ServerFit};
@@ -28,18 +31,19 @@ use crate::provider::client::ProviderClient;
 use crate::provider::header_allowlist::{request_headers, response_headers};
 use crate::provider::model_list::KnownModels;
 use crate::provider::model_states::ModelStates;
+use crate::provider::prefill::Prefills;
 use crate::provider::replicas::ModelLogs;
 use crate::provider::slots::Slots;
 use crate::provider::stall::StallDetector;
 use crate::request::{ModelRequest, Wanted};
 use arc_swap::ArcSwap;
 use astromesh_core::api::ModelServer;
+use astromesh_core::config::settings::{self, ProviderKind};
 use astromesh_core::counters::NamedCounters;
 use astromesh_core::http::response::{Response, disable_buffering, is_event_stream};
 use astromesh_core::http::{Body, full, read_bounded};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::secret_filter::SecretFilter;
-use astromesh_core::settings::{self, ProviderKind};
+use astromesh_core::text::secret_filter::SecretFilter;
 use hyper::body::Bytes;
 use hyper::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
@@ -62,12 +66,13 @@ const MAX_QUOTED_CHARS: usize = 200;
 /// A provider and its state.
 #[derive(Debug)]
 pub(crate) struct Provider {
+    /// Without `parallel`, which can change: the slots have that.
     pub(crate) settings: settings::ProviderSettings,
     /// The key and the other secrets that the provider gets.
     secrets: SecretFilter,
-    /// How earlier requests ended.
+    /// Its health.
     pub(crate) history: ServerHistory,
-    /// Whether its engine makes progress.
+    /// Watches whether its engine makes progress.
     stalls: StallDetector,
     /// Whether it knows the option for the tokens of streams. Empty until an answer says it.
     knows_usage_option: OnceLock<bool>,
@@ -75,6 +80,7 @@ pub(crate) struct Provider {
     pub(crate) slots: Arc<Slots>,
     /// The prompts that it has got.
     prompts: Mutex<PromptCache>,
+    prefills: Arc<Prefills>,
     /// What it has, by the settings and its last lists.
     server: ArcSwap<ModelServer>,
     known_models: KnownModels,
@@ -87,23 +93,21 @@ pub(crate) struct Provider {
     pub(crate) is_private: OnceLock<bool>,
     /// Whether the server has answered a health check during a request. A later check without an answer is then a failure.
     answers_while_busy: AtomicBool,
-    /// Notified by each health check that the server does not answer.
-    lost: Notify,
-    /// Notified by those for which it accepts no connection.
-    closed: Notify,
     counters: Arc<NamedCounters>,
     logs: ModelLogs,
 }
 
 impl Provider {
-    pub(crate) fn new(settings: settings::ProviderSettings) -> Self {
+    pub(crate) fn new(mut settings: settings::ProviderSettings) -> Self {
+        let slots = Arc::new(Slots::new(settings.parallel.take()));
         let key = settings.key.iter().map(ExposeSecret::expose_secret);
         let headers = settings.headers.values();
         let headers = headers.filter_map(|value| value.to_str().ok());
         let provider = Self {
             secrets: SecretFilter::new(key.chain(headers)),
-            slots: Arc::new(Slots::new(settings.parallel)),
+            slots,
             prompts: Mutex::default(),
+            prefills: Arc::default(),
             knows_usage_option: OnceLock::new(),
             settings,
             history: ServerHistory::default(),
@@ -115,13 +119,32 @@ impl Provider {
             refreshing: tokio::sync::Mutex::default(),
             is_private: OnceLock::new(),
             answers_while_busy: AtomicBool::new(false),
-            lost: Notify::new(),
-            closed: Notify::new(),
             counters: Arc::default(),
             logs: ModelLogs::default(),
         };
         provider.update_description();
         provider
+    }
+
+    /// The provider for the settings with its name after a reload. The same server keeps its slots, or it would get the requests of two
+    /// limits at once.
+    pub(crate) fn reloaded(self: &Arc<Self>, settings: &settings::ProviderSettings) -> Arc<Self> {
+        if settings.base_url != self.settings.base_url {
+            return Arc::new(Self::new(settings.clone()));
+        }
+        self.slots.set_parallel(self.queue(), settings.parallel);
+        let others = settings::ProviderSettings {
+            parallel: None,
+            ..settings.clone()
+        };
+        if others == self.settings {
+            return Arc::clone(self);
+        }
+        Arc::new(Self {
+            slots: Arc::clone(&self.slots),
+            is_private: self.is_private.clone(),
+            ..Self::new(others)
+        })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -160,7 +183,7 @@ impl Provider {
         self.history.begin_alone(&wanted, Instant::now())
     }
 
-    /// Whether requests that wait for any server should avoid this one.
+    /// Whether such requests have failed here and not worked since.
     pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
         self.history.is_in_doubt(&self.own_request(wanted))
     }
@@ -169,6 +192,23 @@ impl Provider {
     pub(crate) fn lacks_ability(&self, wanted: &Wanted) {
         let wanted = self.own_request(wanted);
         self.history.lacks_ability(&wanted, Instant::now());
+    }
+
+    /// The server has refused such a request. Returns how many it has refused in a row.
+    pub(crate) fn count_refusal(&self, wanted: &Wanted) -> u32 {
+        self.history
+            .count_refusal(&self.own_request(wanted), Instant::now())
+    }
+
+    /// The server keeps refusing such requests, and the provider `other` has answered the last one, which got this `status` here.
+    pub(crate) fn eject(&self, request: &ModelRequest, status: StatusCode, other: &str) {
+        let wanted = request.wanted();
+        let pause = NewPause::of_api(&self.own_request(&wanted), Cause::Refusal, verdict::FAILURE);
+        let kind = request.kind();
+        let reason = format!(
+            "is ejected for {kind}: it refuses requests that {other} answers (HTTP {status})"
+        );
+        self.pause(pause, reason);
     }
 
     /// Waits until the server has removed the model of a request from its memory.
@@ -194,12 +234,8 @@ impl Provider {
         // A service of others has room for all its models.
         let is_private = self.is_private.get() == Some(&true);
         let is_silent = is_private && fit.swap > 0 && !self.states.is_known();
-        let mut pause = fit.pause.max(self.history.state(&wanted, now));
-        if self.stalls.is_avoided(&wanted) {
-            pause = pause.max(PauseState::Paused);
-        }
         Some(ServerFit {
-            pause,
+            pause: fit.pause.max(self.history.state(&wanted, now)),
             swap: match is_private && fit.swap > 0 {
                 true => self.history.swap(&wanted.model),
                 false => 0,

@@ -5,6 +5,7 @@ pub(crate) mod find;
 pub(crate) mod no_answer;
 pub(crate) mod selection;
 pub(crate) mod sets;
+mod slot_wait;
 mod slots;
 
 use crate::fit::history::PauseState;
@@ -13,34 +14,44 @@ use crate::fit::vectors::VectorSources;
 use crate::fit::{NodeFit, ServerFit, SlotWeight};
 use crate::provider::Provider;
 use crate::provider::client::ProviderClient;
+use crate::provider::give_up::HasOtherServer;
 use crate::provider::model_list::{RETRY_INTERVAL, TTL, model};
 use crate::provider::open_request::Claim;
+use crate::provider::slots::Slot;
 use crate::provider::trace_names;
 use crate::providers::echo::ECHO;
 use crate::providers::no_answer::{Obstacles, with_provider};
 use crate::providers::selection::Servers;
+use crate::providers::slot_wait::{Offer, first_slot};
 use crate::request::Wanted;
-use crate::{Halt, ModelRequest, response_id};
+use crate::{ApiFormat, Halt, ModelRequest, response_id};
 use astromesh_core::api::{ModelServer, ProviderStatus};
-use astromesh_core::client_name::ClientName;
-use astromesh_core::http::response::Response;
-use astromesh_core::session_id;
-use astromesh_core::settings::{self, HttpLimits, Service, Settings};
-use astromesh_router::{Admission, add_queue_time, declined};
+use astromesh_core::config::settings::{self, HttpLimits, Service, Settings};
+use astromesh_core::http::response::{Response, retry_after};
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::identity::session_id;
+use astromesh_router::{Admission, Lifecycle, QUEUES_CLOSED, add_queue_time, declined};
 use astromesh_telemetry::replica_log::ReplicaLog;
 use astromesh_telemetry::usage::ModelUse;
+use hyper::StatusCode;
 use hyper::header::HeaderMap;
-use maia::selector::{Candidate, Selection, Selector};
+use maia::selector::{Candidate, Selector};
 use maia::{NodeId, Rng};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long `GET /v1/models` waits for providers that have never listed their models.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// After so many refusals in a row, a second server gets the request too.
+const DOUBTFUL_REFUSALS: u32 = 5;
+
+/// The `Retry-After` of a node that stops: by then its gateways or its load balancer know that.
+const RETRY_AFTER_STOP: Duration = Duration::from_secs(2);
 
 /// All providers of this node.
 #[derive(Debug)]
@@ -54,13 +65,15 @@ pub struct Providers {
 }
 
 /// What the node that has chosen this one allows a request.
-#[derive(Debug)]
-pub(crate) struct Terms {
+pub(crate) struct Terms<'a> {
     /// Servers that list the model worse would answer with another one.
     pub(crate) worst: NameMatch,
     pub(crate) admission: Admission,
+    /// Says when no request may wait any longer.
+    pub(crate) lifecycle: &'a Lifecycle,
     /// Whether other nodes may ask for quotes.
     pub(crate) is_in_mesh: bool,
+    pub(crate) has_other_server: HasOtherServer,
 }
 
 impl Providers {
@@ -84,8 +97,10 @@ impl Providers {
     ) -> Self {
         let provider = |settings: &settings::ProviderSettings| {
             let mut present = self.providers.iter();
-            let same = present.find(|provider| provider.settings == *settings);
-            same.map_or_else(|| Arc::new(Provider::new(settings.clone())), Arc::clone)
+            match present.find(|provider| provider.settings.name == settings.name) {
+                Some(provider) => provider.reloaded(settings),
+                None => Arc::new(Provider::new(settings.clone())),
+            }
         };
         let names = providers.iter().map(|provider| &provider.name);
         let providers: Vec<_> = providers.iter().map(provider).collect();
@@ -108,24 +123,24 @@ impl Providers {
     pub(crate) async fn forward(
         &self,
         request: &ModelRequest,
-        terms: Terms,
+        terms: Terms<'_>,
         headers: &HeaderMap,
         model_use: &mut ModelUse,
-        rng: Rng,
+        mut rng: Rng,
         known: impl Fn() -> BTreeSet<String> + Send,
     ) -> Result<Response, Response> {
-        let (
-            wanted,
-            Terms {
-                worst,
-                admission,
-                is_in_mesh,
-            },
-        ) = (request.wanted(), terms);
+        let Terms {
+            worst,
+            admission,
+            lifecycle,
+            is_in_mesh,
+            has_other_server,
+        } = terms;
+        let wanted = request.wanted();
         let listed = self.refresh_lists(&wanted).await;
         let worst = listed.map_or(worst, |name| name.min(worst));
         let mut obstacles = Obstacles::new(headers);
-        let candidates = self.servers.candidates(request);
+        let candidates = &self.servers.all;
         let (mut may_decline, mut reserved) = match admission {
             Admission::Queue => (false, None),
             Admission::IfFree => (true, None),
@@ -148,76 +163,99 @@ impl Providers {
             let is_away = home.is_some_and(|home| home != server.id().as_str());
             self.suits(request, &wanted, worst, is_away, server)
         };
-        let mut selection =
-            Selection::new(request.selector(cost, &self.servers.conversations), rng);
-        let mut queued = Duration::ZERO;
-        while let Some((server, outcome)) =
-            Servers::next(&mut selection, &candidates, request, suits)
-        {
-            let Some(provider) = self.provider(server.id()) else {
+        let selector = request.selector(cost, &self.servers.conversations);
+        let (mut tried, mut queued) = (Vec::new(), Duration::ZERO);
+        loop {
+            let available = || candidates.suitable(|it| !tried.contains(it.id()) && suits(it));
+            let servers = available();
+            let Some(mut server) = selector.select(&request.info(), &servers, &mut rng) else {
                 break;
             };
-            let name = provider.name();
+            let Some(mut provider) = self.provider(server.id()) else {
+                break;
+            };
             if request.continues.is_some() && provider.history.is_unreachable() {
                 // The server that broke off may accept the request and send no answer.
-                obstacles.add_failure(format!("{name} no longer responds"));
+                obstacles.add_failure(format!("{} no longer responds", provider.name()));
+                tried.push(server.id().clone());
                 continue;
             }
-            let places = provider.places(request.api, &request.model, request.is_batch, &client);
-            let granted = reserved.take();
-            let permit = places.as_ref().and_then(|places| {
+            let (granted, mut slot) = (reserved.take(), None);
+            if let Some(places) =
+                provider.places(request.api, &request.model, request.is_batch, &client)
+            {
                 let granted = granted.filter(|permit| permit.is_of(&places.limit));
-                granted.or_else(|| places.limit.try_acquire(client.as_str()))
-            });
-            if let (Some(places), None) = (&places, &permit) {
-                let has_free_slot =
-                    || self.has_free_slot(request, &client, &candidates.suitable(suits));
-                if may_decline && !(selection.may_decline() && has_free_slot()) {
-                    return Err(declined());
-                }
-                if selection.may_decline() {
-                    may_decline = false;
-                    drop(outcome);
-                    selection.declined(server.id());
-                    let (_waiting, start) = (provider.slots.count_waiting(), Instant::now());
-                    let waiting =
-                        self.wait_for_slot(request, &client, &mut selection, &candidates, suits);
-                    let patience = self.client.queue_timeout(&client, queued);
-                    let Ok(permit) = timeout(patience, Box::pin(waiting)).await else {
-                        let reason = provider.too_busy(request.api, places.limit.retry_after());
-                        obstacles.add(request, provider, reason);
-                        break;
+                if let Some(permit) = granted.or_else(|| places.limit.try_acquire(client.as_str()))
+                {
+                    slot = Some(Slot { places, permit });
+                } else {
+                    let offers = slot_wait::offers(
+                        &self.providers,
+                        request,
+                        &client,
+                        &selector,
+                        &server,
+                        &servers,
+                    );
+                    if may_decline && !offers.iter().any(Offer::has_free_slot) {
+                        return Err(declined());
+                    }
+                    let (chosen, start) = (server, Instant::now());
+                    let _counted = (provider.slots.count_waiting(), chosen.load.begin());
+                    let find_offers = || {
+                        slot_wait::offers(
+                            &self.providers,
+                            request,
+                            &client,
+                            &selector,
+                            &chosen,
+                            &available(),
+                        )
                     };
-                    (reserved, queued) = (permit, queued + start.elapsed());
-                    continue;
+                    let since = start.checked_sub(queued).unwrap_or(start);
+                    let first = tokio::select! {
+                        biased;
+                        () = lifecycle.queues_closed() => return Err(stopped(request)),
+                        // Few requests wait, and the others need no memory for this.
+                        first = Box::pin(first_slot(&client, since, &offers, find_offers)) => first,
+                        () = sleep(self.client.queue_timeout(&client, queued)) => {
+                            let reason = provider.too_busy(request.api, places.limit.retry_after());
+                            obstacles.add(request, provider, reason);
+                            break;
+                        }
+                    };
+                    (may_decline, queued) = (false, queued + start.elapsed());
+                    let Some((offer, first)) = first else {
+                        continue;
+                    };
+                    (server, provider, slot) = (offer.server, offer.provider, Some(first));
                 }
             }
+            tried.push(server.id().clone());
             // The gateway would not learn which servers have failed.
             may_decline = false;
-            let must_load = server.warm_up > 0;
+            let (name, must_load) = (provider.name(), server.warm_up > 0);
             let has_others = self.providers.len() > 1;
             let claim = Claim {
-                places,
-                permit,
+                slot,
+                queued,
                 // With one server and no mesh, nothing depends on the cache.
                 remembers_prompt: is_in_mesh || has_others,
                 in_flight: server.load.begin(),
+                has_other_server: Arc::clone(&has_other_server),
             };
-            let sent = provider.send(
-                &self.client,
-                request,
-                headers,
-                model_use,
-                &mut queued,
-                claim,
-            );
+            let sent = provider.send(&self.client, request, headers, model_use, claim);
+            let can_move = || {
+                self.ready(&wanted, worst)
+                    .any(|(other, _)| other.name() != name)
+            };
             let answer = tokio::select! {
                 answer = sent => answer,
                 () = self.wait_for_warm_server(provider, &wanted, worst), if has_others && !must_load => {
                     obstacles.add_failure(format!("{name} has to load the model again"));
                     continue;
                 }
-                () = self.wait_for_other_server(provider, &wanted, worst), if has_others && !request.has_acting_tools => {
+                () = provider.wait_until_lost(&wanted, can_move), if has_others && !request.has_acting_tools => {
                     obstacles.add_failure(format!("{name} no longer responds"));
                     continue;
                 }
@@ -229,16 +267,26 @@ impl Providers {
                     None => continue,
                 },
             };
-            outcome.answered(response.status());
+            if response.status().is_client_error()
+                && provider.count_refusal(&wanted) >= DOUBTFUL_REFUSALS
+                && !obstacles.has_doubted_refusal()
+                && self.has_equal(provider, &wanted, worst)
+            {
+                obstacles.doubt_refusal(provider, response);
+                continue;
+            }
             if response.status().is_success() {
                 let (last, server) = (&self.servers.conversations, server.id().clone());
                 response = response_id::remember(last, request, server, response);
-                obstacles.remember_abilities(&wanted);
+                obstacles.answered_by(name, request, &wanted);
             }
             let mut response = with_provider(name, response);
             add_queue_time(response.headers_mut(), queued);
             obstacles.add_causes(&mut response);
             return Ok(response);
+        }
+        if let Some(refusal) = obstacles.take_doubted_refusal() {
+            return Ok(refusal);
         }
         if self.has_echo(&wanted) {
             match echo::answer(request) {
@@ -356,26 +404,17 @@ impl Providers {
         }
     }
 
-    /// Waits until the server does not respond any more, while another one is ready. The only one may only be slow.
-    async fn wait_for_other_server(
-        &self,
-        provider: &Arc<Provider>,
-        wanted: &Wanted,
-        worst: NameMatch,
-    ) {
-        loop {
-            provider.wait_until_lost(Instant::now()).await;
-            let mut ready = self.ready(wanted, worst);
-            if ready.any(|(other, _)| !Arc::ptr_eq(other, provider)) {
-                return;
-            }
-        }
+    /// Whether another server of the same kind as `provider` is ready for a request. A paid service gets none that a local server refuses.
+    fn has_equal(&self, provider: &Provider, wanted: &Wanted, worst: NameMatch) -> bool {
+        let mut ready = self.ready(wanted, worst).map(|(other, _)| other);
+        ready
+            .any(|other| other.name() != provider.name() && other.uses_tls() == provider.uses_tls())
     }
 
-    /// Whether another server than `provider` lists the model of a request, and is ready for it.
-    pub(crate) fn has_other_server(&self, provider: &Arc<Provider>, wanted: &Wanted) -> bool {
+    /// Whether another server than the provider `name` lists the model of a request, and is ready for it.
+    pub(crate) fn has_other_server(&self, name: &str, wanted: &Wanted) -> bool {
         let mut ready = self.ready(wanted, NameMatch::Variant);
-        ready.any(|(other, _)| !Arc::ptr_eq(other, provider))
+        ready.any(|(other, _)| other.name() != name)
     }
 
     /// The servers that are ready for a request.
@@ -471,12 +510,8 @@ impl Providers {
     /// The model servers of this node, by the last list of each.
     pub fn servers(&self) -> Vec<ModelServer> {
         let providers = self.providers.iter().zip(self.servers.loads());
-        let servers = providers.map(|(provider, (name, requests))| {
+        let servers = providers.map(|(provider, (_, requests))| {
             let mut server = provider.as_server(requests);
-            if server.trouble.is_none() {
-                server.trouble = self.servers.ejection(name);
-                server.trouble_is_partial = server.trouble.is_some();
-            }
             server.fallback = self.is_fallback(provider);
             server
         });
@@ -494,15 +529,16 @@ impl Providers {
 
     /// The state of each provider, for `/v1/system/status`.
     pub fn status(&self) -> Vec<ProviderStatus> {
-        let statuses = self.providers.iter().map(|provider| {
-            let mut status = provider.status();
-            status.trouble = status
-                .trouble
-                .or_else(|| self.servers.ejection(provider.name()));
-            status
-        });
-        statuses.collect()
+        self.providers.iter().map(|it| it.status()).collect()
     }
+}
+
+/// The response to a request that still waits when this node stops.
+fn stopped(request: &ModelRequest) -> Response {
+    let mut response =
+        ApiFormat::of(request.api).error(StatusCode::SERVICE_UNAVAILABLE, QUEUES_CLOSED);
+    retry_after(&mut response, RETRY_AFTER_STOP);
+    response
 }
 
 /// Requests the lists of all `providers` at once, as [`Provider::refresh`] does.

@@ -3,10 +3,10 @@
 use super::signature;
 use crate::{MAX_ANSWER_BYTES, json_request};
 use astromesh_core::api::ChannelAnswer;
+use astromesh_core::config::settings;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{ConnectError, HttpError, chain, read_bounded};
-use astromesh_core::settings;
 use hyper::body::Bytes;
 use hyper::{StatusCode, Uri};
 use maia::Url;

@@ -1,7 +1,7 @@
 //! Messages of chat services, as these send them. What is no message of a person has no answer: agents would answer each other,
 //! and themselves.
 
-use astromesh_core::settings::ChatService;
+use astromesh_core::config::settings::ChatService;
 use hyper::HeaderMap;
 use serde_json::{Value, json};
 

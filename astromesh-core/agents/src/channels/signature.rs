@@ -4,8 +4,8 @@
 //! accept senders that sign the body alone, as GitHub does.
 
 use astromesh_core::clock;
-use astromesh_core::session_owner::hmac_digits;
-use astromesh_core::settings::{Channel, Signed};
+use astromesh_core::config::settings::{Channel, Signed};
+use astromesh_core::identity::session_owner::hmac_digits;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use secrecy::{ExposeSecret, SecretString};
 use std::time::Duration;

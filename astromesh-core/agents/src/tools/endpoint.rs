@@ -6,7 +6,7 @@ use crate::tool_headers::ToolCallContext;
 use astromesh_core::http::chain;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::response::Response;
-use astromesh_core::secret_filter::SecretFilter;
+use astromesh_core::text::secret_filter::SecretFilter;
 use hyper::body::Bytes;
 use hyper::header::{HeaderMap, LOCATION};
 use hyper::{StatusCode, Uri};

@@ -4,7 +4,7 @@ use super::Arguments;
 use super::text::{MAX_RESULT_BYTES, read_text, shorten};
 use crate::IDENTITY;
 use crate::tool_headers::ToolCallContext;
-use astromesh_core::allowed_hosts::AllowList;
+use astromesh_core::http::allowed_hosts::AllowList;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::unforwarded_fields::strip_hop_by_hop;
 use astromesh_core::http::{Body, chain, full};

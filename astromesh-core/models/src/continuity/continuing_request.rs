@@ -1,31 +1,11 @@
 //! The request by which another server continues an answer: the same one, with the text so far as the last message of the model.
 
-use super::prescribed_form::{FIELDS, is_form};
 use super::sent_answer::SentAnswer;
 use super::sent_answer::has_value;
 use crate::ModelRequest;
 use crate::request::json_fields::JsonFields;
 use astromesh_core::model_api::ModelApi;
 use serde_json::{Value, json};
-
-/// Why no server could continue such an answer.
-fn obstacle(fields: &JsonFields, api: ModelApi) -> Option<&'static str> {
-    // Some programs send all fields, and leave them empty.
-    let is_set = |name: &str| {
-        let value = fields.value(name);
-        !value.is_null() && value != false && value != "" && value != json!([])
-    };
-    let has_form = |field: &str| is_form(&fields.at(field));
-    if FIELDS.into_iter().any(has_form) {
-        Some("its form is prescribed")
-    } else if ["suffix", "context", "template"].into_iter().any(is_set) {
-        Some("its prompt has a form of its own")
-    } else if api == ModelApi::Completions && (is_set("echo") || is_set("logprobs")) {
-        Some("it repeats the prompt or has probabilities")
-    } else {
-        None
-    }
-}
 
 /// Adds the text so far as the last message of the model. If the client has begun the answer itself, it is the end of the client's last
 /// message: llama.cpp rejects two messages of the model at the end, and Ollama puts an empty line between them.
@@ -55,8 +35,8 @@ pub(super) fn request(
     request: &ModelRequest,
     sent: &SentAnswer,
 ) -> Result<ModelRequest, &'static str> {
-    if request.choices > 1 {
-        return Err("it has several answers");
+    if let Some(obstacle) = request.continuation_obstacle {
+        return Err(obstacle);
     }
     if sent.has_call {
         return Err("a call of a tool was half sent");
@@ -64,16 +44,10 @@ pub(super) fn request(
     if sent.has_media {
         return Err("it is more than text");
     }
-    if request.has_acting_tools {
-        return Err("tools at the provider may have acted");
-    }
     if sent.is_too_long() {
         return Err("it is too long");
     }
     let mut fields = JsonFields::read(&request.body).ok_or("the request is no JSON")?;
-    if let Some(obstacle) = obstacle(&fields, request.api) {
-        return Err(obstacle);
-    }
     let mut rest = request.clone();
     rest.continues = Some(sent.tokens);
     let text = sent.text.as_str();

@@ -1,9 +1,9 @@
 //! Streams as model servers send them: server-sent events, or one JSON object a line as Ollama does.
 
-use astromesh_core::event_splitter::{Delimiter, EventEnds, EventSplitter, SplitEvents};
 use astromesh_core::http::{Body, BoxError};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::sse::Parser;
+use astromesh_core::streams::event_splitter::{Delimiter, EventEnds, EventSplitter, SplitEvents};
+use astromesh_core::streams::sse::Parser;
 use futures_util::stream::{self, Stream, StreamExt};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame};

@@ -11,15 +11,15 @@ pub(super) use follow::has_value;
 
 use super::events::{Framing, has_done};
 use crate::ApiFormat;
-use astromesh_core::event_splitter::SplitEvents;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::streams::event_splitter::SplitEvents;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use items::Items;
-use memchr::memmem::{self, Finder};
+use memchr::memmem;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
 /// Received events are read when there are so many bytes, or when the answer breaks off.
 const MAX_UNREAD_BYTES: usize = 64 * 1_024;
@@ -36,9 +36,8 @@ const REPEATED_CHARS: usize = 40;
 /// If the text is shorter, a repetition of it may be meant.
 const MIN_REPEATED_CHARS: usize = 10;
 
-// Each event is searched for these. Preparing a search takes longer than searching an event.
-static ABORT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"abort\""));
-static ERROR: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"error\""));
+/// The event that reports a failure is among so many last ones: the usage and `[DONE]` may follow it.
+const LAST_EVENTS: usize = 3;
 
 /// An answer, as far as the client has it.
 #[derive(Debug)]
@@ -100,6 +99,15 @@ struct Seam {
     held: String,
 }
 
+/// How received events end an answer early.
+enum Failure {
+    Error,
+    /// With the event that begins at this byte.
+    Aborted {
+        at: usize,
+    },
+}
+
 /// What becomes of received data.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Passed {
@@ -107,7 +115,7 @@ pub(super) enum Passed {
     Events(Bytes),
     /// The server reports a failure with these events. The client gets them if no other one continues.
     Failure(Bytes),
-    /// The server is stopped, and has ended the answer after these events.
+    /// The server has aborted the answer after these events.
     Stopped(Bytes),
     /// The server has begun the answer anew.
     Repetition,
@@ -191,10 +199,11 @@ impl SentAnswer {
     pub(super) fn take(&mut self, data: Bytes) -> Passed {
         let was_inside_event = self.framing.is_inside_event();
         let SplitEvents { long, mut whole } = self.framing.take(data);
-        if self.is_failure(&whole) {
-            return Passed::Failure(SplitEvents { long, whole }.joined());
-        }
-        let stop = self.stop(&whole);
+        let stop = match self.failure(&whole) {
+            Some(Failure::Error) => return Passed::Failure(SplitEvents { long, whole }.joined()),
+            Some(Failure::Aborted { at }) => Some(at),
+            None => None,
+        };
         whole.truncate(stop.unwrap_or(whole.len()));
         // No text is as long as that.
         self.has_media |= !long.is_empty();
@@ -232,14 +241,24 @@ impl SentAnswer {
         }
     }
 
-    /// Where the event begins with which vLLM ends each answer when it is stopped. (`v1/engine/core.py`) OpenAI has no such reason.
-    fn stop(&self, events: &[u8]) -> Option<usize> {
-        let found = ABORT.find(events)?;
-        let start = self.framing.end(&events[..found]);
-        let event = self.framing.read(&events[start..]).into_iter().next()?;
-        let mut choices = event["choices"].as_array()?.iter();
-        let is_stop = choices.any(|choice| choice["finish_reason"] == "abort");
-        is_stop.then_some(start)
+    /// Whether the last of these whole events say that the answer has failed.
+    fn failure(&self, mut events: &[u8]) -> Option<Failure> {
+        if !AnswerFailure::may_be_in(events) {
+            return None;
+        }
+        let mut found = None;
+        for _ in 0..LAST_EVENTS {
+            let at = self.framing.end(&events[..events.len().saturating_sub(1)]);
+            for event in self.framing.read(&events[at..]) {
+                match AnswerFailure::of(&event) {
+                    Some(AnswerFailure::Error(_)) => return Some(Failure::Error),
+                    Some(AnswerFailure::Aborted(_)) => found = Some(Failure::Aborted { at }),
+                    None => {}
+                }
+            }
+            events = &events[..at];
+        }
+        found
     }
 
     /// The events that the client has not got yet.
@@ -301,18 +320,6 @@ impl SentAnswer {
                 self.follow(&mut event);
             }
         }
-    }
-
-    /// Whether events say that the server has failed. A request that is too long would fail everywhere.
-    fn is_failure(&self, events: &[u8]) -> bool {
-        if ERROR.find(events).is_none() {
-            return false;
-        }
-        let events = self.framing.read(self.framing.last(events));
-        events.iter().any(|event| {
-            let is_error = event["type"] == "error" || event["type"] == "response.failed";
-            is_error || !event["error"].is_null() && event["choices"].is_null()
-        })
     }
 
     /// Makes events of the rest a part of the answer.

@@ -4,7 +4,7 @@
 //! other nodes, whose servers are unknown.
 
 use astromesh_core::api::{MATCH_HEADER, Model, ModelServer};
-use astromesh_core::model_servers::Product;
+use astromesh_core::model_api::model_servers::Product;
 use hyper::header::{HeaderMap, HeaderValue};
 
 /// How the list of a server names a model. The best comes first: a request goes only to servers with the best match in the whole mesh,
@@ -86,6 +86,11 @@ pub(crate) fn find_same<'a>(list: &'a [Model], name: &str) -> Option<&'a Model> 
 /// `models/NAME`.
 pub(crate) fn is_same(one: &str, other: &str) -> bool {
     short(one).eq_ignore_ascii_case(short(other))
+}
+
+/// A text that is equal for all names that mean the [same](is_same) model.
+pub(crate) fn key(name: &str) -> String {
+    short(name).to_ascii_lowercase()
 }
 
 /// The name without the parts that some servers add.

@@ -4,9 +4,9 @@ use crate::fit::names::NameMatch;
 use crate::request::Wanted;
 use crate::{ModelRequest, Models};
 use astromesh_core::api::{PromptQuote, QuoteRequest, WantedModel};
-use astromesh_core::client_name::ClientName;
+use astromesh_core::config::settings::Service;
+use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::settings::Service;
 use astromesh_router::SlotQueues;
 use maia::selector::Prompt;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Models {
         let providers = self.providers_for(is_local);
         Some(SlotQueues {
             limits: vec![Arc::clone(&self.limit)],
-            servers: providers.limits(&wanted, worst, model.many_texts, client)?,
+            servers: providers.queues(&wanted, worst, model.many_texts, client)?,
         })
     }
 
@@ -38,15 +38,13 @@ impl Models {
             .map(|(wanted, worst)| self.providers().quote(&wanted, worst, prefixes));
         let (quote, reservations) = quote.unwrap_or_default();
         PromptQuote {
-            cached_bytes: quote.cached_bytes,
-            age_bytes: quote.age_bytes,
-            recent_bytes: quote.recent_bytes,
             load: (self.router.local_load.from_here()).saturating_add(reservations as u32),
+            ..quote
         }
     }
 }
 
-/// What another node has to know of a request. Its length is left out, so that all requests of a client can share a reservation.
+/// What another node has to know of a request. Its length is left out, so that many requests can share a reservation.
 pub(super) fn describe(request: &ModelRequest, worst: NameMatch) -> WantedModel {
     let wanted = request.wanted();
     WantedModel {

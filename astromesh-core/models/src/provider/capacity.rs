@@ -1,13 +1,14 @@
 //! What routing needs to know of a model server: its slots, by its product and its address, and the prompts that it has got.
 
 use super::Provider;
-use crate::fit::SlotWeight;
+use crate::fit::{SlotWeight, names};
 use crate::provider::slots::Places;
-use crate::request::runs_model;
-use astromesh_core::client_name::ClientName;
+use crate::request::{Wanted, runs_model};
+use astromesh_core::api::PromptQuote;
+use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_servers::Queue;
-use maia::selector::Quote;
+use astromesh_core::model_api::model_servers::Queue;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Provider {
@@ -36,6 +37,20 @@ impl Provider {
         Some((self.slots).places(self.queue(), client, self.own_name(model), is_batch))
     }
 
+    /// Adjusts the slots to what the node has seen. `has_other` says whether another server is ready for a request. Call this every second.
+    pub(crate) fn review_slots(&self, has_other: impl Fn(&Wanted) -> bool) {
+        let (queue, mut replicated) = (self.queue(), BTreeSet::new());
+        if self.slots.depends_on_replicas(queue) {
+            for model in &self.server.load().models {
+                if has_other(&Wanted::chat(&model.id)) {
+                    replicated.insert(names::key(self.own_name(&model.id)));
+                }
+            }
+        }
+        self.slots
+            .review(queue, &self.stalls.stream_counts(), replicated);
+    }
+
     /// How many requests the server gets at once, if there is a limit, and whether that is what it really runs.
     pub(super) fn slot_count(&self) -> (Option<usize>, bool) {
         let (limit, is_known) = self.slots.count(self.queue());
@@ -49,9 +64,25 @@ impl Provider {
         SlotWeight::new(limit, is_known)
     }
 
-    /// How much of a prompt with these prefixes the server has got before.
-    pub(crate) fn quote(&self, prefixes: &[u64]) -> Quote {
+    /// How much of a prompt for `model` with these prefixes the server has got before, and how soon it would read the rest.
+    pub(crate) fn quote(&self, model: &str, prefixes: &[u64]) -> PromptQuote {
         let slots = self.slot_weight().count;
-        self.prompts.lock().quote(prefixes, slots)
+        let cached = self.prompts.lock().quote(prefixes, slots);
+        PromptQuote {
+            cached_bytes: cached.cached_bytes,
+            age_bytes: cached.age_bytes,
+            recent_bytes: cached.recent_bytes,
+            load: 0,
+            backlog_bytes: self.backlog(),
+            prefill_bytes_per_second: self.prefills.speed(self.own_name(model)),
+        }
+    }
+
+    /// How many bytes of prompts the server has got and not read yet. A public service reads all at once.
+    pub(crate) fn backlog(&self) -> usize {
+        match self.is_private.get() {
+            Some(true) => self.prefills.backlog(),
+            Some(false) | None => 0,
+        }
     }
 }

@@ -2,11 +2,11 @@
 
 use crate::Halt;
 use crate::fit::verdict::Ending;
-use astromesh_core::client_name::ClientName;
+use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::{Body, HttpError, chain, full, read_bounded};
-use astromesh_core::settings::HttpLimits;
+use astromesh_core::identity::client_name::ClientName;
 use hyper::body::Bytes;
 use hyper::{Request, Response, StatusCode, Uri};
 use std::time::Duration;

@@ -3,9 +3,9 @@
 use super::Provider;
 use crate::provider::model_list::{self, ListError};
 use astromesh_core::api::{Model, ModelServer, PauseScope, ProviderStatus};
+use astromesh_core::config::settings::ProviderKind;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_servers::Product;
-use astromesh_core::settings::ProviderKind;
+use astromesh_core::model_api::model_servers::Product;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -50,12 +50,6 @@ impl Provider {
         };
         apis.into_iter()
             .filter(|api| self.settings.apis.contains(api))
-    }
-
-    /// Whether another server can continue what this one answers by `api`, as it could continue others.
-    pub(crate) fn can_continue(&self, api: ModelApi) -> bool {
-        let server = self.server.load();
-        server.continues.iter().any(|name| name == api.name())
     }
 
     /// The program that this server is. Its models name it, unless the settings do.
@@ -120,9 +114,7 @@ impl Provider {
         let failure = self
             .history
             .failure(Instant::now(), is_recent && !is_checked);
-        // A server that answers nothing at all has more than a stalled engine.
-        let stall = self.stalls.reason().filter(|_| !is_checked);
-        stall.or(failure).or(list_error.filter(|_| is_needed))
+        failure.or(list_error.filter(|_| is_needed))
     }
 
     /// The state of the provider, for `/v1/system/status`.
@@ -142,7 +134,6 @@ impl Provider {
     /// The requests that other nodes should send elsewhere first.
     fn published_pauses(&self, now: Instant) -> Vec<PauseScope> {
         let mut pauses = self.history.published(now);
-        pauses.extend(self.stalls.avoided());
         // A pause has the server's own name of a model, and clients may use another.
         let for_alias = |(alias, name): (&String, &String)| {
             let is_named = |it: &&PauseScope| it.model.as_ref() == Some(name);

@@ -1,6 +1,6 @@
 //! Allowlists of the headers that are forwarded between clients and providers. Credentials and cookies never are.
 
-use astromesh_core::secret_filter::SecretFilter;
+use astromesh_core::text::secret_filter::SecretFilter;
 use hyper::header::{
     ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER,
 };

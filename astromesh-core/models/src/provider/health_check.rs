@@ -6,8 +6,8 @@ use crate::fit::history::{Cause, NewPause};
 use crate::fit::verdict;
 use crate::provider::client::ProviderClient;
 use crate::provider::model_list::ListError;
-use astromesh_core::allowed_hosts::is_public;
 use astromesh_core::api::PauseScope;
+use astromesh_core::http::allowed_hosts::is_public;
 use hyper::Uri;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -46,6 +46,7 @@ impl Provider {
             return false;
         }
         let is_closed = self.refuses_connections(client).await;
+        self.history.set_closed(is_closed, Instant::now());
         // Model servers write a line for each request, and none for a connection.
         if !is_busy && !is_closed && !self.must_check(Instant::now()) {
             return false;
@@ -53,13 +54,10 @@ impl Provider {
         let answers = || self.counters.snapshot().get("answered").copied();
         let before = answers();
         let mut list = timeout(CHECK_TIMEOUT, self.list(client)).await;
-        if is_closed {
-            self.closed.notify_waiters();
-            if let Ok(Ok(_)) = list {
-                // A server that is being stopped still answers on connections that were open.
-                let reason = "accepts no connections any more".to_owned();
-                list = Ok(Err(ListError::Unreachable(reason)));
-            }
+        if is_closed && let Ok(Ok(_)) = list {
+            // A server that is being stopped still answers on connections that were open.
+            let reason = "accepts no connections any more".to_owned();
+            list = Ok(Err(ListError::Unreachable(reason)));
         }
         // No request waits for the result at an idle server, so it gets as long as for any other list.
         let limit = if is_busy { CHECK_TIMEOUT } else { LIST_TIMEOUT };
@@ -94,9 +92,6 @@ impl Provider {
             self.update_state(client).await;
             return is_back;
         };
-        if self.answers_while_busy() {
-            self.lost.notify_waiters();
-        }
         let was_unreachable = self.history.is_unreachable();
         let pause = NewPause {
             scope: PauseScope::default(),
@@ -108,7 +103,7 @@ impl Provider {
     }
 
     /// Whether the server answers health checks also while it works on requests: it is known for that, or has done so.
-    fn answers_while_busy(&self) -> bool {
+    pub(super) fn answers_while_busy(&self) -> bool {
         self.answers_while_busy.load(Ordering::Relaxed) || self.product().answers_while_busy
     }
 

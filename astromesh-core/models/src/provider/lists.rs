@@ -1,12 +1,12 @@
-//! What a server says of its models, and when it is asked: its list, which of them are in memory, and how many requests it runs at once.
-//! Each product says the last two in its own way, if at all.
+//! What a server says of its models, and when it is asked: its list, and which of them are in memory. Each product says
+//! the latter in its own way, if at all.
 
 use super::Provider;
 use crate::provider::client::ProviderClient;
 use crate::provider::model_list::{self, ListError};
 use astromesh_core::api::Model;
 use astromesh_core::http::read_bounded;
-use astromesh_core::model_servers::{Memory, Queue};
+use astromesh_core::model_api::model_servers::Memory;
 use hyper::Request;
 use hyper::body::Bytes;
 use serde_json::Value;
@@ -119,16 +119,11 @@ impl Provider {
             Memory::LmStudioApi => self.loaded_in_lm_studio(client).await,
             Memory::OllamaApi | Memory::Unknown => None,
         };
-        if let Some(names) = loaded {
-            self.states.store_names(names);
+        if let Some(names) = &loaded {
+            self.states.store_names(names.clone());
             self.update_description();
         }
-        if product.queue == Queue::Props
-            && self.slots.begin_request(Instant::now())
-            && let Some(answer) = self.get(client, "/props").await
-        {
-            self.slots.store(&answer);
-        }
+        self.update_slots(client, loaded.as_deref()).await;
     }
 
     /// The models in memory by the field `status` of the list. `None` if no model has it.

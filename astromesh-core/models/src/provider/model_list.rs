@@ -1,7 +1,7 @@
 //! The models of one provider, as its own list last said.
 
 use astromesh_core::api::Model;
-use astromesh_core::model_servers::{Product, is_temporary};
+use astromesh_core::model_api::model_servers::{Product, is_temporary};
 use hyper::body::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;

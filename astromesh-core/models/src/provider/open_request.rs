@@ -6,14 +6,18 @@ use crate::fit::history::{Cause, NewPause};
 use crate::fit::names::NameMatch;
 use crate::fit::verdict::{self, Ending, Now, Verdict};
 use crate::provider::client::ProviderClient;
+use crate::provider::give_up::HasOtherServer;
+use crate::provider::prefill::Prefill;
 use crate::provider::replicas::end_run;
-use crate::provider::slots::Places;
+use crate::provider::slots::Slot;
 use crate::provider::stall::progress::ProgressReporter;
 use crate::provider::stream_usage::{UnwantedUsage, asking_for_usage, without_option};
+use crate::request::continuation::has_tool_call;
 use crate::request::{ModelRequest, Wanted};
 use astromesh_core::http::local_address::{CHECK_INTERVAL, LocalAddress};
 use astromesh_core::http::response::{Response, retry_after};
 use astromesh_core::http::{Body, BoxError, empty};
+use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
 use astromesh_telemetry::usage::ModelUse;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -24,25 +28,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// After such a time in a queue, there is less time left for the answer.
 const LONG_WAIT: Duration = Duration::from_millis(100);
 
 /// Shorter pauses in an answer are not watched. Watching the pause after each token would cost more than forwarding the token.
 const SHORT_PAUSE: Duration = Duration::from_millis(100);
-
-/// How long a request must have been open before a failed health check ends it.
-const SILENCE: Duration = Duration::from_secs(1);
-
-/// How long a server accepts no connections until an answer is given up that no other one could continue. When vLLM is stopped, it closes
-/// its port, and waits until its clients close their connections.
-const STOPPED_FOR: Duration = Duration::from_secs(5);
-
-/// How long a server fails health checks or is stalled until such an answer is given up, although the server accepts connections. It may
-/// only be slow.
-const HANGS_FOR: Duration = Duration::from_secs(30);
 
 /// Why a provider has not answered a request.
 pub(crate) struct NoAnswer {
@@ -81,9 +73,15 @@ impl NoAnswer {
 /// An open request. If it is dropped, the client has left.
 pub(crate) struct OpenRequest {
     provider: Arc<Provider>,
+    /// With the server's own name of the model.
     wanted: Arc<Wanted>,
+    /// What another server must fit to finish the answer. `None` if none could.
+    rest: Option<Wanted>,
+    has_other_server: HasOtherServer,
     /// `None` if the server is not watched for stalls, or the answer has ended.
     progress: Option<ProgressReporter>,
+    /// `None` if the server has read the prompt, or nothing depends on that.
+    prefill: Option<Prefill>,
     try_id: u64,
     start: Instant,
     is_over: bool,
@@ -100,8 +98,17 @@ impl OpenRequest {
     /// The next part of the answer has come, or its end.
     fn received(&mut self, frame: Option<&Frame<Bytes>>, is_last: bool) {
         self.answered();
-        if let (Some(progress), Some(data)) = (&self.progress, frame.and_then(Frame::data_ref)) {
-            progress.received(data);
+        if let Some(data) = frame.and_then(Frame::data_ref) {
+            if let Some(progress) = &self.progress {
+                progress.received(data);
+            }
+            if let Some(prefill) = self.prefill.take_if(|it| it.ends_with(data)) {
+                prefill.finish();
+            }
+            let is_cut = |rest: &mut Wanted| {
+                rest.continues && rest.has_tools() && has_tool_call(rest.api, data)
+            };
+            self.rest.take_if(is_cut);
         }
         if let Some(progress) = self.progress.take_if(|_| is_last) {
             progress.finished();
@@ -118,6 +125,10 @@ impl OpenRequest {
     /// The model has not answered. If that is a failure, people are told the reason.
     fn failed(mut self, verdict: &Verdict, reason: &str) {
         self.is_over = true;
+        if verdict.now != Now::Late {
+            // The server has ended the request itself.
+            self.progress = None;
+        }
         let is_busy = || self.provider.history.has_answered_since(self.start);
         if let Some(pause) = &verdict.pause
             && !(verdict.now == Now::Late && is_busy())
@@ -130,6 +141,9 @@ impl OpenRequest {
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
+        if let Some(progress) = self.progress.take() {
+            progress.abandoned();
+        }
         if !self.is_over {
             let history = &self.provider.history;
             history.client_left(self.try_id, self.start, Instant::now());
@@ -165,12 +179,28 @@ impl Drop for NewPrefixes<'_> {
 /// A request that is to run on a server.
 pub(crate) struct Claim {
     /// `None` if it needs no slot.
-    pub(crate) places: Option<Arc<Places>>,
-    /// `None` if it has to wait for one.
-    pub(crate) permit: Option<Permit>,
+    pub(crate) slot: Option<Slot>,
+    /// How long it has waited for slots on this node.
+    pub(crate) queued: Duration,
     /// Whether its prompt is hashed and remembered.
     pub(crate) remembers_prompt: bool,
     pub(crate) in_flight: RequestGuard,
+    pub(crate) has_other_server: HasOtherServer,
+}
+
+/// What another server must fit to finish the answer to a request of `client`. `None` if none could.
+fn wanted_for_rest(request: &ModelRequest, client: &ClientName) -> Option<Wanted> {
+    // A batch asks again from the beginning.
+    if client.is_batch() && !request.has_acting_tools {
+        return Some(request.wanted());
+    }
+    if !request.is_stream || request.continuation_obstacle.is_some() {
+        return None;
+    }
+    Some(Wanted {
+        continues: true,
+        ..request.wanted()
+    })
 }
 
 impl Provider {
@@ -183,56 +213,37 @@ impl Provider {
         NoAnswer::too_many(api, &message, retry_after)
     }
 
-    /// Waits until the server can run a request, which then begins. Short requests need no permit.
-    ///
-    /// # Errors
-    /// If that takes longer than `patience`.
-    async fn slot(
-        &self,
-        request: &ModelRequest,
-        claim: &mut Claim,
-        model_use: &mut ModelUse,
-        patience: Duration,
-    ) -> Result<Option<Permit>, NoAnswer> {
-        let Some(places) = claim.places.take() else {
-            model_use.begin(|_, _| ());
-            return Ok(None);
-        };
-        let permit = match claim.permit.take() {
-            Some(permit) => permit,
-            None => {
-                let permit = timeout(patience, places.limit.acquire(model_use.client.as_str()));
-                let permit = permit.await.ok().and_then(Result::ok);
-                permit.ok_or_else(|| self.too_busy(request.api, places.limit.retry_after()))?
-            }
-        };
-        // A batch sends only as many requests as there are slots.
-        let wants_more = permit.has_waited() || model_use.client.is_batch();
-        let running = permit.running();
-        model_use.begin(move |took, tokens| places.answered(running, wants_more, took, tokens));
-        Ok(Some(permit))
-    }
-
-    /// Sends a request of a client with these headers as soon as the server has a place for it. Adds the time until then to `queued`, and
-    /// returns the response for the client.
+    /// Sends a request of a client with these headers, and returns the response for the client.
     pub(crate) async fn send(
         self: &Arc<Self>,
         client: &ProviderClient,
         request: &ModelRequest,
         headers: &HeaderMap,
         model_use: &mut ModelUse,
-        queued: &mut Duration,
         mut claim: Claim,
     ) -> Result<Response, NoAnswer> {
-        let start = Instant::now();
-        let patience = client.queue_timeout(&model_use.client, *queued);
-        let slot = self.slot(request, &mut claim, model_use, patience).await;
+        let slot = match claim.slot.take() {
+            Some(Slot { places, permit }) => {
+                let running = permit.running();
+                model_use.begin(move |took, tokens| places.answered(running, took, tokens));
+                Some(permit)
+            }
+            None => {
+                model_use.begin(|_, _| ());
+                None
+            }
+        };
         let now = Instant::now();
-        *queued += now - start;
-        let slot = slot?;
-        let late = (*queued >= LONG_WAIT).then(|| client.after(*queued));
+        let late = (claim.queued >= LONG_WAIT).then(|| client.after(claim.queued));
         let client = late.as_ref().unwrap_or(client);
-        let fit = self.fit(&request.wanted(), now);
+        let (asked, rest) = (
+            request.wanted(),
+            wanted_for_rest(request, &model_use.client),
+        );
+        let (may_run_twice, has_other_server) =
+            (!request.has_acting_tools, &claim.has_other_server);
+        let can_move = || may_run_twice && has_other_server(self.name(), &asked);
+        let fit = self.fit(&asked, now);
         let is_listed = fit.is_some_and(|fit| fit.name != NameMatch::Unlisted);
         let try_id = request.try_id();
         let run = self.logs.begin_run(&self.server.load(), &request.model);
@@ -248,7 +259,7 @@ impl Provider {
             return Err(NoAnswer::without_response(Now::NextWithApi, String::new()));
         }
         let wanted = Arc::new(request.wanted());
-        if let Some(reason) = self.stalls.reason_for(&wanted) {
+        if let Some(reason) = self.stall(&wanted, || has_other_server(self.name(), &asked)) {
             return Err(NoAnswer::without_response(Now::Next, reason));
         }
         if let Some((cause, left)) = self.history.exclusion(&wanted, now) {
@@ -260,18 +271,29 @@ impl Provider {
             self.states.begin_loading(&wanted.model, wanted.window);
             self.update_description();
         }
-        let open = OpenRequest {
+        let mut open = OpenRequest {
+            prefill: None,
             provider: Arc::clone(self),
             progress: self.follow_progress(request, &wanted, must_load),
             wanted,
+            rest,
+            has_other_server: Arc::clone(has_other_server),
             try_id,
             start: now,
             is_over: false,
         };
-        let remembered = (claim.remembers_prompt)
-            .then(|| request.any_prompt())
-            .flatten()
-            .map(|prompt| NewPrefixes::insert(self, prompt));
+        let mut remembered = None;
+        if claim.remembers_prompt
+            && let Some(prompt) = request.any_prompt()
+        {
+            let new = NewPrefixes::insert(self, prompt);
+            let cached = (prompt.prefixes().len() - new.prefixes.len()) * Prompt::BLOCK_BYTES;
+            open.prefill = Some(
+                self.prefills
+                    .begin(request, cached, prompt.bytes() - cached),
+            );
+            remembered = Some(new);
+        }
         let answer = async {
             match request.continues {
                 Some(tokens) => {
@@ -285,7 +307,7 @@ impl Provider {
             biased;
             answer = answer => answer,
             // The request itself may be the reason, as if it had crashed the server.
-            reason = self.stalls.wait_for_stall(&open.wanted, Duration::ZERO) => Err((Ending::Broken, reason)),
+            reason = self.wait_for_stall(&open.wanted, can_move) => Err((Ending::Broken, reason)),
         };
         let (ending, response, reason) = match answer {
             Ok(response) if response.status().is_success() => {
@@ -387,41 +409,10 @@ impl Provider {
         let reason = format!("accepts no requests for another {seconds} s");
         NoAnswer::without_response(Now::Next, reason)
     }
-
-    /// Waits until the server has shown for some time that it does not respond any more.
-    async fn wait_until_stopped(&self) {
-        tokio::select! {
-            () = repeated(&self.closed, STOPPED_FOR) => {}
-            () = repeated(&self.lost, HANGS_FOR) => {}
-        }
-    }
-
-    /// Waits until the server, which has been silent since `start`, does not answer health checks any more. Its system may keep
-    /// connections open.
-    pub(crate) async fn wait_until_lost(&self, start: Instant) {
-        loop {
-            self.lost.notified().await;
-            if start.elapsed() >= SILENCE {
-                return;
-            }
-        }
-    }
-}
-
-/// Waits until health checks have repeated `sign` for the time `lasts`. A pause of [`STOPPED_FOR`] begins the time anew.
-async fn repeated(sign: &Notify, lasts: Duration) {
-    let mut since: Option<Instant> = None;
-    loop {
-        let is_there = timeout(STOPPED_FOR, sign.notified()).await.is_ok();
-        since = since.filter(|_| is_there).or(is_there.then(Instant::now));
-        if since.is_some_and(|since| since.elapsed() >= lasts) {
-            return;
-        }
-    }
 }
 
 /// The body of an answer. It counts as in flight until it is dropped. It breaks off if there is no use in waiting for the rest: the server
-/// no longer responds or has stalled, or is stopped in case that no server could continue the answer, or this node stops to run models.
+/// is [down](Provider::wait_until_down), or this node stops to run models.
 struct AnswerBody {
     body: Body,
     /// `None` when this node has stopped to run models.
@@ -473,36 +464,30 @@ impl AnswerBody {
 }
 
 /// Waits during the pause of an answer that began at `start` until its server is given up, and returns why.
-async fn give_up(
-    provider: Arc<Provider>,
-    wanted: Arc<Wanted>,
+fn give_up(
+    open: &OpenRequest,
     limit: Duration,
     local: LocalAddress,
     start: Instant,
-) -> String {
-    let can_continue = provider.can_continue(wanted.api);
-    let lost = async {
-        match can_continue {
-            true => provider.wait_until_lost(start).await,
-            false => provider.wait_until_stopped().await,
+) -> BoxFuture<'static, String> {
+    let (provider, wanted) = (Arc::clone(&open.provider), Arc::clone(&open.wanted));
+    let (rest, has_other_server) = (open.rest.clone(), Arc::clone(&open.has_other_server));
+    Box::pin(async move {
+        let can_move = || {
+            rest.as_ref()
+                .is_some_and(|rest| has_other_server(provider.name(), rest))
+        };
+        tokio::select! {
+            biased;
+            reason = overdue(limit, &local, start) => {
+                let uri = provider.uri("/v1", None);
+                let server = uri.authority().map_or("", |server| server.as_str());
+                log::warn!("a response of {server} was cut off: {reason}");
+                reason
+            }
+            reason = provider.wait_until_down(&wanted, start, can_move) => reason.to_owned(),
         }
-    };
-    let grace = if can_continue {
-        Duration::ZERO
-    } else {
-        HANGS_FOR
-    };
-    tokio::select! {
-        biased;
-        reason = overdue(limit, &local, start) => {
-            let uri = provider.uri("/v1", None);
-            let server = uri.authority().map_or("", |server| server.as_str());
-            log::warn!("a response of {server} was cut off: {reason}");
-            reason
-        }
-        () = lost => "the model server no longer responds".to_owned(),
-        _ = provider.stalls.wait_for_stall(&wanted, grace) => "the model server has stalled".to_owned(),
-    }
+    })
 }
 
 /// Waits until a pause has lasted too long, or this machine has lost the address that the connection uses. Returns which.
@@ -561,16 +546,9 @@ impl hyper::body::Body for AnswerBody {
                 });
                 let due = start + SHORT_PAUSE.min(this.limit);
                 ready!(poll_until(&mut this.alarm, due, context));
-                let pause = this.long_pause.get_or_insert_with(|| {
-                    let (provider, wanted) = (Arc::clone(&open.provider), Arc::clone(&open.wanted));
-                    Box::pin(give_up(
-                        provider,
-                        wanted,
-                        this.limit,
-                        this.local.clone(),
-                        start,
-                    ))
-                });
+                let pause = this
+                    .long_pause
+                    .get_or_insert_with(|| give_up(open, this.limit, this.local.clone(), start));
                 let reason = ready!(pause.as_mut().poll(context));
                 Some(Err(reason.into()))
             }
@@ -597,6 +575,7 @@ impl hyper::body::Body for AnswerBody {
 mod tests {
     use super::*;
     use std::future::poll_fn;
+    use tokio::time::timeout;
 
     #[tokio::test(start_paused = true)]
     async fn the_alarm_of_an_earlier_pause_does_not_end_a_later_one() {
@@ -606,24 +585,5 @@ mod tests {
         let due = Instant::now() + SHORT_PAUSE;
         poll_fn(|context| poll_until(&mut alarm, due, context)).await;
         assert_eq!(Instant::now(), due);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_sign_has_to_last() {
-        let (sign, start) = (Notify::new(), Instant::now());
-        let checks = async {
-            for second in 0.. {
-                // For six seconds, the server answers.
-                if !(10..16).contains(&second) {
-                    sign.notify_waiters();
-                }
-                sleep(Duration::from_secs(1)).await;
-            }
-        };
-        tokio::select! {
-            () = repeated(&sign, HANGS_FOR) => {}
-            () = checks => {}
-        }
-        assert_eq!(start.elapsed().as_secs(), 46);
     }
 }

@@ -3,6 +3,7 @@
 use super::Provider;
 use crate::fit::verdict::Ending;
 use crate::provider::client::ProviderClient;
+use crate::provider::stall::progress::Progress;
 use crate::request::Wanted;
 use astromesh_core::http::read_bounded;
 use astromesh_core::model_api::ModelApi;
@@ -21,9 +22,12 @@ const LAST_RENEWAL: Duration = Duration::from_secs(240);
 const MAX_ANSWER_BYTES: usize = 64 * 1_024;
 
 impl Provider {
-    /// A request for one token by the API of `wanted`, and for the same model with the same window. Ollama would load it anew for another.
-    pub(super) fn probe_request(&self, wanted: &Wanted) -> Request<Bytes> {
-        let mut request = Request::new(Bytes::from(body(wanted).to_string()));
+    /// A request for one token with the API, the model and the options of an open request. Ollama would load the model anew for other
+    /// options. Without `keep_alive`, it keeps the time that a client has set.
+    pub(super) fn probe_request(&self, probed: &Progress) -> Request<Bytes> {
+        let wanted = &probed.wanted;
+        let body = body(wanted, probed.runner_fields.as_deref());
+        let mut request = Request::new(Bytes::from(body.to_string()));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.uri(wanted.api.path(), None);
         let json = HeaderValue::from_static("application/json");
@@ -33,12 +37,14 @@ impl Provider {
     }
 }
 
-fn body(wanted: &Wanted) -> Value {
+fn body(wanted: &Wanted, runner_fields: Option<&Value>) -> Value {
     let messages = json!([{"role": "user", "content": "Hi"}]);
-    let mut options = json!({"num_predict": 1});
-    if let Some(window) = wanted.window {
-        options["num_ctx"] = window.into();
-    }
+    let runner_fields = runner_fields.unwrap_or(&Value::Null);
+    let mut options = runner_fields["options"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    options.insert("num_predict".to_owned(), 1.into());
     let mut body = match wanted.api {
         ModelApi::Completions => json!({"prompt": "Hi", "max_tokens": 1}),
         // This API allows no lower limit.
@@ -47,6 +53,9 @@ fn body(wanted: &Wanted) -> Value {
         ModelApi::OllamaGenerate => json!({"prompt": "Hi", "options": options}),
         _ => json!({"messages": messages, "max_tokens": 1}),
     };
+    if !runner_fields["shift"].is_null() {
+        body["shift"] = runner_fields["shift"].clone();
+    }
     body["model"] = wanted.model.as_str().into();
     body["stream"] = false.into();
     body
@@ -85,10 +94,18 @@ mod tests {
 
     #[test]
     fn a_probe_makes_ollama_load_nothing() {
-        let chat = r#"{"model":"m","messages":[],"options":{"num_ctx":8192}}"#;
+        let chat = r#"{"model":"m","options":{"num_ctx":8192,"use_mmap":false,"num_predict":9},"shift":true,"keep_alive":0}"#;
         let chat = ModelRequest::read(ModelApi::OllamaChat, None, &HeaderMap::new(), chat.into());
-        let probe = body(&chat.expect("it names a model").wanted());
-        assert_eq!(probe["options"], json!({"num_ctx": 8192, "num_predict": 1}));
+        let chat = chat.expect("it names a model");
+        let probe = body(&chat.wanted(), chat.runner_fields.as_deref());
+        assert_eq!(
+            probe["options"],
+            json!({"num_ctx": 8192, "use_mmap": false, "num_predict": 1})
+        );
+        assert_eq!(
+            (&probe["shift"], &probe["keep_alive"]),
+            (&json!(true), &Value::Null)
+        );
         assert_eq!(
             (&probe["model"], &probe["stream"]),
             (&json!("m"), &json!(false))

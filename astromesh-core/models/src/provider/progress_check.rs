@@ -5,10 +5,11 @@ use crate::provider::client::ProviderClient;
 use crate::provider::probe::wait_for_reaction;
 use crate::provider::stall::Server;
 use crate::provider::stall::evidence::Capacity;
-use crate::provider::stall::progress::ProgressReporter;
+use crate::provider::stall::progress::{Progress, ProgressReporter};
 use crate::request::{ModelRequest, Wanted, runs_model};
-use astromesh_core::model_servers::Queue;
+use astromesh_core::model_api::model_servers::{Queue, SlotSource};
 use std::sync::Arc;
+use tokio::time::Instant;
 
 impl Provider {
     /// Follows a request that the server gets now. `must_load` says that the model is known not to be in memory. `None` if the request
@@ -26,20 +27,29 @@ impl Provider {
         Some(self.stalls.follow(request, wanted, may_load))
     }
 
-    /// Looks at the progress of the requests, and sends a probe if that is due. `can_move` says whether another server is ready for such
-    /// requests. Returns whether other nodes should know of a change.
-    pub(crate) fn check_progress(
-        &self,
-        client: &ProviderClient,
-        can_move: impl Fn(&Wanted) -> bool,
-    ) -> bool {
+    /// Looks at the progress of the requests, and sends a probe if that is due. Returns whether other nodes should know of a change.
+    pub(crate) fn check_progress(&self, client: &ProviderClient) -> bool {
         let server = Server {
             name: self.name(),
-            capacity: self.capacity(),
             has_one_engine: self.has_one_engine(),
         };
-        let probe = |wanted: &Wanted| wait_for_reaction(client.clone(), self.probe_request(wanted));
-        self.stalls.check(&server, probe, can_move)
+        let probe =
+            |probed: &Progress| wait_for_reaction(client.clone(), self.probe_request(probed));
+        let finding = self
+            .stalls
+            .check(&server, |model| self.capacity(model), probe);
+        if !self.history.set_stall(finding.clone(), Instant::now()) {
+            return false;
+        }
+        let name = self.name();
+        match finding {
+            Some((_, Some(reason))) => log::warn!("provider {name} {reason}"),
+            Some((_, None)) => log::info!(
+                "provider {name} sends no tokens: new requests go to other servers first"
+            ),
+            None => log::info!("provider {name} is no longer silent"),
+        }
+        true
     }
 
     /// A probe costs money at a paid service. An unknown server with TLS in a private network may be a proxy for one.
@@ -48,14 +58,18 @@ impl Provider {
     }
 
     fn has_one_engine(&self) -> bool {
-        matches!(self.product().queue, Queue::None | Queue::Props) && !self.states.is_known()
+        let product = self.product();
+        (product.queue == Queue::None || product.slots == SlotSource::Props)
+            && !self.states.is_known()
     }
 
-    fn capacity(&self) -> Capacity {
-        match self.slot_count() {
-            (Some(slots), true) => Capacity::Slots(slots),
-            (None, true) => Capacity::Many,
-            (_, false) => Capacity::Unknown,
+    fn capacity(&self, model: &str) -> Capacity {
+        match (self.queue(), self.slots.named(model)) {
+            // What such a server reports is only a maximum: its memory decides.
+            (Queue::None, _) if self.slots.parallel().is_none() => Capacity::Many,
+            (Queue::ForEachModel, Some(slots)) => Capacity::AtMost(slots),
+            (_, Some(slots)) => Capacity::Slots(slots),
+            (_, None) => Capacity::Unknown,
         }
     }
 }

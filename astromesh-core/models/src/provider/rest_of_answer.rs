@@ -11,7 +11,7 @@ use crate::request::json_fields::JsonFields;
 use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_servers::TextSoFar;
+use astromesh_core::model_api::model_servers::TextSoFar;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method, StatusCode};

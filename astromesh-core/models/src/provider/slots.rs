@@ -1,30 +1,33 @@
-//! How many requests a model server gets at once. Further ones wait on this node, in a fair order. Inside the server, one client with
-//! many requests would be in front of everybody else.
+//! The concurrency limit of a model server. Requests above the limit wait in a fair queue on this node, from which they can move to another
+//! server. In the server's own queue, one client with many requests would delay all others.
 //!
-//! The settings or the server may say the number. Public services, vLLM and SGLang begin each request at once. For others the node finds out
-//! whether more at once bring more answers: for Ollama as soon as requests wait, and else as soon as several clients use the server.
+//! A configured or reported limit always holds. Public services and vLLM have none. For other servers, the node guesses a limit only where
+//! that helps:
 //!
-//! Ollama has places for each model. Batches of texts for vectors have a few of their own on each server, so that a search does not wait for
-//! all batches of an index.
+//! - Ollama's limit is the number of streams that the node has seen flowing at once, and one more is tried occasionally. The limit is at
+//!   least four if the server has the only replica of the model and one client: Ollama unloads a model sooner if it sees no waiting request.
+//! - An unknown server has no limit while it has one client. With several clients, the `search` finds the limit with the best throughput.
+//!
+//! Some servers have slots for each model. Batches of texts for vectors have a few of their own on each server, so that a search does not
+//! wait for all batches of an index.
+
+mod search;
 
 use crate::fit::names;
-use astromesh_core::client_name::ClientName;
-use astromesh_core::model_servers::Queue;
+use crate::provider::stall::progress::StreamCounts;
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::model_api::model_servers::Queue;
 use maia::selector::{ConcurrencyLimit, Permit};
 use maia::tokio::SystemClock;
 use parking_lot::Mutex;
-use serde::Deserialize;
-use std::collections::HashMap;
+use search::Search;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many requests an Ollama server gets for a model at first. By default it runs one at a time (`OLLAMA_NUM_PARALLEL`), and a request
-/// in its own queue could not move to a server that becomes free.
-const OLLAMA: usize = 1;
-
-/// How many requests an unknown server gets when several clients begin to use it.
-const UNKNOWN: usize = 8;
+/// How many requests Ollama gets for a model at least, if nobody gains from holding them back.
+const OLLAMA_ALONE: usize = 4;
 
 /// How many batches of texts a server gets: it works on one while the next one arrives.
 const BATCHES: usize = 2;
@@ -32,36 +35,51 @@ const BATCHES: usize = 2;
 /// From so many places on, those without requests are forgotten. Clients choose the names of models.
 const MAX_IDLE: usize = 64;
 
-/// So many answers say how fast a server is with a number of requests at once.
-const MIN_SAMPLES: u32 = 8;
+/// A server counts as shared for so long after a second client has used it.
+const SHARED_FOR: Duration = Duration::from_secs(5 * 60);
 
-/// Twice as many requests at once have to bring so many times as many answers.
-const GAIN: f64 = 1.2;
+/// The first and the longest pause between two trials that have found no further slot. Each one may bind a request behind a long answer.
+const FIRST_TRIAL_PAUSE: Duration = Duration::from_secs(15);
+const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(15 * 60);
 
-/// A server that is still faster with so many requests gets all.
-const MANY: usize = 64;
+/// How long a report is used. The server may have been restarted with other settings.
+const REPORT_TTL: Duration = Duration::from_secs(60 * 60);
 
-/// How long a number is used. The server may have been restarted with other settings.
-const TTL: Duration = Duration::from_secs(60 * 60);
+/// When a server is asked again that has not answered the question.
+const REPORT_RETRY: Duration = Duration::from_secs(60);
 
 /// The requests of this node at one server.
 #[derive(Debug)]
 pub(crate) struct Slots {
-    /// How many it runs at once, by the settings.
-    parallel: Option<usize>,
     known: Mutex<Known>,
-    /// Each request holds a clone that has found this server full, and waits for any server of the node.
+    /// Each request holds a clone that has found this server full. It may stand in the queues of other servers too.
     waiting: Arc<()>,
+}
+
+/// What a server says of its slots.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Report {
+    #[default]
+    Nothing,
+    /// Its models share so many.
+    Server(usize),
+    /// Each model has its own. The server names only those of loaded models, here by their [keys](names::key).
+    Models(BTreeMap<String, usize>),
 }
 
 #[derive(Debug, Default)]
 struct Known {
-    /// When the server was last asked for its number.
-    asked: Option<Instant>,
-    told: Option<usize>,
-    first_client: Option<ClientName>,
-    /// Whether several clients use the server.
-    is_shared: bool,
+    /// How many requests it runs at once, by the settings.
+    parallel: Option<usize>,
+    report: Report,
+    /// When the server is to be asked again, unless it has other models in memory than these.
+    next_question: Option<(Instant, Vec<String>)>,
+    /// The client of the last request, and its time.
+    last_client: Option<(ClientName, Instant)>,
+    /// When another client than that one last sent a request.
+    other_client_at: Option<Instant>,
+    /// The models that another server has too, by their keys.
+    replicated: BTreeSet<String>,
     places: HashMap<Key, Arc<Places>>,
 }
 
@@ -77,34 +95,50 @@ struct Key {
 #[derive(Debug)]
 pub(crate) struct Places {
     pub(crate) limit: Arc<ConcurrencyLimit>,
-    /// `None` if the number is known.
-    search: Mutex<Option<Search>>,
+    estimate: Mutex<Estimate>,
 }
 
-/// The search for the number of requests at once with which a server gives the most answers.
-#[derive(Clone, Copy, Debug, Default)]
-struct Search {
-    /// The time that a token takes with the present number.
-    pace: Mean,
-    /// The best number so far, and its speed.
-    best: Option<(usize, f64)>,
-    /// Whether more at once have brought more.
-    has_gained: bool,
-    ended: Option<Instant>,
+/// One of these places, for one request.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    pub(crate) places: Arc<Places>,
+    pub(crate) permit: Permit,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Mean {
-    sum: f64,
-    count: u32,
+/// What the node has found out about slots that nobody has named.
+#[derive(Debug, Default)]
+struct Estimate {
+    /// The most streams that have flowed at once.
+    counted: usize,
+    /// When the last trial for one more was, and how long it takes until the next one.
+    trial: Option<(Instant, Duration)>,
+    search: Search,
+    /// Whether the search decides the limit now.
+    is_searching: bool,
 }
 
 impl Slots {
     pub(crate) fn new(parallel: Option<usize>) -> Self {
         Self {
-            parallel,
-            known: Mutex::default(),
+            known: Mutex::new(Known {
+                parallel,
+                ..Known::default()
+            }),
             waiting: Arc::default(),
+        }
+    }
+
+    /// The number in the settings.
+    pub(super) fn parallel(&self) -> Option<usize> {
+        self.known.lock().parallel
+    }
+
+    /// The settings have changed. Running requests keep their slots, and waiting ones their places.
+    pub(super) fn set_parallel(&self, queue: Queue, parallel: Option<usize>) {
+        let mut known = self.known.lock();
+        known.parallel = parallel;
+        for (key, places) in &known.places {
+            known.update_limit(queue, key, places);
         }
     }
 
@@ -118,53 +152,53 @@ impl Slots {
         is_batch: bool,
     ) -> Arc<Places> {
         let mut known = self.known.lock();
-        let is_other =
-            !is_batch && known.first_client.get_or_insert_with(|| client.clone()) != client;
-        let is_ollama = queue == Queue::ForEachModel;
-        if is_other && !known.is_shared {
-            known.is_shared = true;
-            if self.parallel.or(known.told).is_none() && !is_ollama {
-                known.begin_again(self.number(queue, &known), Some(Search::default()));
-            }
+        if !is_batch {
+            known.add_client(client);
         }
-        let number = match self.number(queue, &known) {
-            _ if is_batch && self.parallel.is_none() && is_ollama && !known.is_shared => BATCHES,
-            number if is_batch && self.parallel.is_none() => BATCHES.min(number),
-            number => number,
-        };
         let key = Key {
-            model: is_ollama.then(|| names::short(model).to_lowercase()),
+            model: known.has_slots_per_model(queue).then(|| names::key(model)),
             is_batch,
         };
         if known.places.len() >= MAX_IDLE && !known.places.contains_key(&key) {
             let is_used = |places: &Arc<Places>| Arc::strong_count(&places.limit) > 1;
             known.places.retain(|_, places| is_used(places));
         }
-        let is_searched =
-            (known.is_shared || is_ollama) && self.parallel.or(known.told).is_none() && !is_batch;
-        let search = is_searched.then(Search::default);
-        let places = || Arc::new(Places::new(number, search));
-        Arc::clone(known.places.entry(key).or_insert_with(places))
+        let places = Arc::clone(known.places.entry(key.clone()).or_default());
+        known.update_limit(queue, &key, &places);
+        places
     }
 
-    /// How many requests with the same places run at once, until the node knows better.
-    fn number(&self, queue: Queue, known: &Known) -> usize {
-        match (self.parallel.or(known.told), queue, known.is_shared) {
-            (Some(number), ..) => number,
-            (None, Queue::ForEachModel, _) => OLLAMA,
-            (None, Queue::Unknown | Queue::Props, true) => UNKNOWN,
-            (None, Queue::Unknown | Queue::Props, false) | (None, Queue::None, _) => usize::MAX,
+    /// Adjusts the limits to the `streams` that the node has counted, and to the models that are `replicated` on another server. Call this
+    /// every second.
+    pub(super) fn review(
+        &self,
+        queue: Queue,
+        streams: &StreamCounts,
+        replicated: BTreeSet<String>,
+    ) {
+        let mut known = self.known.lock();
+        known.replicated = replicated;
+        for (key, places) in &known.places {
+            let model = key.model.as_deref();
+            places.set_counted(streams.most(model));
+            known.update_limit(queue, key, places);
+            if known.is_counted(queue) && !key.is_batch {
+                places.try_one_more(streams.begun(model));
+            }
         }
+    }
+
+    /// Whether the limits depend on the other servers that have a model.
+    pub(super) fn depends_on_replicas(&self, queue: Queue) -> bool {
+        self.known.lock().is_counted(queue)
     }
 
     /// How many requests wait for a place.
     pub(crate) fn queued(&self) -> usize {
-        let known = self.known.lock();
-        let queued: usize = known.places.values().map(|it| it.limit.queued()).sum();
-        queued + Arc::strong_count(&self.waiting) - 1
+        Arc::strong_count(&self.waiting) - 1
     }
 
-    /// Counts a request as [queued](Self::queued) that waits for any server of the node, until the result is dropped.
+    /// Counts a request as [queued](Self::queued), until the result is dropped.
     pub(crate) fn count_waiting(&self) -> Arc<()> {
         Arc::clone(&self.waiting)
     }
@@ -185,152 +219,195 @@ impl Slots {
         known.places.values().any(|it| permit.is_of(&it.limit))
     }
 
-    /// How many requests the server gets at once, if there is a limit, and whether it really runs so many. Each server runs one.
+    /// How many requests the server runs at once, if there is a limit, and whether that is known and no guess. If each model has its own
+    /// slots, it is the highest number.
     pub(super) fn count(&self, queue: Queue) -> (Option<usize>, bool) {
-        if self.parallel.is_some() {
-            return (self.parallel, true);
-        }
         let known = self.known.lock();
+        let reported = match &known.report {
+            Report::Nothing => None,
+            Report::Server(number) => Some(*number),
+            Report::Models(numbers) => numbers.values().max().copied(),
+        };
+        if let Some(number) = known.parallel.or(reported) {
+            return (Some(number), true);
+        }
         let is_current =
-            |key: &Key| !key.is_batch && key.model.is_some() == (queue == Queue::ForEachModel);
+            |key: &Key| !key.is_batch && key.model.is_some() == known.has_slots_per_model(queue);
         let places = known.places.iter().filter(|(key, _)| is_current(key));
-        let used = places.map(|(_, places)| places.limit.slots()).max();
-        let number = known
-            .told
-            .or(used)
-            .unwrap_or_else(|| self.number(queue, &known));
-        let is_known = known.told.is_some() || queue == Queue::None || number == 1;
-        ((number < usize::MAX).then_some(number), is_known)
+        let places = places.map(|(_, places)| places);
+        match queue {
+            Queue::None => (None, true),
+            Queue::ForEachModel => {
+                let counted = places.map(|it| it.estimate.lock().counted);
+                (Some(counted.fold(1, usize::max)), true)
+            }
+            Queue::Unknown => {
+                let limit = places.map(|it| it.limit.slots()).max();
+                // Each server runs one request.
+                (limit.filter(|limit| *limit < usize::MAX), limit == Some(1))
+            }
+        }
     }
 
-    /// The limit if nobody has said it, and several clients use the server.
+    /// The slots for a model by the settings or by the report of the server.
+    pub(super) fn named(&self, model: &str) -> Option<usize> {
+        self.known.lock().named(Some(&names::key(model)))
+    }
+
+    /// The limit if nobody has named it, and several clients use the server.
     pub(crate) fn assumed(&self, queue: Queue) -> Option<usize> {
         let is_assumed = {
             let known = self.known.lock();
-            known.is_shared && self.parallel.or(known.told).is_none()
+            known.is_shared() && known.parallel.is_none() && known.report == Report::Nothing
         };
         self.count(queue).0.filter(|_| is_assumed)
     }
 
-    /// Whether the caller is to ask the server for its number now.
-    pub(crate) fn begin_request(&self, now: Instant) -> bool {
-        let asked = &mut self.known.lock().asked;
-        let is_recent = |at: Instant| now.saturating_duration_since(at) < TTL;
-        let is_due = self.parallel.is_none() && !asked.is_some_and(is_recent);
-        if is_due {
-            *asked = Some(now);
+    /// Whether the caller is to ask the server for its slots now, which has these models in memory.
+    pub(super) fn begin_question(&self, loaded: &[String]) -> bool {
+        let (mut known, now) = (self.known.lock(), Instant::now());
+        let is_recent = |(due, before): &(Instant, Vec<String>)| now < *due && before == loaded;
+        if known.parallel.is_some() || known.next_question.as_ref().is_some_and(is_recent) {
+            return false;
         }
-        is_due
+        known.next_question = Some((now + REPORT_RETRY, loaded.to_vec()));
+        true
     }
 
-    /// Stores the answer of a llama.cpp server to `GET /props`. One that loads several models has no number.
-    pub(crate) fn store(&self, answer: &[u8]) {
-        #[derive(Deserialize)]
-        struct Properties {
-            total_slots: usize,
+    /// Stores the answer to that question.
+    pub(super) fn store(&self, queue: Queue, mut report: Report) {
+        let known = &mut *self.known.lock();
+        if let Some((due, _)) = &mut known.next_question {
+            *due = Instant::now() + REPORT_TTL;
         }
-        if let Ok(Properties { total_slots }) = serde_json::from_slice(answer) {
-            let mut known = self.known.lock();
-            known.told = Some(total_slots.max(1));
-            known.begin_again(total_slots.max(1), None);
+        // A model that was unloaded will probably have the same slots again.
+        if let (Report::Models(new), Report::Models(old)) = (&mut report, &known.report) {
+            for (model, number) in old.iter().take(MAX_IDLE) {
+                new.entry(model.clone()).or_insert(*number);
+            }
+        }
+        known.report = report;
+        for (key, places) in &known.places {
+            known.update_limit(queue, key, places);
         }
     }
 
-    /// The server was away, and may have other settings now.
+    /// The server was away, and may have other settings now. Its last report holds until the next one.
     pub(crate) fn forget(&self) {
         let mut known = self.known.lock();
-        (known.asked, known.told) = (None, None);
+        known.next_question = None;
         for places in known.places.values() {
-            let mut search = places.search.lock();
-            *search = search.map(|_| Search::default());
+            *places.estimate.lock() = Estimate::default();
         }
     }
 }
 
 impl Known {
-    /// Gives all requests but batches so many places. `search` looks for a better number.
-    fn begin_again(&self, number: usize, search: Option<Search>) {
-        let places = self.places.iter().filter(|(key, _)| !key.is_batch);
-        for (_, places) in places {
-            *places.search.lock() = search;
-            places.limit.set_slots(number);
+    fn add_client(&mut self, client: &ClientName) {
+        let last = self.last_client.replace((client.clone(), Instant::now()));
+        if let Some((last, at)) = last
+            && last != *client
+        {
+            self.other_client_at = Some(at);
+        }
+    }
+
+    /// Whether several clients have used the server lately.
+    fn is_shared(&self) -> bool {
+        self.other_client_at
+            .is_some_and(|at| at.elapsed() < SHARED_FOR)
+    }
+
+    fn has_slots_per_model(&self, queue: Queue) -> bool {
+        queue == Queue::ForEachModel || matches!(self.report, Report::Models(_))
+    }
+
+    /// Whether the slots are what the node has counted.
+    fn is_counted(&self, queue: Queue) -> bool {
+        queue == Queue::ForEachModel && self.parallel.is_none()
+    }
+
+    fn named(&self, model: Option<&String>) -> Option<usize> {
+        let reported = match &self.report {
+            Report::Nothing => None,
+            Report::Server(number) => Some(*number),
+            Report::Models(numbers) => model.and_then(|model| numbers.get(model).copied()),
+        };
+        self.parallel.or(reported)
+    }
+
+    /// Decides how many requests with these places run at once.
+    fn update_limit(&self, queue: Queue, key: &Key, places: &Places) {
+        let (named, is_shared) = (self.named(key.model.as_ref()), self.is_shared());
+        let is_replicated = |model: &String| !key.is_batch && self.replicated.contains(model);
+        let mut estimate = places.estimate.lock();
+        estimate.is_searching =
+            named.is_none() && queue == Queue::Unknown && is_shared && !key.is_batch;
+        let counted = estimate.counted.max(1);
+        let mut number = match (named, queue) {
+            (Some(number), _) => number,
+            (None, Queue::ForEachModel) => {
+                if is_shared || key.model.as_ref().is_some_and(is_replicated) {
+                    counted
+                } else {
+                    counted.max(OLLAMA_ALONE)
+                }
+            }
+            (None, Queue::Unknown) if is_shared => estimate.search.number().max(counted),
+            (None, Queue::Unknown | Queue::None) => usize::MAX,
+        };
+        if key.is_batch && self.parallel.is_none() {
+            number = number.min(BATCHES);
+        }
+        places.limit.set_slots(number);
+    }
+}
+
+impl Default for Places {
+    fn default() -> Self {
+        Self {
+            // The node has a limit for all requests, and a queue for the others.
+            limit: ConcurrencyLimit::new(1, usize::MAX, SystemClock::start()),
+            estimate: Mutex::default(),
         }
     }
 }
 
 impl Places {
-    fn new(number: usize, search: Option<Search>) -> Self {
-        Self {
-            // The node has a limit for all requests, and a queue for the others.
-            limit: ConcurrencyLimit::new(number, usize::MAX, SystemClock::start()),
-            search: Mutex::new(search),
+    /// A request has been answered that was one of `running` when it began.
+    pub(crate) fn answered(&self, running: usize, took: Duration, tokens: u64) {
+        let mut estimate = self.estimate.lock();
+        // Only a server with all its requests shows how fast it is with them.
+        if estimate.is_searching && running == self.limit.slots() {
+            let pace = took.as_secs_f64() / tokens.max(1) as f64;
+            estimate.search.answered(running, pace, Instant::now());
         }
     }
 
-    /// A request has been answered that was one of `running` when it began. `wants_more` says whether more slots would have been used.
-    pub(crate) fn answered(&self, running: usize, wants_more: bool, took: Duration, tokens: u64) {
-        let number = self.limit.slots();
-        // A second slot is a guess, which only requests that wait can test.
-        if number == 1
-            && !wants_more
-            && self
-                .search
-                .lock()
-                .is_none_or(|search| search.best.is_none())
-        {
+    fn set_counted(&self, counted: usize) {
+        let mut estimate = self.estimate.lock();
+        if counted != estimate.counted.max(1) {
+            (estimate.counted, estimate.trial) = (counted, None);
+        }
+    }
+
+    /// Lets one waiting request pass the limit, if the streams that have `begun` fill it and a trial is due. If that request flows beside
+    /// them, the count rises, and the next trial is due at once.
+    fn try_one_more(&self, begun: usize) {
+        let (limit, mut estimate) = (&self.limit, self.estimate.lock());
+        let slots = limit.slots();
+        let is_full = begun >= slots && limit.queued() + limit.reservations() > 0;
+        if !is_full || limit.running() > slots {
             return;
         }
-        // Only a server with all its requests shows how fast it is with them.
-        if running == number
-            && let Some(search) = &mut *self.search.lock()
-        {
-            let pace = took.as_secs_f64() / tokens.max(1) as f64;
-            let next = search.answered(number, pace, Instant::now());
-            self.limit.set_slots(next);
-        }
-    }
-}
-
-impl Search {
-    /// Counts the time for each token of an answer. Returns how many requests the server gets from now on.
-    fn answered(&mut self, number: usize, pace: f64, now: Instant) -> usize {
-        match self.ended {
-            Some(ended) if now.saturating_duration_since(ended) < TTL => return number,
-            Some(_) => *self = Self::default(),
-            None => {}
-        }
-        self.pace.sum += pace;
-        self.pace.count += 1;
-        if self.pace.count < MIN_SAMPLES {
-            return number;
-        }
-        let mean = self.pace.sum / f64::from(self.pace.count);
-        self.pace = Mean::default();
-        let next = self.next(number, number as f64 / mean);
-        next.unwrap_or_else(|| {
-            self.ended = Some(now);
-            self.best.map_or(number, |(best, _)| best)
-        })
-    }
-
-    /// The number to try next, now that the speed with this one is known. `None` if the best one is found.
-    fn next(&mut self, number: usize, speed: f64) -> Option<usize> {
-        let Some((best, best_speed)) = self.best else {
-            self.best = Some((number, speed));
-            return Some(2 * number);
+        let pause = match estimate.trial {
+            Some((last, pause)) if last.elapsed() < pause => return,
+            Some((_, pause)) => LONGEST_TRIAL_PAUSE.min(4 * pause),
+            None => FIRST_TRIAL_PAUSE,
         };
-        if number > best && speed >= GAIN * best_speed {
-            self.has_gained = true;
-            let number = if number < MANY { number } else { usize::MAX };
-            self.best = Some((number, speed));
-            return (number < MANY).then(|| 2 * number);
-        }
-        if number < best && GAIN * speed >= best_speed {
-            // As fast, and the others wait in the fair order.
-            self.best = Some((number, speed));
-            return (number > 1).then_some(number / 2);
-        }
-        (number > best && !self.has_gained && best > 1).then_some(best / 2)
+        estimate.trial = Some((Instant::now(), pause));
+        limit.set_slots(slots + 1);
+        limit.set_slots(slots);
     }
 }
 
@@ -345,51 +422,55 @@ mod tests {
 
     #[test]
     fn the_first_source_that_says_the_number_counts() {
-        use Queue::{ForEachModel, None as All, Props, Unknown};
-        for (parallel, queue, alone, shared, told) in [
-            (Some(2), Props, 2, 2, 2),
-            (None, ForEachModel, 1, 1, 6),
-            (None, Props, usize::MAX, UNKNOWN, 6),
-            (None, Unknown, usize::MAX, UNKNOWN, 6),
+        use Queue::{ForEachModel, None as All, Unknown};
+        for (parallel, queue, alone, shared, reported) in [
+            (Some(2), Unknown, 2, 2, 2),
+            (None, ForEachModel, OLLAMA_ALONE, 1, 6),
+            (None, Unknown, usize::MAX, 8, 6),
             (None, All, usize::MAX, usize::MAX, 6),
         ] {
             let slots = Slots::new(parallel);
             let numbers = ["ana", "bob"].map(|client| number(&slots, queue, client));
             assert_eq!(numbers, [alone, shared], "{parallel:?} {queue:?}");
-            if slots.begin_request(Instant::now()) {
-                slots.store(br#"{"total_slots": 6}"#);
+            if slots.begin_question(&[]) {
+                slots.store(queue, Report::Server(6));
             }
-            assert_eq!(number(&slots, queue, "ana"), told);
+            assert_eq!(number(&slots, queue, "ana"), reported);
         }
     }
 
     #[test]
     fn slots_are_known_from_the_settings_the_server_or_the_product() {
-        use Queue::{ForEachModel, None as All, Props, Unknown};
+        use Queue::{ForEachModel, None as All, Unknown};
         for (parallel, queue, expected) in [
             (Some(2), Unknown, (Some(2), true)),
             (None, All, (None, true)),
             (None, ForEachModel, (Some(1), true)),
-            (None, Props, (None, false)),
             (None, Unknown, (None, false)),
         ] {
             assert_eq!(Slots::new(parallel).count(queue), expected, "{queue:?}");
         }
         let slots = Slots::new(None);
-        slots.store(br#"{"total_slots": 6}"#);
-        assert_eq!(slots.count(Props), (Some(6), true));
+        slots.store(Unknown, Report::Server(6));
+        assert_eq!(slots.count(Unknown), (Some(6), true));
     }
 
     #[test]
-    fn ollama_gets_a_second_request_only_after_some_have_waited() {
+    fn each_model_of_a_router_has_the_slots_that_it_was_last_loaded_with() {
         let slots = Slots::new(None);
-        let places = slots.places(Queue::ForEachModel, &"ana".into(), "m", false);
-        for (has_waited, expected) in [(false, (Some(1), true)), (true, (Some(2), false))] {
-            for _ in 0..MIN_SAMPLES {
-                places.answered(1, has_waited, Duration::from_secs(1), 1);
-            }
-            assert_eq!(slots.count(Queue::ForEachModel), expected);
+        for (model, count) in [("m", 1), ("large", 3)] {
+            let loaded = [model.to_owned()];
+            assert!(slots.begin_question(&loaded) && !slots.begin_question(&loaded));
+            let numbers = BTreeMap::from([(model.to_owned(), count)]);
+            slots.store(Queue::Unknown, Report::Models(numbers));
         }
+        let limit = |model| {
+            slots
+                .places(Queue::Unknown, &"ana".into(), model, false)
+                .limit
+                .slots()
+        };
+        assert_eq!(["m", "large", "new"].map(limit), [1, 3, usize::MAX]);
     }
 
     #[test]
@@ -421,21 +502,27 @@ mod tests {
     }
 
     #[test]
-    fn the_node_finds_out_how_many_requests_at_once_bring_the_most_answers() {
-        for queue in [Queue::ForEachModel, Queue::Unknown] {
-            for (runs, expected) in [(1, 1), (2, 2), (4, 4), (16, 16), (1_000, usize::MAX)] {
-                let slots = Slots::new(None);
-                number(&slots, queue, "ana");
-                let places = slots.places(queue, &"bob".into(), "m", false);
-                for request in 0..20 * MIN_SAMPLES {
-                    let running = places.limit.slots().min(2 * MANY);
-                    // Those that wait in the server take longer, and so do long answers.
-                    let (rounds, tokens) = (running.div_ceil(runs), u64::from(1 + request % 3));
-                    let took = Duration::from_secs(rounds as u64 * tokens);
-                    places.answered(running, true, took, tokens);
-                }
-                assert_eq!(places.limit.slots(), expected, "{queue:?} {runs}");
+    fn an_unknown_server_gets_the_best_throughput_and_at_least_the_streams_that_have_flowed() {
+        for (runs, counted, expected) in [
+            (1, 1, 1),
+            (2, 1, 2),
+            (4, 1, 4),
+            (16, 1, 16),
+            (1_000, 1, usize::MAX),
+            (1, 3, 3),
+        ] {
+            let slots = Slots::new(None);
+            number(&slots, Queue::Unknown, "ana");
+            let places = slots.places(Queue::Unknown, &"bob".into(), "m", false);
+            places.set_counted(counted);
+            for request in 0..160_u32 {
+                let running = number(&slots, Queue::Unknown, "bob").min(128);
+                // A request takes longer if it waits in the server, or if its answer is long.
+                let (rounds, tokens) = (running.div_ceil(runs), u64::from(1 + request % 3));
+                let took = Duration::from_secs(rounds as u64 * tokens);
+                places.answered(running, took, tokens);
             }
+            assert_eq!(number(&slots, Queue::Unknown, "bob"), expected, "{runs}");
         }
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct Obstacles {
     refusals: Vec<String>,
     /// The first response of a provider that refused the request. One whose rate limit is reached is preferred.
     refusal: Option<Response>,
+    /// A provider that keeps refusing such requests, and its response to this one.
+    doubted_refusal: Option<(Arc<Provider>, Response)>,
     /// The providers whose model may lack an ability that the request needs.
     unable: Vec<Arc<Provider>>,
     /// The names of providers that have the model and do not speak the API.
@@ -124,9 +126,30 @@ impl Obstacles {
         None
     }
 
-    /// Another provider has answered: those that refused the request get no such ones for a while.
-    pub(crate) fn remember_abilities(&self, wanted: &Wanted) {
+    /// Keeps the `response` of a provider that has refused many such requests in a row. A second provider then shows whether the request or
+    /// the first one is at fault.
+    pub(crate) fn doubt_refusal(&mut self, provider: &Arc<Provider>, response: Response) {
+        let name = provider.name();
+        self.refusals
+            .push(format!("{name} answered {}", response.status()));
+        self.doubted_refusal = Some((Arc::clone(provider), with_provider(name, response)));
+    }
+
+    pub(crate) fn has_doubted_refusal(&self) -> bool {
+        self.doubted_refusal.is_some()
+    }
+
+    /// That response, if no second provider has answered.
+    pub(crate) fn take_doubted_refusal(&mut self) -> Option<Response> {
+        self.doubted_refusal.take().map(|(_, response)| response)
+    }
+
+    /// Records that the provider `name` has answered. Providers that refused the same request are paused for requests of its kind.
+    pub(crate) fn answered_by(&self, name: &str, request: &ModelRequest, wanted: &Wanted) {
         self.unable.iter().for_each(|it| it.lacks_ability(wanted));
+        if let Some((provider, response)) = &self.doubted_refusal {
+            provider.eject(request, response.status(), name);
+        }
     }
 
     /// Adds to the response of a provider why the earlier ones did not answer.

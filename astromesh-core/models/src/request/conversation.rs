@@ -7,8 +7,8 @@
 //! This rule needs no messages between nodes. It is for short prompts, and for servers whose slots are only guessed.
 
 use super::messages::{Message, Messages, chain};
+use astromesh_core::identity::session_id::hash;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::session_id::hash;
 use astromesh_router::RecentSessions;
 use hyper::header::{HeaderMap, HeaderName};
 use maia::NodeId;

@@ -21,14 +21,6 @@ impl JsonFields {
         serde_json::from_str(text).unwrap_or_default()
     }
 
-    /// The value at a path such as `text.format`.
-    pub(crate) fn at(&self, path: &str) -> Value {
-        match path.split_once('.') {
-            Some((name, inner)) => self.value(name).get(inner).cloned().unwrap_or_default(),
-            None => self.value(path),
-        }
-    }
-
     /// Removes a field.
     pub(crate) fn take(&mut self, name: &str) -> Value {
         let value = self.value(name);

@@ -1,7 +1,7 @@
 //! The messages of a request, reduced to who speaks and a hash of what users and tools say.
 
 use super::json_reader::{InvalidJson, JsonReader};
-use astromesh_core::session_id;
+use astromesh_core::identity::session_id;
 use jiter::Peek;
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -20,7 +20,8 @@ const BILLING_HEADER: &[u8] = b"\"x-anthropic-billing-header:";
 /// The parts of a body that a model reads. They are hashed when the hashes are first needed.
 #[derive(Debug)]
 pub(crate) struct PromptText {
-    model: String,
+    /// What prompts must have in common to share a cache: the model, and the salt if there is one.
+    scope: String,
     /// The JSON of the tools, all of which counts.
     tools: Option<Bytes>,
     /// The JSON of the system prompt and of the messages.
@@ -29,9 +30,9 @@ pub(crate) struct PromptText {
 }
 
 impl PromptText {
-    pub(super) fn new(model: &str, tools: Option<Bytes>, parts: Vec<Bytes>) -> Self {
+    pub(super) fn new(scope: String, tools: Option<Bytes>, parts: Vec<Bytes>) -> Self {
         Self {
-            model: model.to_owned(),
+            scope,
             tools,
             parts,
             prompt: OnceLock::new(),
@@ -40,7 +41,7 @@ impl PromptText {
 
     pub(super) fn prompt(&self) -> &Prompt {
         self.prompt.get_or_init(|| {
-            let mut prompt = Prompt::new(&self.model);
+            let mut prompt = Prompt::new(&self.scope);
             prompt.push(self.tools.as_deref().unwrap_or_default());
             for part in &self.parts {
                 // The body is valid JSON, so only the depth can end this early.
@@ -79,6 +80,12 @@ fn push_texts(
             }
             _ => reader.skip(),
         }),
+        // The id of a token. Its four bytes are about as many as those of its text.
+        peek if peek.is_num() => {
+            let id: u32 = next_json(reader)?.parse().unwrap_or_default();
+            prompt.push(&id.to_le_bytes());
+            Ok(())
+        }
         _ => reader.skip(),
     }
 }
@@ -179,6 +186,27 @@ mod tests {
         let second = json!({"model": "m", "system": billing(2), "messages": messages}).to_string();
         let second = prefixes(&second.replace('é', r"\u00e9").replace("HALF", r"\ud83d"));
         assert_eq!((common(&of(&first), &second), second.len()), (6, 7));
+    }
+
+    #[test]
+    fn prompts_with_different_salts_share_nothing() {
+        let ask = |salt: Value| {
+            of(&json!({"model": "m", "cache_salt": salt, "messages": [user(&text("a", 5))]}))
+        };
+        let plain = ask(Value::Null);
+        let (ana, bob) = (ask("ana".into()), ask("bob".into()));
+        assert_eq!(
+            [&ana, &bob, &plain].map(|other| common(&ana, other)),
+            [5, 0, 0]
+        );
+        assert_eq!(ask("".into()), plain);
+    }
+
+    #[test]
+    fn a_prompt_of_token_ids_has_four_bytes_for_each() {
+        let ask = |count: u32| json!({"model": "m", "messages": [], "prompt": (0..count).collect::<Vec<_>>()});
+        let spaced = prefixes(&format!("{:#}", ask(2_048)));
+        assert_eq!((spaced.len(), common(&of(&ask(1_280)), &spaced)), (8, 5));
     }
 
     #[test]

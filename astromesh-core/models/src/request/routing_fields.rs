@@ -1,5 +1,6 @@
 //! The fields of a request's body that decide where it goes. The body is read once.
 
+use super::continuation;
 use super::conversation::{ConversationKeys, makes_text};
 use super::json_reader::{InvalidJson, JsonReader};
 use super::messages::Messages;
@@ -10,7 +11,7 @@ use hyper::header::HeaderMap;
 use jiter::Peek;
 use maia::selector::Prompt;
 use memchr::memmem::Finder;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::ops::Range;
 use std::sync::LazyLock;
 
@@ -39,6 +40,11 @@ const HARMLESS_TOOLS: [&str; 16] = [
 /// So many texts at once are a batch, as programs send them that index documents.
 pub(super) const BATCH: usize = 16;
 
+/// The names of some abilities that a request may need.
+pub(super) const PICTURES: &str = "pictures";
+pub(super) const SOUND: &str = "sound";
+pub(super) const TOOLS: &str = "tools";
+
 static IMAGE: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("image"));
 static AUDIO: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("audio"));
 
@@ -62,6 +68,12 @@ pub(super) struct RoutingFields<'a> {
     pub(super) response_format: Value,
     /// MCP servers that Anthropic calls.
     pub(super) mcp_servers: Value,
+    /// Whether Ollama may shift the context.
+    pub(super) shift: Value,
+    /// vLLM and SGLang share a cache only between requests with the same one.
+    pub(super) cache_salt: Value,
+    /// An object with the fields that are [relevant](continuation::is_relevant) for a continuation, if there are any.
+    pub(super) form_fields: Value,
     pub(super) is_background: bool,
     pub(super) includes_usage: Option<bool>,
     /// Where the system prompt is, if it is no message.
@@ -140,7 +152,10 @@ impl<'a> RoutingFields<'a> {
             "conversation" => self.conversation = value(reader, name)?,
             "dimensions" => self.dimensions = value(reader, name)?,
             "voice" => self.voice = value(reader, name)?,
-            "response_format" => self.response_format = value(reader, name)?,
+            "response_format" => {
+                self.response_format = value(reader, name)?;
+                self.form_fields[name] = self.response_format.clone();
+            }
             "mcp_servers" => self.mcp_servers = value(reader, name)?,
             "tools" => self.tools = LongField::read(reader, has_acting_tool)?,
             "prompt" => self.prompt = LongField::read(reader, count_texts)?,
@@ -160,6 +175,9 @@ impl<'a> RoutingFields<'a> {
         match name {
             "background" => self.is_background = lenient()? == true,
             "stream_options" => self.includes_usage = Some(lenient()?["include_usage"] == true),
+            "cache_salt" => self.cache_salt = lenient()?,
+            "shift" => self.shift = lenient()?,
+            _ if continuation::is_relevant(name) => self.form_fields[name] = lenient()?,
             "system" | "instructions" => self.system = Some(reader.place()?),
             _ => reader.skip()?,
         }
@@ -182,8 +200,12 @@ impl<'a> RoutingFields<'a> {
         let parts = system
             .into_iter()
             .chain(texts.into_iter().flatten().map(part));
+        let scope = match self.cache_salt.as_str() {
+            None | Some("") => model.to_owned(),
+            Some(salt) => format!("{model}\0{salt}"),
+        };
         Some(PromptText::new(
-            model,
+            scope,
             self.tools.json.map(part),
             parts.collect(),
         ))
@@ -258,15 +280,32 @@ impl<'a> RoutingFields<'a> {
         let format = format.filter(|format| is_text_of_sound && !matches!(*format, "" | "json"));
         let has_tools = self.tools.json.is_some_and(|tools| tools != "[]");
         let needs = [
-            has(&IMAGE).then(|| "pictures".to_owned()),
-            has(&AUDIO).then(|| "sound".to_owned()),
-            has_tools.then(|| "tools".to_owned()),
+            has(&IMAGE).then(|| PICTURES.to_owned()),
+            has(&AUDIO).then(|| SOUND.to_owned()),
+            has_tools.then(|| TOOLS.to_owned()),
             self.dimensions.is_u64().then(|| "dimensions".to_owned()),
             voice.map(|voice| format!("voice {voice}")),
             format.map(|format| format!("format {format}")),
             is_batch.then(|| "many texts".to_owned()),
         ];
         needs.into_iter().flatten().collect()
+    }
+
+    /// Why no server could continue the answer.
+    pub(super) fn continuation_obstacle(&self, api: ModelApi) -> Option<&'static str> {
+        if self.choices(api) > 1 {
+            return Some("it has several answers");
+        }
+        if self.has_acting_tools() {
+            return Some("tools at the provider may have acted");
+        }
+        continuation::obstacle(&self.form_fields, api)
+    }
+
+    /// Ollama loads a model anew for a request in which these differ. (`needsReload` in `server/sched.go`)
+    pub(super) fn runner_fields(&self, api: ModelApi) -> Option<Value> {
+        let has_any = self.options.is_object() || !self.shift.is_null();
+        (api.is_ollama() && has_any).then(|| json!({"options": self.options, "shift": self.shift}))
     }
 
     pub(super) fn has_acting_tools(&self) -> bool {

@@ -8,7 +8,7 @@ use crate::check_encoding;
 use crate::tool_headers::ToolCallContext;
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{Response, is_event_stream};
-use astromesh_core::sse::Parser;
+use astromesh_core::streams::sse::Parser;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, HeaderMap, HeaderName, HeaderValue};

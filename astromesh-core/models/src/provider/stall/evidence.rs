@@ -3,12 +3,10 @@
 //! A false alarm costs more than a late one. So each harmless cause of a silence either rules the probe out, or gives the server more time.
 
 use super::experience::Experience;
-use super::progress::Progress;
+use super::progress::{Progress, StreamCounts};
 use crate::fit::names;
-use crate::request::Wanted;
 use crate::request::conversation::makes_text;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -26,6 +24,8 @@ const ENOUGH_STREAMS: usize = 3;
 pub(crate) enum Capacity {
     /// By the settings, or by what the server says.
     Slots(usize),
+    /// By the settings of an Ollama server, which runs one request at a time for some families of models.
+    AtMost(usize),
     /// It begins each request at once by default, but may have been started with a limit.
     Many,
     Unknown,
@@ -35,10 +35,12 @@ pub(crate) enum Capacity {
 #[derive(Debug)]
 pub(super) struct Silence<'a> {
     pub(super) requests: &'a [Progress],
+    /// Requests whose clients have left, and at which the server may still work.
+    pub(super) abandoned: &'a [Progress],
+    pub(super) streams: &'a StreamCounts,
     pub(super) since: Instant,
     /// Whether the server's last activity was the response to a probe.
     pub(super) follows_probe: bool,
-    pub(super) capacity: Capacity,
     /// Whether it is known to begin a stream with its first token. Other servers may buffer a whole answer.
     pub(super) streams_at_once: bool,
 }
@@ -56,8 +58,8 @@ enum Strength {
 /// A probe that is due.
 #[derive(Debug)]
 pub(super) struct Suspicion {
-    /// The probe has the model and the API of this request.
-    pub(super) wanted: Arc<Wanted>,
+    /// The probe has the model, the API and the options of this request.
+    pub(super) probed: Progress,
     /// From then on, new requests go to other servers first.
     pub(super) avoid_at: Instant,
     /// From then on, the server counts as stalled. `None` if the open requests may keep the probe waiting for any time.
@@ -65,8 +67,13 @@ pub(super) struct Suspicion {
 }
 
 impl Silence<'_> {
-    /// `None` if no probe is due, or its result would say nothing.
-    pub(super) fn judge(&self, experience: &Experience, now: Instant) -> Option<Suspicion> {
+    /// `None` if no probe is due, or its result would say nothing. `capacity` is that for a model.
+    pub(super) fn judge(
+        &self,
+        experience: &Experience,
+        capacity: impl Fn(&str) -> Capacity,
+        now: Instant,
+    ) -> Option<Suspicion> {
         // A server that does one thing at a time waits for a client that does not read.
         if !self.requests.iter().all(|request| request.is_awaited) {
             return None;
@@ -77,13 +84,13 @@ impl Silence<'_> {
         if blockers.iter().any(|request| may_load(request, probed)) {
             return None;
         }
-        let prompts = || blockers.iter().map(|request| request.body_bytes);
+        let prompts = || blockers.iter().map(|request| request.prompt_tokens);
         let usual_prefill = experience.usual_prefill(prompts().max().unwrap_or(0));
         if now < self.since + self.tolerated(experience) + usual_prefill {
             return None;
         }
         let timeout = experience.timeout();
-        let patience = match self.strength(experience, probed)? {
+        let patience = match self.strength(experience, capacity(&probed.wanted.model), probed)? {
             Strength::Strong => Some(timeout),
             Strength::Doubtful => Some(timeout.max(DOUBTFUL_TIMEOUT)),
             Strength::Weak => None,
@@ -92,7 +99,7 @@ impl Silence<'_> {
         let prefills_end =
             sent.fold(self.since, Instant::max) + experience.longest_prefill(prompts().sum());
         Some(Suspicion {
-            wanted: Arc::clone(&probed.wanted),
+            probed: probed.clone(),
             avoid_at: now + timeout,
             stall_at: patience.map(|patience| (now + patience).max(prefills_end + timeout)),
         })
@@ -124,24 +131,35 @@ impl Silence<'_> {
     /// is not the cause.
     fn possible_blockers(&self, experience: &Experience) -> Vec<&Progress> {
         let is_sudden = self.stopped_together(experience).count() >= 2;
-        let unbegun = self.requests.iter().filter(|it| it.last_token().is_none());
+        let requests = self.requests.iter().chain(self.abandoned);
+        let unbegun = requests.filter(|it| it.last_token().is_none());
         let early = unbegun.filter(|request| !is_sudden || self.was_open(request, experience));
         early.collect()
     }
 
     /// What it would mean if a probe like the request `probed` got no answer. `None` if it would wait for a request that runs in silence.
-    fn strength(&self, experience: &Experience, probed: &Progress) -> Option<Strength> {
-        let slots = match self.capacity {
+    fn strength(
+        &self,
+        experience: &Experience,
+        capacity: Capacity,
+        probed: &Progress,
+    ) -> Option<Strength> {
+        let mut all = self.requests.iter().chain(self.abandoned);
+        let slots = match capacity {
             Capacity::Slots(slots) => slots,
-            Capacity::Many | Capacity::Unknown => experience.concurrency(&probed.wanted.model),
+            // If none of the requests runs in silence, it does no harm that they may have the only slot.
+            Capacity::AtMost(slots) if !all.any(Progress::may_run_silently) => slots,
+            Capacity::AtMost(_) | Capacity::Many | Capacity::Unknown => {
+                self.streams.most(Some(&names::key(&probed.wanted.model)))
+            }
         };
         // The others would show their progress as soon as they had a slot.
-        let may_run_silently =
+        let may_have_slot =
             |it: &&Progress| !(self.streams_at_once && it.is_stream) || it.parts > 0;
-        let requests = || self.requests.iter().filter(may_run_silently);
+        let requests = || self.requests.iter().filter(may_have_slot);
         let has_free_slot = requests().count() < slots;
         let had_free_slot = (requests().filter(|it| self.was_open(it, experience))).count() < slots;
-        let begins_all = self.capacity == Capacity::Many;
+        let begins_all = capacity == Capacity::Many;
         let stopped = || self.stopped_together(experience);
         // The same request, sent several times, falls silent at the same place.
         let lengths: BTreeSet<_> = stopped().map(|stream| stream.parts).collect();

@@ -1,7 +1,9 @@
-//! The progress of the requests that a model server has now.
+//! The progress of the requests that a model server has now, and how many of its streams have flowed at once.
 
+use crate::fit::names;
 use crate::request::{ModelRequest, Wanted};
 use parking_lot::Mutex;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +11,28 @@ use tokio::time::Instant;
 
 /// A stream with so many parts has tokens. The HTTP front of a server may send a few events without its engine.
 const FLOWING_PARTS: u32 = 8;
+
+/// A picture or a sound counts as a prompt of at least so many tokens. The body may have only its URL.
+const MEDIA_TOKENS: usize = 2_048;
+
+/// So many letters and spaces are one token.
+const LETTERS_PER_TOKEN: usize = 4;
+
+/// The tokens of a longer body are estimated from so many of its bytes.
+const SAMPLE_BYTES: usize = 1_024;
+
+/// How long a server may need to notice that a client has left. llama.cpp looks once a second.
+const NOTICING: Duration = Duration::from_secs(2);
+
+/// How many abandoned requests are remembered, and for how long at most.
+const MAX_ABANDONED: usize = 64;
+const ABANDONED_TTL: Duration = Duration::from_secs(10 * 60);
+
+/// How long a count of streams holds without being reached again. The server may have been restarted with other settings.
+const COUNT_TTL: Duration = Duration::from_secs(60 * 60);
+
+/// For how many models streams are counted. Some servers take any name.
+const MAX_COUNTS: usize = 256;
 
 /// The open requests of one server.
 #[derive(Debug, Default)]
@@ -23,6 +47,18 @@ struct Requests {
     busy_since: Option<Instant>,
     /// The last progress of the requests that have ended.
     last_progress: Option<Instant>,
+    /// The requests whose clients have left while the server was silent about them, each with that time. A server finishes the step of a
+    /// prompt that it has begun, so they count until it makes progress again.
+    abandoned: Vec<(Instant, Progress)>,
+    /// For the key of each model, the most streams that have flowed at once, and when they last did.
+    most_streams: BTreeMap<String, (usize, Instant)>,
+}
+
+/// How many streams of each model a server runs at once, by the keys of the models.
+#[derive(Debug, Default)]
+pub(crate) struct StreamCounts {
+    most: BTreeMap<String, usize>,
+    begun: BTreeMap<String, usize>,
 }
 
 /// The requests of a server in one moment.
@@ -30,6 +66,7 @@ struct Requests {
 pub(super) struct Snapshot {
     /// The oldest comes first.
     pub(super) open: Vec<Progress>,
+    pub(super) abandoned: Vec<Progress>,
     pub(super) busy_since: Option<Instant>,
     /// When the last token or the end of an answer came.
     pub(super) last_progress: Option<Instant>,
@@ -37,10 +74,13 @@ pub(super) struct Snapshot {
 
 /// How far one request has come.
 #[derive(Clone, Debug)]
-pub(super) struct Progress {
-    pub(super) wanted: Arc<Wanted>,
+pub(crate) struct Progress {
+    pub(crate) wanted: Arc<Wanted>,
+    /// Those of [`ModelRequest`].
+    pub(crate) runner_fields: Option<Arc<Value>>,
     pub(super) is_stream: bool,
-    pub(super) body_bytes: usize,
+    /// An estimate that is rather too high.
+    pub(super) prompt_tokens: usize,
     /// Whether it begins a conversation. The server has probably cached most of a later turn.
     pub(super) is_first_turn: bool,
     /// Whether the server may have to load the model for it.
@@ -49,6 +89,7 @@ pub(super) struct Progress {
     /// How many other requests the server had then.
     pub(super) ahead: usize,
     pub(super) parts: u32,
+    first_part: Option<Instant>,
     /// When it began to flow, and when its last part came.
     flow: Option<(Instant, Instant)>,
     /// Whether this node waits for the server. Otherwise it waits for the client to read.
@@ -75,12 +116,15 @@ impl OpenRequests {
         let progress = Arc::new(Mutex::new(Progress {
             wanted: Arc::clone(wanted),
             is_stream: request.is_stream,
-            body_bytes: request.body.len(),
+            runner_fields: request.runner_fields.clone(),
+            prompt_tokens: estimate_tokens(&request.body)
+                + if wanted.has_media() { MEDIA_TOKENS } else { 0 },
             is_first_turn: !request.conversation.has_answer(),
             may_load,
             sent: now,
             ahead: requests.open.len(),
             parts: 0,
+            first_part: None,
             flow: None,
             is_awaited: true,
         }));
@@ -98,18 +142,126 @@ impl OpenRequests {
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
-        let requests = self.0.lock();
+        let mut requests = self.0.lock();
         let open: Vec<_> = requests.open.values().map(|it| it.lock().clone()).collect();
         let last = open.iter().filter_map(Progress::last_token).max();
+        let last_progress = last.max(requests.last_progress);
+        requests.abandoned.retain(|(left, _)| {
+            last_progress < Some(*left + NOTICING) && left.elapsed() < ABANDONED_TTL
+        });
         Snapshot {
             open,
+            abandoned: requests
+                .abandoned
+                .iter()
+                .map(|(_, it)| it.clone())
+                .collect(),
             busy_since: requests.busy_since,
-            last_progress: last.max(requests.last_progress),
+            last_progress,
+        }
+    }
+
+    pub(super) fn stream_counts(&self) -> StreamCounts {
+        let (requests, mut counts) = (self.0.lock(), StreamCounts::default());
+        for (model, (most, _)) in &requests.most_streams {
+            counts.most.insert(model.clone(), *most);
+        }
+        for progress in requests.open.values() {
+            let progress = progress.lock();
+            if progress.flow.is_some() {
+                *counts
+                    .begun
+                    .entry(names::key(&progress.wanted.model))
+                    .or_default() += 1;
+            }
+        }
+        counts
+    }
+
+    /// The server has answered a probe that was `sent` at this time, so it has finished the earlier requests of clients that have left.
+    pub(super) fn forget_abandoned(&self, sent: Instant) {
+        self.0.lock().abandoned.retain(|(left, _)| *left >= sent);
+    }
+
+    /// The server was away, and may have other settings now.
+    pub(super) fn forget(&self) {
+        let mut requests = self.0.lock();
+        requests.abandoned.clear();
+        requests.most_streams.clear();
+    }
+
+    /// Counts the streams that flow together with the one with this id: they have had a token since its `first_part`.
+    fn count_streams(&self, id: u64, model: &str, first_part: Option<Instant>) {
+        let (mut requests, key) = (self.0.lock(), names::key(model));
+        let known = requests
+            .most_streams
+            .get(&key)
+            .filter(|(_, at)| at.elapsed() < COUNT_TTL);
+        let most = known.map_or(0, |(most, _)| *most);
+        if requests.open.len() < most {
+            return;
+        }
+        let mut count = 1;
+        for (_, other) in requests.open.iter().filter(|(other, _)| **other != id) {
+            let other = other.lock();
+            // The server may have finished an answer long ago that its client still reads.
+            let flows = other.is_awaited && other.last_token() > first_part;
+            count += usize::from(flows && names::is_same(&other.wanted.model, model));
+        }
+        let has_room = requests.most_streams.len() < MAX_COUNTS;
+        if count >= most && (has_room || requests.most_streams.contains_key(&key)) {
+            requests.most_streams.insert(key, (count, Instant::now()));
+        }
+    }
+}
+
+/// Whether a part of an answer has only what the HTTP front of a server sends to keep the connection open. For a long part without
+/// comments, this looks at the first byte.
+pub(crate) fn has_only_comments(part: &[u8]) -> bool {
+    let mut rest = part.trim_ascii_start();
+    while rest.starts_with(b":") {
+        let end = memchr::memchr(b'\n', rest).unwrap_or(rest.len());
+        rest = rest[end..].trim_ascii_start();
+    }
+    rest.is_empty()
+}
+
+/// About how many tokens a body has. Words have few, but each digit or sign may be one, and so may each byte of another script.
+fn estimate_tokens(body: &[u8]) -> usize {
+    let step = body.len() / SAMPLE_BYTES + 1;
+    let sample = body.iter().step_by(step);
+    let letters = step
+        * sample
+            .filter(|byte| byte.is_ascii_alphabetic() || **byte == b' ')
+            .count();
+    body.len().saturating_sub(letters) + letters / LETTERS_PER_TOKEN
+}
+
+impl StreamCounts {
+    /// The most streams of the model with this key that have flowed at once, or of any model. Each server runs one.
+    pub(crate) fn most(&self, model: Option<&str>) -> usize {
+        let most = match model {
+            Some(model) => self.most.get(model),
+            None => self.most.values().max(),
+        };
+        most.copied().unwrap_or(1)
+    }
+
+    /// How many open streams of that model have had tokens.
+    pub(crate) fn begun(&self, model: Option<&str>) -> usize {
+        match model {
+            Some(model) => self.begun.get(model).copied().unwrap_or(0),
+            None => self.begun.values().sum(),
         }
     }
 }
 
 impl Progress {
+    /// Whether the server may work at it for any time without sending anything. Ollama sends a tool call in one piece.
+    pub(super) fn may_run_silently(&self) -> bool {
+        !self.is_stream || self.wanted.has_tools()
+    }
+
     /// When the last token came. `None` if it is not certain that there was one.
     pub(super) fn last_token(&self) -> Option<Instant> {
         self.flow.map(|(_, last)| last)
@@ -134,16 +286,28 @@ impl ProgressReporter {
     pub(crate) fn received(&self, part: &[u8]) {
         let mut progress = self.progress.lock();
         progress.is_awaited = false;
-        // The HTTP front of a server sends comments to keep the connection open.
-        let mut lines = part.split(|byte| *byte == b'\n');
-        if lines.all(|line| line.starts_with(b":") || line.trim_ascii().is_empty()) {
+        if has_only_comments(part) {
             return;
         }
+        let now = Instant::now();
         progress.parts = progress.parts.saturating_add(1);
+        progress.first_part.get_or_insert(now);
         if progress.parts >= FLOWING_PARTS {
-            let now = Instant::now();
             let first = progress.flow.map_or(now, |(first, _)| first);
             progress.flow = Some((first, now));
+        }
+        if progress.parts == FLOWING_PARTS {
+            drop(progress);
+            self.count_streams();
+        }
+    }
+
+    fn count_streams(&self) {
+        let progress = self.progress.lock().clone();
+        // Ollama answers a request without a prompt in one part, and needs no slot for that.
+        if progress.is_stream && progress.parts > 1 {
+            self.requests
+                .count_streams(self.id, &progress.wanted.model, progress.first_part);
         }
     }
 
@@ -154,7 +318,22 @@ impl ProgressReporter {
 
     /// The whole answer has come.
     pub(crate) fn finished(self) {
+        if self.progress.lock().flow.is_none() {
+            self.count_streams();
+        }
         self.requests.0.lock().last_progress = Some(Instant::now());
+    }
+
+    /// Nobody waits for the rest of the answer. The server notices that at its next token at the latest.
+    pub(crate) fn abandoned(self) {
+        let progress = self.progress.lock().clone();
+        if progress.flow.is_some() && !progress.may_run_silently() {
+            return;
+        }
+        let abandoned = &mut self.requests.0.lock().abandoned;
+        if abandoned.len() < MAX_ABANDONED {
+            abandoned.push((Instant::now(), progress));
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The model servers of a house: how long they take, when they load a model, and how they fail.
+//! The model servers of a scenario: how long they take, when they load a model, and how they fail.
 
 use super::ledger::{Ledger, Question};
 use crate::provider::client::SimulatedNetwork;
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// A request with this word crashes the server that runs it.
 pub(super) const DEADLY: &str = "deadly";
 
-/// When things happen in a house.
+/// When things happen in a scenario.
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
 
 /// How long a server is down after a crash.
@@ -111,7 +111,7 @@ pub(super) enum Trait {
 /// A server as a line in a table.
 pub(super) type Line = (Kind, &'static [&'static str], Trait);
 
-/// What a request says to the servers, in its field `house`. Times are milliseconds.
+/// What a request says to the servers, in its field `task`. Times are milliseconds.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Task {
     /// Its place in the ledger.
@@ -177,7 +177,7 @@ struct State {
 struct Fields<'a> {
     model: &'a str,
     /// A probe has none.
-    house: Option<Task>,
+    task: Option<Task>,
 }
 
 impl SimulatedNetwork for Servers {
@@ -241,12 +241,12 @@ impl Servers {
     }
 
     async fn run(&self, server: &Server, body: &[u8]) -> Response {
-        let fields: Fields<'_> = serde_json::from_slice(body).expect("a request of the house");
+        let fields: Fields<'_> = serde_json::from_slice(body).expect("a request of the simulation");
         let name = fields.model;
         let Some(model) = server.model(name) else {
             return error(404, &format!("model '{name}' not found"));
         };
-        let Some(task) = fields.house else {
+        let Some(task) = fields.task else {
             return self.answer_probe(server, model).await;
         };
         let note = |change: fn(&mut Question)| self.ledger.note(task.question, change);

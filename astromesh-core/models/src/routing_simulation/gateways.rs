@@ -1,20 +1,19 @@
-//! The gateways of a house, which have the same servers. Each request goes to one of them.
+//! The gateways of a scenario, which have the same servers. Each request goes to one of them.
 
+use super::baseline::Plainest;
 use super::ledger::Ledger;
-use super::plainest::Plainest;
 use super::servers::{Kind, Line, Servers};
 use crate::fit::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::client::{ProviderClient, SimulatedNetwork};
 use crate::providers::{Terms, selection};
-use crate::request::Wanted;
 use crate::request::conversation::makes_text;
 use crate::{Halt, ModelRequest, Providers};
-use astromesh_core::client_name::ClientName;
+use astromesh_core::config::settings::{HttpLimits, ProviderKind, ProviderSettings};
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::Response;
+use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::settings::{HttpLimits, ProviderKind, ProviderSettings};
 use astromesh_router::Admission;
 use astromesh_telemetry::usage::UsageTable;
 use futures_util::future::join_all;
@@ -40,8 +39,8 @@ pub(super) enum Policy {
     Plainest,
 }
 
-pub(super) struct House {
-    gateways: Vec<(Providers, Plainest)>,
+pub(super) struct Simulation {
+    gateways: Vec<(Arc<Providers>, Plainest)>,
     pub(super) servers: Arc<Servers>,
     policy: Policy,
     usage: Arc<UsageTable>,
@@ -50,12 +49,17 @@ pub(super) struct House {
     pub(super) alarms: Mutex<BTreeMap<usize, Duration>>,
 }
 
-impl House {
+impl Simulation {
     pub(super) fn new(gateways: usize, lines: &[Line], policy: Policy) -> Self {
         let servers = Arc::new(Servers::new(lines, Ledger::default()));
         Self {
             gateways: (0..gateways)
-                .map(|_| (gateway(lines, &servers), Plainest::new(lines.len())))
+                .map(|_| {
+                    (
+                        Arc::new(gateway(lines, &servers)),
+                        Plainest::new(lines.len()),
+                    )
+                })
                 .collect(),
             servers,
             policy,
@@ -90,13 +94,16 @@ impl House {
         let worst = fit.map_or(NameMatch::Unlisted, |fit| fit.best.name);
         let client = ClientName::of_address(IpAddr::V4(Ipv4Addr::from(person as u32)));
         let mut model_use = self.usage.begin(client, &request.model);
-        let admission = Admission::Queue;
+        let (admission, all) = (Admission::Queue, Arc::clone(gateway));
+        let lifecycle = &astromesh_router::Lifecycle::default();
         let answer = gateway.forward(
             &request,
             Terms {
                 worst,
                 admission,
+                lifecycle,
                 is_in_mesh: false,
+                has_other_server: Arc::new(move |name, wanted| all.has_other_server(name, wanted)),
             },
             headers,
             &mut model_use,
@@ -114,14 +121,13 @@ impl House {
     pub(super) async fn check_health(&self) {
         let servers = self.gateways.iter().flat_map(|(gateway, _)| {
             let places = 0..gateway.providers.len();
-            places.map(move |place| (gateway, place))
+            places.map(move |place| (&**gateway, place))
         });
         let start = Instant::now();
         let check = async |(gateway, place): (&Providers, usize)| loop {
-            gateway.servers.review(start.elapsed());
             let (provider, is_busy) = gateway.checks().nth(place).expect("it is one of them");
-            let can_move = |wanted: &Wanted| gateway.has_other_server(&provider, wanted);
-            if provider.check_progress(&gateway.client, can_move)
+            provider.review_slots(|wanted| gateway.has_other_server(provider.name(), wanted));
+            if provider.check_progress(&gateway.client)
                 && (provider.status().trouble).is_some_and(|it| it.starts_with("has stalled"))
             {
                 (self.alarms.lock().entry(place)).or_insert_with(|| start.elapsed());

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Says for each rule that decides where a request goes how many people are better or worse off without it.
 
-The people live in simulated houses: see astromesh-core/models/src/house.rs. The script copies the source files and puts a switch into
+The people live in simulated scenarios: see astromesh-core/models/src/routing_simulation.rs. The script copies the source files and puts a switch into
 each expression in the table, so that one build is enough. Runs with and without a rule have the same random numbers.
 
-    tests/house.py                 all rules: half an hour on one core, after a build
-    tests/house.py load swap       rules whose name contains "load" or "swap"
-    tests/house.py --people 5 load also the five people to whom a rule matters most
+    tests/routing_rules.py                 all rules: half an hour on one core, after a build
+    tests/routing_rules.py load swap       rules whose name contains "load" or "swap"
+    tests/routing_rules.py --people 5 load also the five people to whom a rule matters most
 """
 
 import argparse
@@ -18,16 +18,17 @@ from collections import defaultdict
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-TARGET = ROOT / "target/house"
+TARGET = ROOT / "target/routing-rules"
 MODELS, SELECTOR = "astromesh-core/models/src/", "maia/src/selector/"
 
 # rule, file, expression, what stands there without the rule
 RULES = [
     ("the next try of a client that left goes elsewhere", MODELS + "providers.rs", "!provider.history.has_left(request, now)", "true"),
-    ("servers with a queue get a few at once", MODELS + "provider/slots.rs",
-     "(self.parallel.or(known.told), queue, known.is_shared)", "(None, Queue::None, false)"),
-    ("as many at once as bring the most answers", MODELS + "provider/slots.rs", "search.answered(number, pace, Instant::now())", "number"),
-    ("batches get 2", MODELS + "provider/slots.rs", "BATCHES.min(number)", "number"),
+    ("a shared server gets a few at once", MODELS + "provider/slots.rs", "at.elapsed() < SHARED_FOR", "false"),
+    ("Ollama with a replica gets what it runs", MODELS + "provider/slots.rs", "self.replicated.contains(model)", "false"),
+    ("Ollama sometimes gets one more", MODELS + "provider/slots.rs", "begun >= slots", "false"),
+    ("as many at once as bring the most answers", MODELS + "provider/slots.rs", "estimate.search.number()", "8"),
+    ("batches get 2", MODELS + "provider/slots.rs", "number.min(BATCHES)", "number"),
     ("short requests do not wait", MODELS + "provider/capacity.rs", "is_short && !is_batch", "false"),
     ("llama.cpp takes any name", MODELS + "fit/names.rs", "server.models.iter().any(takes_any)", "false"),
     ("variants of names", MODELS + "fit/names.rs", "listed().find(is_variant)", "None"),
@@ -38,7 +39,7 @@ RULES = [
     ("no connection pauses", MODELS + "fit/verdict.rs", "pause(&everything, Cause::Unreachable, FAILURE)", "None"),
     ("two broken servers end a request", MODELS + "providers/no_answer.rs", "self.broken >= MAX_BROKEN", "false"),
     ("leaves a server that unloaded", MODELS + "providers.rs", "provider.wait_until_unloaded(wanted).await", "pending::<()>().await"),
-    ("leaves a server that is lost", MODELS + "providers.rs", "provider.wait_until_lost(Instant::now()).await", "pending::<()>().await"),
+    ("leaves a server that is lost", MODELS + "providers.rs", "has_others && !request.has_acting_tools", "false"),
     ("a silent server gets a probe", MODELS + "provider/progress_check.rs", "!self.may_be_probed()", "true"),
     ("the first provider's kind gets all", MODELS + "providers.rs",
      "first.is_some_and(|first| first.uses_tls() != provider.uses_tls())", "false"),
@@ -47,12 +48,13 @@ RULES = [
     ("the server with the same model", MODELS + "providers.rs", "(fit.warm_up, fit.swap)", "(fit.warm_up, 0)"),
     ("two seconds mean a load", MODELS + "fit/history.rs", "now.saturating_duration_since(changed) >= LOADING", "false"),
     ("one request tests a server", MODELS + "fit/history.rs", "pause.until = now + pause.lasts", "()"),
-    ("a full server declines, and any other one takes the request", SELECTOR + "selection.rs", "suitable.iter().any(is_alternative)", "false"),
-    ("no reservation where the model must be loaded", SELECTOR + "selection.rs", "member.warm_up <= warm_up", "true"),
+    ("any other server takes a waiting request", MODELS + "providers/slot_wait.rs", "server.warm_up == 0", "false"),
+    ("but none that must load the model", MODELS + "providers/slot_wait.rs", "server.warm_up == 0", "true"),
     ("long prompts take the lowest cost", MODELS + "providers.rs", "self.lowest_cost(request, available)", "None"),
     ("guessed slots get no lowest cost", MODELS + "providers/slots.rs", "it.slot_weight().is_known", "true"),
     ("old matches do not count", SELECTOR + "prompt_cache.rs", "quote.age_bytes <= RECENT_BYTES", "true"),
-    ("a conversation waits for its cache", SELECTOR + "lowest_cost.rs", "lost as f64 / BYTES_PER_SECOND", "0.0"),
+    ("a conversation waits for its cache", SELECTOR + "lowest_cost.rs", "lost as f64 / speed as f64", "0.0"),
+    ("the backlog counts", SELECTOR + "lowest_cost.rs", "backlog * UNIT / slots(member)", "0"),
     ("a short conversation takes any slot", SELECTOR + "conversation.rs", "self.is_new || self.takes_any_slot", "self.is_new"),
     ("conversations stay", SELECTOR + "conversation.rs", "members.max_by_key(rank)", "LeastConnections.select(request, available, rng)"),
     ("a busy server loses its conversations", SELECTOR + "conversation.rs", "for_each(member) <= limit", "true"),
@@ -64,7 +66,7 @@ IS_OFF = """
 #[doc(hidden)]
 pub fn is_off(rule: &str) -> bool {
     static OFF: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-    OFF.get_or_init(|| std::env::var("HOUSE_OFF").unwrap_or_default()).split(',').any(|off| off == rule)
+    OFF.get_or_init(|| std::env::var("SCENARIO_OFF").unwrap_or_default()).split(',').any(|off| off == rule)
 }
 """
 
@@ -82,7 +84,7 @@ def switched(name: str, text: str) -> str:
 
 
 def build() -> str:
-    """Builds the houses with the switches. Returns the path of the program."""
+    """Builds the scenarios with the switches. Returns the path of the program."""
     listed = subprocess.run(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], cwd=ROOT, check=True, capture_output=True)
     for name in filter(None, listed.stdout.decode().split("\0")):
         source, copy = ROOT / name, TARGET / "source" / name
@@ -101,7 +103,7 @@ def build() -> str:
     built = subprocess.run(command, cwd=TARGET / "source", env=env, text=True, stderr=subprocess.PIPE)
     if built.returncode != 0:
         errors = [text for text in built.stderr.split("\n\n") if text.startswith("error")]
-        sys.exit("\n\n".join(["the houses do not compile with the switches", *errors]))
+        sys.exit("\n\n".join(["the scenarios do not compile with the switches", *errors]))
     return str(TARGET / "source" / built.stderr.rsplit("(", 1)[1].split(")")[0])
 
 
@@ -113,15 +115,15 @@ class Life:
 
 
 def run(program: str, name: str, off: str = "", policy: str = "") -> dict:
-    """Lets all people live without the rules in `off`. Returns their lives by house, person, habit and seed."""
+    """Lets all people live without the rules in `off`. Returns their lives by scenario, person, habit and seed."""
     ledger = TARGET / f"{name}.csv"
-    env = os.environ | {"HOUSE_OFF": off, "HOUSE_POLICY": policy, "HOUSE_LEDGER": str(ledger)}
-    subprocess.run([program, "--exact", "house::ledger", "--ignored"], env=env, check=True, stdout=subprocess.DEVNULL)
+    env = os.environ | {"SCENARIO_OFF": off, "SCENARIO_POLICY": policy, "SCENARIO_LEDGER": str(ledger)}
+    subprocess.run([program, "--exact", "routing_simulation::ledger", "--ignored"], env=env, check=True, stdout=subprocess.DEVNULL)
     lives = defaultdict(Life)
     with open(ledger) as lines:
         for line in lines:
-            house, seed, person, habit, _, wait, _, ending, _, _, _, paid, loads, _, _ = line.rstrip().split(";")
-            life = lives[house, int(person), habit, int(seed)]
+            scenario, seed, person, habit, _, wait, _, ending, _, _, _, paid, loads, _, _ = line.rstrip().split(";")
+            life = lives[scenario, int(person), habit, int(seed)]
             life.loads += int(loads)
             life.paid += int(paid)
             if ending != "Stopped":
@@ -167,7 +169,7 @@ def figures(lives: dict) -> str:
 
 
 def groups(lives: dict) -> list:
-    """The lives in usual houses, and those in the others."""
+    """The lives in usual scenarios, and those in the others."""
     return [{key: life for key, life in lives.items() if key[0].startswith("home ") == is_home} for is_home in (True, False)]
 
 
@@ -178,7 +180,7 @@ def main() -> None:
     options = parser.parse_args()
     program = build()
     usual = groups(run(program, "all"))
-    print("In usual houses, and in those with something rare: people who are better and worse off, the wait for the first word beyond an idle")
+    print("In usual scenarios, and in those with something rare: people who are better and worse off, the wait for the first word beyond an idle")
     print("server, and for 1,000 questions those without a right answer, loads, and requests to paid services.\n")
     print(f"{'with all rules':45} {'':9} {figures(usual[0])} |  {'':9} {figures(usual[1])}")
     rows = [("the plainest policy", "", "plainest")] + [(f"without: {rule[0]}", rule[0], "") for rule in RULES]

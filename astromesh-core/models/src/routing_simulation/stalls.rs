@@ -1,15 +1,15 @@
 //! How soon a stalled engine is found, and how often a working one is taken for stalled. This prints the figures:
 //!
 //! ```sh
-//! EXHAUSTIVE=1 cargo test -p astromesh-models house::stalls -- --nocapture
+//! EXHAUSTIVE=1 cargo test -p astromesh-models routing_simulation::stalls -- --nocapture
 //! ```
 
 #![allow(clippy::print_stdout, reason = "the manual cites the figures")]
 
-use super::gateways::{House, Policy};
-use super::houses::{self, Plan};
+use super::gateways::{Policy, Simulation};
 use super::live;
 use super::persons::Habit::{self, *};
+use super::scenarios::{self, Plan};
 use super::servers::Kind::{self, *};
 use super::servers::STALL;
 use super::servers::Trait::{self, *};
@@ -23,7 +23,7 @@ const SHORT_ANSWERS: &[Habit] = &[Script, Chat, Chat];
 const CHATS: &[Habit] = &[Chat; 6];
 const AGENTS: &[Habit] = &[Codex, Codex, ClaudeCode, Chat];
 
-/// A house with a server that has this trait, and a healthy one of the same kind.
+/// A scenario with a server that has this trait, and a healthy one of the same kind.
 fn pair(kind: Kind, is: Trait, people: &[Habit], gateways: usize) -> Plan {
     Plan {
         name: format!(
@@ -39,23 +39,23 @@ fn pair(kind: Kind, is: Trait, people: &[Habit], gateways: usize) -> Plan {
 
 #[tokio::test(start_paused = true)]
 async fn a_busy_engine_that_stalls_is_found() {
-    let houses = [
+    let scenarios = [
         (Vllm, MANY_CHATS),
         (Vllm, CHATS),
         (Vllm, SHORT_ANSWERS),
         (LlamaCpp, CHATS),
     ];
-    let plans = houses.map(|(kind, people)| pair(kind, Stalls, people, 1));
-    let end = async |house: &House| {
-        while house.alarms.lock().is_empty() && house.start.elapsed() < STALL.end {
+    let plans = scenarios.map(|(kind, people)| pair(kind, Stalls, people, 1));
+    let end = async |simulation: &Simulation| {
+        while simulation.alarms.lock().is_empty() && simulation.start.elapsed() < STALL.end {
             sleep(Duration::from_secs(1)).await;
         }
     };
     for plan in sample(&plans, 4) {
         let (seeds, mut seconds) = (search_size(1, 20), Vec::new());
         for seed in 0..seeds {
-            let house = live(plan, Policy::Product, seed, end).await;
-            let alarms = house.alarms.lock();
+            let simulation = live(plan, Policy::Product, seed, end).await;
+            let alarms = simulation.alarms.lock();
             assert_eq!(alarms.get(&1), None, "{}, seed {seed}", plan.name);
             seconds.extend(alarms.get(&0).map(|at| (*at - STALL.start).as_secs()));
         }
@@ -80,7 +80,7 @@ async fn no_working_engine_of_one_gateway_is_taken_for_stalled() {
             plans.extend(people.map(|(people, gateways)| pair(kind, is, people, gateways)));
         }
     }
-    plans.extend(houses::usual(30).chain(houses::rare(10)));
+    plans.extend(scenarios::usual(30).chain(scenarios::rare(10)));
     // These servers really stop.
     plans.retain(|plan| !(plan.servers.iter()).any(|(.., is)| matches!(is, Hangs | Sleeps)));
     // Several gateways share the servers, and none sees the requests of the others.
@@ -88,10 +88,10 @@ async fn no_working_engine_of_one_gateway_is_taken_for_stalled() {
         let (mut runs, mut requests, mut alarms) = (0, 0, Vec::new());
         for plan in sample(&plans, 21).filter(|plan| is_shared == (plan.gateways > 1)) {
             for seed in 0..search_size(1, 2) {
-                let house = live(plan, Policy::Product, seed, async |_| pending().await).await;
+                let simulation = live(plan, Policy::Product, seed, async |_| pending().await).await;
                 runs += 1;
-                requests += house.servers.ledger.questions().len();
-                if !house.alarms.lock().is_empty() {
+                requests += simulation.servers.ledger.questions().len();
+                if !simulation.alarms.lock().is_empty() {
                     alarms.push(format!("{}, seed {seed}", plan.name));
                 }
             }

@@ -1,15 +1,11 @@
-//! Asks for an answer as a stream, and assembles the answer that the server would have sent whole.
-//!
-//! A whole answer must be complete within the timeout for its first byte. A stream may go on for as long as tokens come.
+//! Reads a streamed answer of a model, and assembles the answer that the server would have sent whole. Agents and batches read their
+//! answers here.
 
-use crate::json_text::{RawObject, raw};
 use astromesh_core::http::{Body, chain};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::sse::Parser;
+use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::streams::sse::Parser;
 use http_body_util::BodyExt;
-use hyper::body::Bytes;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use std::fmt::Display;
 
@@ -24,108 +20,112 @@ const REPEATED: [&str; 7] = [
     "stop_reason",
 ];
 
-/// The same request for a stream. `None` if the API has no streams.
-pub(crate) fn streamed_request(api: ModelApi, body: &[u8]) -> Option<Bytes> {
-    let mut body = RawObject::read(body).ok()?;
-    match api {
-        ModelApi::ChatCompletions | ModelApi::Completions => {
-            body.set("stream_options", &json!({ "include_usage": true }));
-        }
-        ModelApi::Responses => {}
-        _ => return None,
-    }
-    body.set("stream", &true);
-    Some(serde_json::to_vec(&body).ok()?.into())
+/// The types of the items of `reasoning_details` that OpenRouter sends for each token. They are one item in a whole answer.
+const PIECES: [&str; 2] = ["reasoning.text", "reasoning.summary"];
+
+/// An answer whose stream has reached its end.
+#[derive(Debug)]
+pub struct WholeAnswer {
+    /// The body that the server would have sent without a stream.
+    pub body: Value,
+    /// Whether the answer itself says that it is complete. Some servers only end the stream with `[DONE]`.
+    pub is_finished: bool,
 }
 
 /// Why a stream has no answer.
-#[derive(Debug)]
-pub(crate) enum StreamError {
-    /// The server has reported an error, which means this status.
-    Reported(u16, Box<RawValue>),
+#[derive(Debug, thiserror::Error)]
+pub enum StreamError {
+    /// The server has reported this error.
+    #[error("{}", AnswerFailure::Error(.0))]
+    Reported(Value),
     /// The stream ended before its first event.
+    #[error("{0}")]
     Silent(String),
-    /// The stream broke off, or is too long.
+    /// The stream broke off, or the server has aborted the answer.
+    #[error("{0}")]
     Broken(String),
+    /// The answer has more than so many bytes.
+    #[error("the answer is longer than {0} bytes")]
+    TooLong(usize),
     /// The stream has a form that cannot be assembled. The server may still send a whole answer.
+    #[error("the answer is not valid: {0}")]
     Unreadable(String),
 }
 
-/// Reads a stream of the API `api`. The answer may have `max_bytes`.
-pub(crate) async fn assemble(
-    api: ModelApi,
-    mut body: Body,
-    max_bytes: usize,
-) -> Result<Box<RawValue>, StreamError> {
-    let (mut parser, mut answer) = (Parser::up_to(max_bytes), Answer::default());
-    let (mut has_events, mut reason) = (false, "the answer has broken off".to_owned());
-    while let Some(frame) = body.frame().await {
-        let data = match frame {
-            Ok(frame) => frame.into_data().unwrap_or_default(),
-            Err(error) => {
-                reason = format!("{reason}: {}", chain(&*error));
-                break;
-            }
-        };
-        for event in parser.take(&data).map_err(invalid)? {
-            has_events = true;
-            match event.data.trim() {
-                "" => {}
-                "[DONE]" if answer.is_finished() => return Ok(answer.finish(api)),
-                "[DONE]" => return Err(invalid("it ends without a finish_reason")),
-                event if api == ModelApi::Responses => {
-                    if let Some(response) = final_response(event)? {
-                        return Ok(response);
-                    }
+impl WholeAnswer {
+    /// Reads a stream of Chat Completions, Completions or Responses. `on_event` sees each event as it arrives.
+    ///
+    /// # Errors
+    /// If the answer is not complete, or has more than `max_bytes`.
+    pub async fn read(
+        api: ModelApi,
+        mut body: Body,
+        max_bytes: usize,
+        mut on_event: impl FnMut(&Value),
+    ) -> Result<Self, StreamError> {
+        let (mut parser, mut answer) = (Parser::up_to(max_bytes), Answer::default());
+        let mut has_events = false;
+        let mut cause = "the stream ended without a finish_reason".to_owned();
+        while let Some(frame) = body.frame().await {
+            let data = match frame {
+                Ok(frame) => frame.into_data().unwrap_or_default(),
+                Err(error) => {
+                    cause = chain(&*error);
+                    break;
                 }
-                chunk => answer.add(serde_json::from_str(chunk).map_err(invalid)?)?,
-            }
-            if answer.bytes > max_bytes {
-                let reason = format!("the answer has more than {max_bytes} bytes");
-                return Err(StreamError::Broken(reason));
+            };
+            for event in parser.take(&data).map_err(invalid)? {
+                has_events = true;
+                let mut event = match event.data.trim() {
+                    "" => continue,
+                    "[DONE]" => return Ok(answer.finish(api)),
+                    event => read_event(event)?,
+                };
+                on_event(&event);
+                if api != ModelApi::Responses {
+                    answer.add(event)?;
+                } else if let Some(response) = final_response(&mut event) {
+                    return Ok(response);
+                }
+                if answer.bytes > max_bytes {
+                    return Err(StreamError::TooLong(max_bytes));
+                }
             }
         }
-    }
-    if answer.is_finished() {
-        Ok(answer.finish(api))
-    } else if has_events {
-        Err(StreamError::Broken(reason))
-    } else {
-        Err(StreamError::Silent(reason))
+        if answer.is_finished() {
+            return Ok(answer.finish(api));
+        }
+        let reason = format!("the answer broke off: {cause}");
+        if has_events {
+            Err(StreamError::Broken(reason))
+        } else {
+            Err(StreamError::Silent(reason))
+        }
     }
 }
 
 fn invalid(error: impl Display) -> StreamError {
-    StreamError::Unreadable(format!("the answer is not valid: {error}"))
+    StreamError::Unreadable(error.to_string())
 }
 
-fn reported(error: &Value) -> StreamError {
-    let code = error["code"].as_u64().and_then(|code| code.try_into().ok());
-    let status = match code {
-        Some(status @ 400..=599) => status,
-        _ if error["type"] == "invalid_request_error" => 400,
-        _ => 500,
-    };
-    StreamError::Reported(status, raw(&json!({ "error": error })))
+/// Parses an event that reports no failure.
+fn read_event(text: &str) -> Result<Value, StreamError> {
+    let event = serde_json::from_str(text).map_err(invalid)?;
+    match AnswerFailure::of(&event) {
+        Some(AnswerFailure::Error(error)) => Err(StreamError::Reported(error.clone())),
+        Some(aborted) => Err(StreamError::Broken(aborted.to_string())),
+        None => Ok(event),
+    }
 }
 
 /// The whole response, if this is the last event of a stream of Responses.
-fn final_response(text: &str) -> Result<Option<Box<RawValue>>, StreamError> {
-    #[derive(Deserialize)]
-    struct Event {
-        r#type: Option<String>,
-        response: Option<Box<RawValue>>,
-        error: Option<Value>,
+fn final_response(event: &mut Value) -> Option<WholeAnswer> {
+    if event["type"] != "response.completed" && event["type"] != "response.incomplete" {
+        return None;
     }
-    let event: Event = serde_json::from_str(text).map_err(invalid)?;
-    let whole = || serde_json::from_str::<Value>(text).map_err(invalid);
-    match (event.r#type.as_deref(), &event.error) {
-        (_, Some(error)) => Err(reported(error)),
-        (Some("error"), _) => Err(reported(&whole()?)),
-        (Some("response.failed"), _) => Err(reported(&whole()?["response"]["error"])),
-        (Some("response.completed" | "response.incomplete"), _) => Ok(event.response),
-        _ => Ok(None),
-    }
+    let body = event.get_mut("response")?.take();
+    let is_finished = body.is_object();
+    Some(WholeAnswer { body, is_finished })
 }
 
 /// A chat completion or a completion, as far as its chunks have come.
@@ -136,15 +136,15 @@ struct Answer {
     choices: Vec<Value>,
     /// Whether the last chunk has only the numbers of tokens, which servers send at the end.
     ends_with_usage: bool,
-    /// About how long the choices are.
+    /// About how long it is. The stream is some fifty times as long, because each event repeats the id and the model.
     bytes: usize,
 }
 
 impl Answer {
-    fn add(&mut self, mut chunk: Map<String, Value>) -> Result<(), StreamError> {
-        if let Some(error) = chunk.get("error").filter(|error| !error.is_null()) {
-            return Err(reported(error));
-        }
+    fn add(&mut self, chunk: Value) -> Result<(), StreamError> {
+        let Value::Object(mut chunk) = chunk else {
+            return Err(invalid("expected an object in each event"));
+        };
         self.ends_with_usage = chunk.get("usage").is_some_and(Value::is_object);
         if let Some(Value::Array(choices)) = chunk.remove("choices") {
             self.ends_with_usage &= choices.is_empty();
@@ -152,13 +152,17 @@ impl Answer {
                 if choice["index"].is_null() {
                     choice["index"] = 0.into();
                 }
-                self.bytes += add_element(&mut self.choices, choice);
+                self.bytes += add_indexed(&mut self.choices, choice);
             }
         }
         // OpenAI pads each chunk with this field.
         chunk.remove("obfuscation");
         for (name, value) in chunk {
-            if !value.is_null() || !self.fields.contains_key(&name) {
+            let is_new = !self.fields.contains_key(&name);
+            if is_new {
+                self.bytes += name.len() + value.to_string().len();
+            }
+            if is_new || !value.is_null() {
                 self.fields.insert(name, value);
             }
         }
@@ -170,7 +174,8 @@ impl Answer {
         !self.choices.is_empty() && (self.choices.iter().all(has_ended) || self.ends_with_usage)
     }
 
-    fn finish(mut self, api: ModelApi) -> Box<RawValue> {
+    fn finish(mut self, api: ModelApi) -> WholeAnswer {
+        let is_finished = self.is_finished();
         self.choices.sort_by_key(|choice| choice["index"].as_u64());
         if api == ModelApi::ChatCompletions {
             let kind = "chat.completion".into();
@@ -182,7 +187,8 @@ impl Answer {
         }
         let choices = self.choices.into();
         self.fields.insert("choices".to_owned(), choices);
-        raw(&self.fields)
+        let body = self.fields.into();
+        WholeAnswer { body, is_finished }
     }
 }
 
@@ -210,12 +216,30 @@ fn merge(name: &str, whole: &mut Value, part: Value) -> usize {
             let fields = part.into_iter();
             let added = fields.map(|(name, part)| match whole.get_mut(&name) {
                 Some(whole) => merge(&name, whole, part),
-                None => name.len() + merge("", whole.entry(name).or_insert(Value::Null), part),
+                None => name.len() + merge(&name, whole.entry(&name).or_insert(Value::Null), part),
             });
             added.sum()
         }
-        (Value::Array(whole), Value::Array(part)) => {
-            part.into_iter().map(|it| add_element(whole, it)).sum()
+        (Value::Array(whole), Value::Array(calls)) if name == "tool_calls" => {
+            let calls = calls.into_iter().filter(Value::is_object).enumerate();
+            let added = calls.map(|(position, mut call)| {
+                if call["index"].is_null() {
+                    call["index"] = position.into();
+                }
+                add_indexed(whole, call)
+            });
+            added.sum()
+        }
+        (Value::Array(whole), Value::Array(items)) => {
+            items.into_iter().map(|item| add_item(whole, item)).sum()
+        }
+        (whole @ Value::Null, part @ (Value::Array(_) | Value::Object(_))) => {
+            *whole = if part.is_array() {
+                json!([])
+            } else {
+                json!({})
+            };
+            merge(name, whole, part)
         }
         (Value::String(whole), Value::String(part)) => {
             // Some servers send the name of a function in parts, and others repeat it.
@@ -226,11 +250,17 @@ fn merge(name: &str, whole: &mut Value, part: Value) -> usize {
             whole.push_str(&part);
             part.len()
         }
-        // Mistral sends thoughts as a list of parts, and then the answer as text.
+        (whole, Value::String(text)) if text.is_empty() && !whole.is_null() => 0,
+        // Mistral sends thoughts as a list of parts, and the answer as text.
+        (whole @ Value::String(_), parts @ Value::Array(_)) if name == "content" => {
+            let text = std::mem::replace(whole, json!([]));
+            merge(name, whole, text);
+            merge(name, whole, parts)
+        }
         (Value::Array(whole), Value::String(text)) if name == "content" => {
             match whole.last_mut().and_then(|last| last.get_mut("text")) {
                 Some(last) => merge("text", last, text.into()),
-                None => add_element(whole, json!({ "type": "text", "text": text })),
+                None => add_item(whole, json!({ "type": "text", "text": text })),
             }
         }
         (whole, part) => {
@@ -241,21 +271,34 @@ fn merge(name: &str, whole: &mut Value, part: Value) -> usize {
     }
 }
 
-/// Continues the element of a list that has the same index, or appends a new one. Returns about how many bytes are new.
-fn add_element(list: &mut Vec<Value>, part: Value) -> usize {
+/// Continues the choice or the tool call that has the same index, or appends a new one. Returns about how many bytes are new.
+fn add_indexed(list: &mut Vec<Value>, part: Value) -> usize {
     // Some servers give all tool calls the index 0, so only their ids tell them apart.
     let id = part["id"].as_str().filter(|id| !id.is_empty());
     let is_same = |element: &&mut Value| {
         let has_other_id = id.is_some_and(|id| element["id"].is_string() && element["id"] != id);
         element["index"] == part["index"] && !has_other_id
     };
-    let has_index = part["index"].is_number();
-    let same = has_index.then(|| list.iter_mut().rfind(is_same)).flatten();
-    if let Some(element) = same {
+    if let Some(element) = list.iter_mut().rfind(is_same) {
         return merge("", element, part);
     }
-    let bytes = part.to_string().len();
-    list.push(part);
+    let mut element = Value::Null;
+    let bytes = size_of::<Value>() + merge("", &mut element, part);
+    list.push(element);
+    bytes
+}
+
+/// Adds an item to any other list. Returns about how many bytes are new.
+fn add_item(items: &mut Vec<Value>, item: Value) -> usize {
+    if let Some(last) = items.last_mut()
+        && PIECES.iter().any(|piece| item["type"] == *piece)
+        && last["type"] == item["type"]
+        && last["index"] == item["index"]
+    {
+        return merge("", last, item);
+    }
+    let bytes = item.to_string().len();
+    items.push(item);
     bytes
 }
 
@@ -267,8 +310,12 @@ mod tests {
     async fn read(api: ModelApi, events: &[Value], end: &str) -> Result<Value, StreamError> {
         let events = events.iter().map(|event| format!("data: {event}\n\n"));
         let body = full(events.collect::<String>() + end);
-        let answer = assemble(api, body, 1_000).await?;
-        Ok(serde_json::from_str(answer.get()).expect("JSON"))
+        let answer = WholeAnswer::read(api, body, 1_000, |_| ()).await?;
+        Ok(if answer.is_finished {
+            answer.body
+        } else {
+            "unfinished".into()
+        })
     }
 
     fn chunk(index: u32, delta: Value, end: Option<&str>) -> Value {
@@ -316,6 +363,30 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn text_and_parts_may_alternate_and_calls_may_lack_an_index() {
+        let thought = json!({"type": "thinking", "thinking": "hm"});
+        let call = |part: Value| json!({"tool_calls": [part]});
+        let deltas = [
+            json!({"content": "a"}),
+            json!({"content": [thought]}),
+            json!({"content": "b"}),
+            call(json!({"id": "1", "function": {"name": "f", "arguments": "{"}})),
+            call(json!({"function": {"arguments": "}"}})),
+        ];
+        let events = deltas.map(|delta| chunk(0, delta, Some("stop")));
+        let answer = read(ModelApi::ChatCompletions, &events, "").await;
+        let text = |text: &str| json!({"type": "text", "text": text});
+        let expected = json!({
+            "role": "assistant", "content": [text("a"), thought, text("b")],
+            "tool_calls": [{"id": "1", "function": {"name": "f", "arguments": "{}"}}],
+        });
+        assert_eq!(
+            answer.expect("it is complete")["choices"][0]["message"],
+            expected
+        );
+    }
+
+    #[tokio::test]
     async fn a_completion_keeps_the_probabilities_of_all_tokens() {
         let chunk =
             |text: &str| json!({"choices": [{"text": text, "logprobs": {"tokens": [text]}}]});
@@ -332,14 +403,17 @@ mod tests {
         let found = read(api, std::slice::from_ref(&begun), "").await;
         assert!(matches!(found, Err(StreamError::Broken(_))), "{found:?}");
         let found = read(api, std::slice::from_ref(&begun), "data: [DONE]\n\n").await;
-        assert!(matches!(found, Err(StreamError::Unreadable(_))));
+        assert_eq!(found.expect("it has its end"), "unfinished");
         let found = read(api, &vec![begun.clone(); 101], "data: [DONE]\n\n").await;
+        assert!(matches!(found, Err(StreamError::TooLong(_))), "{found:?}");
+        let events = [begun.clone(), chunk(0, json!({}), Some("abort"))];
+        let found = read(api, &events, "data: [DONE]\n\n").await;
         assert!(matches!(found, Err(StreamError::Broken(_))), "{found:?}");
         let events = [begun, json!({"error": {"code": 400}})];
         let found = read(api, &events, "data: [DONE]\n\n").await;
-        assert!(matches!(found, Err(StreamError::Reported(400, _))));
+        assert!(matches!(found, Err(StreamError::Reported(error)) if error["code"] == 400));
         let events = [json!({"type": "response.failed", "response": {"error": {}}})];
         let found = read(ModelApi::Responses, &events, "").await;
-        assert!(matches!(found, Err(StreamError::Reported(500, _))));
+        assert!(matches!(found, Err(StreamError::Reported(_))));
     }
 }

@@ -1,6 +1,6 @@
 //! A conversation of a person with a model. Each request has all of it, as programs send it.
 
-use super::gateways::House;
+use super::gateways::Simulation;
 use super::ledger::{Ending, Question};
 use super::servers::Task;
 use astromesh_core::model_api::ModelApi::{
@@ -21,10 +21,10 @@ const BYTES_PER_MILLISECOND: usize = 4;
 /// The least and the most of something random, in seconds.
 type Range = (f64, f64);
 
-/// A person in a house.
+/// A person in a scenario.
 pub(super) struct Person<'a> {
-    pub(super) house: &'a House,
-    /// The place in the house, which is also the name.
+    pub(super) simulation: &'a Simulation,
+    /// The place in the scenario, which is also the name.
     pub(super) place: usize,
     pub(super) seed: u64,
 }
@@ -159,11 +159,11 @@ impl<'a> Conversation<'a> {
 
     /// Sends the conversation until there is an answer.
     pub(super) async fn ask(&mut self) {
-        let (house, start) = (self.person.house, Instant::now());
-        let (ledger, mut task) = (&house.servers.ledger, self.task());
+        let (simulation, start) = (self.person.simulation, Instant::now());
+        let (ledger, mut task) = (&simulation.servers.ledger, self.task());
         task.question = ledger.ask(Question {
             person: self.person.place,
-            asked: start - house.start,
+            asked: start - simulation.start,
             least: Duration::from_millis(task.cached),
             first: Duration::ZERO,
             last: Duration::ZERO,
@@ -213,14 +213,22 @@ impl<'a> Conversation<'a> {
             Embeddings => 0,
             _ => BYTES_PER_MILLISECOND * (task.fresh - task.cached) as usize,
         };
-        let rest = format!("{:016x}", self.id).repeat(bytes / 16);
+        // It has only letters, because the servers read it as fast as prose.
+        let id = format!("{:016x}", self.id);
+        let letters = id.chars().map(|digit| {
+            digit
+                .to_digit(16)
+                .map_or('a', |it| char::from(b'a' + it as u8))
+        });
+        let rest = letters.collect::<String>().repeat(bytes / 16);
         task.ignored += first.len() + rest.len();
         let system = json!([{"text": first}, {"text": rest}]);
         let body = json!({
-            "model": self.model, "system": system, items: self.items, "house": task,
+            "model": self.model, "system": system, items: self.items, "task": task,
         });
-        let (house, person) = (self.person.house, self.person.place);
-        let send = |api, rng| house.send(api, &self.headers, &body, person, self.patience, rng);
+        let (simulation, person) = (self.person.simulation, self.person.place);
+        let send =
+            |api, rng| simulation.send(api, &self.headers, &body, person, self.patience, rng);
         if self.api == Messages {
             send(CountTokens, rng.clone()).await.ok();
         }

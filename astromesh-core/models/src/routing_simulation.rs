@@ -1,42 +1,47 @@
-//! A simulated house: people with habits, gateways and model servers, with the code that chooses a server and without sockets. Nobody
-//! waits: the clock jumps to the next event.
+//! The routing simulation, which only tests compile: people with habits, gateways and model servers, with the code that chooses a server
+//! and without sockets. Nobody waits: the clock jumps to the next event.
 //!
 //! Each rule that decides where a request goes has to help somebody here. This prints who is better or worse off without each of them:
 //!
 //! ```sh
-//! tests/house.py
+//! tests/routing_rules.py
 //! ```
 
+mod baseline;
 mod conversation;
 mod gateways;
-mod houses;
 mod ledger;
 mod persons;
-mod plainest;
+mod scenarios;
 mod servers;
 mod stalls;
 
 use conversation::Person;
 use futures_util::future::{join, join_all};
-use gateways::{House, Policy};
-use houses::Plan;
+use gateways::{Policy, Simulation};
 use ledger::{Ending, Question};
+use scenarios::Plan;
 use std::fmt::Write;
 use std::future::pending;
 use wait::{sample, search_size};
 
-/// Lets all people of a house live, and returns their questions.
+/// Lets all people of a scenario live, and returns their questions.
 async fn simulate(plan: &Plan, policy: Policy, seed: u64) -> Vec<Question> {
-    let house = live(plan, policy, seed, async |_| pending().await).await;
-    house.servers.ledger.questions()
+    let simulation = live(plan, policy, seed, async |_| pending().await).await;
+    simulation.servers.ledger.questions()
 }
 
-/// Lets all people of a house live, at most until `end` returns. Returns the house.
-async fn live(plan: &Plan, policy: Policy, seed: u64, end: impl AsyncFn(&House)) -> House {
-    let house = House::new(plan.gateways, &plan.servers, policy);
+/// Lets all people of a scenario live, at most until `end` returns. Returns the simulation.
+async fn live(
+    plan: &Plan,
+    policy: Policy,
+    seed: u64,
+    end: impl AsyncFn(&Simulation),
+) -> Simulation {
+    let simulation = Simulation::new(plan.gateways, &plan.servers, policy);
     let people = plan.people.iter().enumerate().map(async |(place, habit)| {
         let person = Person {
-            house: &house,
+            simulation: &simulation,
             place,
             seed,
         };
@@ -45,28 +50,28 @@ async fn live(plan: &Plan, policy: Policy, seed: u64, end: impl AsyncFn(&House))
     tokio::select! {
         biased;
         _ = join_all(people) => {}
-        () = end(&house) => {}
-        _ = join(house.check_health(), house.servers.restart()) => {}
+        () = end(&simulation) => {}
+        _ = join(simulation.check_health(), simulation.servers.restart()) => {}
     }
-    house
+    simulation
 }
 
-/// Writes the ledgers of many houses into the file `HOUSE_LEDGER`, for `tests/house.py`. `HOUSE_ONLY=hangs|errors` selects houses by
+/// Writes the ledgers of many scenarios into the file `SCENARIO_LEDGER`, for `tests/routing_rules.py`. `SCENARIO_ONLY=hangs|errors` selects scenarios by
 /// their names.
 #[tokio::test(start_paused = true)]
 #[ignore = "takes long, and only writes a file"]
 async fn ledger() {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let number = |name: &str, usual| variable(name).parse().unwrap_or(usual);
-    let policy = match variable("HOUSE_POLICY").as_str() {
+    let policy = match variable("SCENARIO_POLICY").as_str() {
         "plainest" => Policy::Plainest,
         _ => Policy::Product,
     };
-    let (count, seeds) = (number("HOUSE_COUNT", 100), number("HOUSE_SEEDS", 10));
-    let (only, mut lines) = (variable("HOUSE_ONLY"), String::new());
-    for plan in houses::usual(count)
-        .chain(houses::scenes().map(|(plan, _)| plan))
-        .chain(houses::rare(count))
+    let (count, seeds) = (number("SCENARIO_COUNT", 100), number("SCENARIO_SEEDS", 10));
+    let (only, mut lines) = (variable("SCENARIO_ONLY"), String::new());
+    for plan in scenarios::usual(count)
+        .chain(scenarios::scenes().map(|(plan, _)| plan))
+        .chain(scenarios::rare(count))
         .filter(|plan| only.split('|').any(|word| plan.name.contains(word)))
     {
         for seed in 0..seeds {
@@ -78,7 +83,7 @@ async fn ledger() {
             }
         }
     }
-    std::fs::write(variable("HOUSE_LEDGER"), lines).expect("a file in HOUSE_LEDGER");
+    std::fs::write(variable("SCENARIO_LEDGER"), lines).expect("a file in SCENARIO_LEDGER");
 }
 
 /// How much the answers cost a person in seconds. A question without a right answer costs a minute.
@@ -97,8 +102,11 @@ fn cost<'a>(questions: impl Iterator<Item = &'a Question>) -> f64 {
 #[tokio::test(start_paused = true)]
 async fn scenes_stay_within_their_limits() {
     let mut report = String::new();
-    for (plan, limit) in sample(houses::scenes(), 9) {
-        let questions = simulate(&plan, Policy::Product, 0).await;
+    for (plan, limit) in sample(scenarios::scenes(), 9) {
+        let mut questions = Vec::new();
+        for seed in 0..scenarios::runs(&plan) {
+            questions.extend(simulate(&plan, Policy::Product, seed).await);
+        }
         let cost = cost(questions.iter());
         // A request that breaks servers is sent once.
         let once = questions
@@ -122,7 +130,7 @@ async fn few_people_are_better_off_with_the_plainest_policy() {
     const SEEDS: u64 = 4;
     let (count, most) = search_size((1, 1), (20, 11));
     let mut better = Vec::new();
-    for plan in houses::rare(count) {
+    for plan in scenarios::rare(count) {
         let (mut product, mut plainest) = (Vec::new(), Vec::new());
         for seed in 0..SEEDS {
             product.extend(simulate(&plan, Policy::Product, seed).await);

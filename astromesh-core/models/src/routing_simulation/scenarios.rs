@@ -1,4 +1,4 @@
-//! The houses: some in which one thing happens, random ones with faults, and random ones as most are.
+//! The scenarios: some in which one thing happens, random ones with faults, and random ones as most are.
 
 use super::persons::Habit::{self, *};
 use super::servers::Kind::*;
@@ -6,7 +6,7 @@ use super::servers::Line;
 use super::servers::Trait::*;
 use maia::Rng;
 
-/// The servers and the people of a house.
+/// The servers and the people of a scenario.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) name: String,
@@ -31,10 +31,10 @@ const TWO: &[Line] = &[LLAMA; 2];
 const CHATS: &[Habit] = &[Chat; 8];
 const MIXED: &[Habit] = &[Codex, Codex, Chat, Chat];
 
-/// A house in which one thing happens: its name, the gateways, the servers, the people, and what an answer may cost them.
+/// A scenario in which one thing happens: its name, the gateways, the servers, the people, and what an answer may cost them.
 type Scene = (&'static str, usize, &'static [Line], &'static [Habit], f64);
 
-#[rustfmt::skip] // a line for each house
+#[rustfmt::skip] // a line for each scenario
 const SCENES: &[Scene] = &[
     ("chats", 1, TWO, CHATS, 1.9),
     ("chats, 2 gateways", 2, TWO, CHATS, 1.8),
@@ -57,7 +57,7 @@ const SCENES: &[Scene] = &[
     ("errors", 1, &[LLAMA, (LlamaCpp, A, Errors)], CHATS, 3.7),
     ("hangs", 1, &[LLAMA, (LlamaCpp, A, Hangs)], &[Impatient, Impatient, Chat, Codex], 4.1),
     ("hangs, silent", 1, &[(Silent(2), A, Healthy), (Silent(2), A, Hangs)], &[Impatient, Impatient, Chat, Codex], 4.2),
-    ("hangs, Ollama", 1, &[(Ollama(2), A, Healthy), (Ollama(2), A, Hangs)], &[Impatient, Impatient, Chat, Codex], 9.9),
+    ("hangs, Ollama", 1, &[(Ollama(2), A, Healthy), (Ollama(2), A, Hangs)], &[Impatient, Impatient, Chat, Codex], 9.7),
     ("stalls", 1, &[(Vllm, A, Healthy), (Vllm, A, Stalls)], &[Script, Chat, Chat, Codex], 3.9),
     ("stalls, llama.cpp", 1, &[LLAMA, (LlamaCpp, A, Stalls)], &[Chat, Chat, Chat, Codex], 7.1),
     ("buffers", 1, &[(Vllm, A, Buffers), (Ollama(2), A, Buffers)], MIXED, 0.3),
@@ -93,7 +93,7 @@ const SCENES: &[Scene] = &[
     ("new model, paid", 1, &[PAID, (Ollama(2), AN, NewModel)], &[NewChat, Chat], 0.5),
 ];
 
-/// The servers of random houses with faults.
+/// The servers of random scenarios with faults.
 const SERVERS: [Line; 24] = [
     LLAMA,
     LLAMA,
@@ -142,14 +142,20 @@ pub(super) fn scenes() -> impl Iterator<Item = (Plan, f64)> {
         })
 }
 
-/// Random houses with several people. Most have a fault.
+/// How many runs of a scene are judged together. Where a single request can wait for minutes at an Ollama that hangs, one run is off by
+/// 1.2 s on average, and any change of the order of events decides which way.
+pub(super) fn runs(scene: &Plan) -> u64 {
+    if scene.name == "hangs, Ollama" { 30 } else { 1 }
+}
+
+/// Random scenarios with several people. Most have a fault.
 pub(super) fn rare(count: u64) -> impl Iterator<Item = Plan> {
-    (0..count).map(|house| {
-        let mut rng = Rng::from_seed(house);
+    (0..count).map(|scenario| {
+        let mut rng = Rng::from_seed(scenario);
         let (servers, people) = (2 + rng.below(3), 3 + rng.below(4));
         let gateways = 1 + rng.below(2);
         Plan {
-            name: format!("rare {house}"),
+            name: format!("rare {scenario}"),
             gateways,
             servers: rng.sample(SERVERS.to_vec(), servers),
             people: rng.sample(PEOPLE.to_vec(), people),
@@ -184,10 +190,10 @@ const USUAL_PEOPLE: [Habit; 20] = [
     ClaudeCode, Aider, Picture, Light, Search, Index, Stop, Impatient, Night,
 ];
 
-/// Houses as most are: one or two people, one or two servers, and seldom a fault.
+/// Scenarios as most are: one or two people, one or two servers, and seldom a fault.
 pub(super) fn usual(count: u64) -> impl Iterator<Item = Plan> {
-    (0..count).map(|house| {
-        let mut rng = Rng::from_seed(1_000_000 + house);
+    (0..count).map(|scenario| {
+        let mut rng = Rng::from_seed(1_000_000 + scenario);
         let servers = [1, 1, 1, 2, 2, 3][rng.below(6)];
         let people = [1, 1, 1, 1, 1, 2, 2, 2, 3, 4][rng.below(10)];
         let gateways = [1, 1, 2][rng.below(3)];
@@ -202,7 +208,7 @@ pub(super) fn usual(count: u64) -> impl Iterator<Item = Plan> {
         let can_live = |habit: &Habit| habit.models().iter().all(&is_there);
         let habits = USUAL_PEOPLE.into_iter().filter(can_live).collect();
         Plan {
-            name: format!("home {house}"),
+            name: format!("home {scenario}"),
             gateways,
             people: rng.sample(habits, people),
             servers,

@@ -1,4 +1,4 @@
-//! The ledger of a house: a line for each question of a person.
+//! The ledger of a scenario: a line for each question of a person.
 
 use parking_lot::Mutex;
 use std::fmt;
@@ -12,7 +12,7 @@ pub(super) struct Ledger(Mutex<Vec<Question>>);
 #[derive(Clone, Debug)]
 pub(super) struct Question {
     pub(super) person: usize,
-    /// The time since the house began.
+    /// The time since the simulation began.
     pub(super) asked: Duration,
     /// How long an idle server with a warm cache needs for the first word.
     pub(super) least: Duration,
@@ -70,7 +70,7 @@ impl Question {
     }
 }
 
-/// A line for `tests/house.py`.
+/// A line for `tests/routing_rules.py`.
 impl fmt::Display for Question {
     fn fmt(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
