@@ -4,7 +4,7 @@
 //! result. A command returns its output and does not print it, so nothing is on stdout if it fails. Only commands that show progress, such as
 //! `mesh watch`, `pull`, and `run` on a terminal, print while they run.
 //!
-//! The help is also the reference in `docs/COMMANDS.md`: after a change, run `UPDATE_DOCS=1 cargo test reference`. A description is one
+//! The help is also the reference in `docs/reference/commands.md`: after a change, run `UPDATE_DOCS=1 cargo test reference`. A description is one
 //! sentence, because lists of commands show it. Notes have the rest, such as the output of `--json` and the default of `--timeout`.
 
 mod agents;
@@ -31,7 +31,7 @@ mod yield_machine;
 use crate::context::Context;
 use crate::output::CommandResult;
 use argh::{ArgsInfo, FromArgs};
-use astromesh_core::settings::parse_seconds;
+use astromesh_core::config::settings::parse_seconds;
 use std::path::PathBuf;
 use std::time::Duration;
 

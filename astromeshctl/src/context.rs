@@ -5,10 +5,10 @@ mod daemon_flags;
 use crate::output::CommandError;
 use astromesh_client::client::{Credentials, DaemonClient};
 use astromesh_client::daemon_url::DaemonUrl;
-use astromesh_core::error::ConfigError;
+use astromesh_core::config::error::ConfigError;
+use astromesh_core::config::settings::{MeshKey, Settings};
 use astromesh_core::http::chain;
 use astromesh_core::http::tls::Authorities;
-use astromesh_core::settings::{MeshKey, Settings};
 use astromesh_core::text::one_line;
 use http::HeaderValue;
 use maia::key::Keys;
@@ -129,7 +129,7 @@ pub(crate) struct Environment {
 impl Environment {
     /// Reads the environment of this process.
     pub(crate) fn of_process() -> Self {
-        let daemons = astromesh_core::settings::Environment::of_process("localhost");
+        let daemons = astromesh_core::config::settings::Environment::of_process("localhost");
         let read = |name| daemons.get(name).map(str::to_owned);
         let is_automatic = daemons.is_automatic().unwrap_or(true);
         let flags = daemon_flags::of_container();

@@ -39,7 +39,7 @@ const GROUPS: [(&str, &[(&str, &str)]); 6] = [
             ("mesh leave", "Take this node out of the mesh"),
             ("mesh join", "Bring it back after `mesh leave`"),
             ("mesh forget", "Take a dead node off the list"),
-            ("mesh sleep", "Suspend this machine until it is needed"),
+            ("mesh sleep", "Announce that this machine will sleep"),
             ("mesh wake", "Wake a machine that sleeps"),
             ("yield", "Free this machine for another program"),
         ],

@@ -16,7 +16,7 @@ use crate::context::{Context, Environment};
 use crate::hints::hint;
 use crate::output::{CommandError, CommandOutput, CommandResult, Exit, print_output};
 use astromesh_client::error::ClientError;
-use astromesh_core::arguments::{self, Parsed};
+use astromesh_core::config::arguments::{self, Parsed};
 use astromesh_core::text::printable;
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -1,7 +1,7 @@
 //! The outcome of a command: its output, error and exit code.
 
 use astromesh_client::error::ClientError;
-use astromesh_core::arguments::UsageError;
+use astromesh_core::config::arguments::UsageError;
 use astromesh_core::text::printable;
 use astromesh_host::service::ServiceError;
 use std::io::{self, ErrorKind, Write};

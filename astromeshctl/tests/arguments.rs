@@ -76,8 +76,16 @@ fn a_wrong_command_line_exits_with_2_and_names_the_mistake() {
             "--url: expected a port from 1 to 65535",
         ),
         (
-            "mesh status --url http://a:1/path",
-            "--url: expected http://host:port",
+            "mesh status --url https://a/v1",
+            r#"--url: expected no path, or the prefix of a reverse proxy without /v1, found "https://a/v1""#,
+        ),
+        (
+            "key client ci --can run,admin",
+            r#"--can: expected run, models, read, users or manage, found "admin"; see "#,
+        ),
+        (
+            "key client",
+            "not provided: name; required options not provided: --can;",
         ),
         ("mesh status --url :1", "--url: expected a host name"),
         ("run", "not provided: agent;"),

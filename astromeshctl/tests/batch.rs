@@ -1,7 +1,7 @@
 //! The command `batch`, with a real daemon and a model server that repeats each prompt.
 
 use crate::stage::{CliOutput, program};
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use serde_json::{Value, json};
 use std::fs;

@@ -6,7 +6,7 @@ use crate::stage::daemons::{
     start_member, wait_for_status,
 };
 use astromesh_core::api::{AgentList, RunAnswer, SystemStatus};
-use astromesh_core::settings::{Environment, Service, Settings};
+use astromesh_core::config::settings::{Environment, Service, Settings};
 use astromeshd::Daemon;
 use lab::{eventually, ok_if};
 use maia::Url;
@@ -72,21 +72,16 @@ async fn status_agents_and_run_work_in_a_mesh() {
     let output = run_cli(&gateway, "mesh nodes").await;
     let lines: Vec<&str> = output.stdout.lines().collect();
     let starts = [
-        "  NAME      STATUS  SINCE  URL",
+        "NAME      STATUS  SINCE  URL",
         "gateway   alive",
         "worker-1  alive",
         "worker-2  alive",
     ];
     for (line, start) in lines.iter().zip(starts) {
-        assert!(
-            line.starts_with(start) || line[2..].starts_with(start),
-            "{start}: {output:?}"
-        );
+        assert!(line.starts_with(start), "{start}: {output:?}");
     }
     assert!(
-        lines
-            .last()
-            .is_some_and(|footer| footer.starts_with("As gateway sees it (")),
+        lines.len() == starts.len() && output.stderr.starts_with("As gateway sees it ("),
         "{output:?}"
     );
 
@@ -206,7 +201,7 @@ async fn mesh_status_check_reports_a_killed_node_as_suspect_then_dead() {
         (
             Status::Dead,
             "1 alive, 0 suspect, 1 dead",
-            "; forgotten in ",
+            "; if it will not return, ",
         ),
     ] {
         wait_for_status(&gateway, &id, status).await;

@@ -2,7 +2,7 @@
 
 use crate::stage::{FakeDaemon, http, json, member, seen_by_gateway};
 use astromesh_core::api::{MemberStatus, ServerList};
-use astromesh_core::health::{assess, summarize};
+use astromesh_core::report::health::{assess, summarize};
 use serde_json::{Value, from_value, json};
 
 /// A gateway that has these reports: of `billing` on `w1`, and of the model `big` on `w2`.

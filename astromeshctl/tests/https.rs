@@ -1,7 +1,7 @@
 //! Calls a real node by HTTPS, as an operator in another network does.
 
 use crate::stage::{CliOutput, program};
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use maia::key::{Key, Keys, Scope};
 use std::fs;

@@ -17,6 +17,7 @@ mod reference;
 mod stage;
 #[cfg(unix)]
 mod terminal;
+mod views;
 mod watch;
 #[cfg(unix)]
 mod yield_machine;

@@ -24,8 +24,8 @@ fn a_filter_chooses_the_same_nodes_in_the_table_and_in_json() {
         ("--role gateway --status dead", &[]),
     ] {
         let table = daemon.run_cli(&format!("mesh nodes {filter}")).stdout;
-        let rows = table.lines().skip(1).take_while(|line| !line.is_empty());
-        let names: Vec<_> = rows.filter_map(|row| row[2..].split(' ').next()).collect();
+        let rows = table.lines().skip(1);
+        let names: Vec<_> = rows.filter_map(|row| row.split(' ').next()).collect();
         assert_eq!(names, expected, "{table}");
 
         let output = daemon.run_cli(&format!("mesh nodes --json {filter}"));

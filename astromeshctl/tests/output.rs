@@ -62,7 +62,7 @@ Leader    none
 Here      gateway (role gateway, http://gateway:8000, up 14m, draining)
 Load      0 requests running
 
-! old dead for 1h: last heartbeat 1h ago; removed if no heartbeat arrives
+! old dead for 1h: last heartbeat 1h ago; if it will not return, astromeshctl mesh forget old takes it off the list
 ";
     assert_eq!(
         FakeDaemon::with_status(&seen).run_cli("mesh status").stdout,
@@ -112,39 +112,42 @@ Load      0 requests running
 ! gateway has left the mesh; astromeshctl mesh join --url http://gateway:8000 brings it back
 ";
     assert_eq!((output.code, output.stdout.as_str()), (0, expected));
-    let expected = "  NAME      STATUS  SINCE  URL                   ROLE    VERSION  SERVICES  AGENTS  LOAD           ID
-> gateway   left      20s  http://gateway:8000   worker  0.1.0    api       -       -              id-of-gateway
-  worker-1  alive     14m  http://worker-1:8000  worker  0.1.0    api       -       0 run, 2% cpu  id-of-worker-1
-
-! gateway has left the mesh; astromeshctl mesh join --url http://gateway:8000 brings it back
-
-As gateway sees it, which has left the mesh (no leader, > this node)
+    let expected = "\
+NAME      STATUS  SINCE  URL                   ROLE    VERSION  SERVICES  AGENTS  LOAD           ID
+gateway   left      20s  http://gateway:8000   worker  0.1.0    api       -       -              id-of-gateway
+worker-1  alive     14m  http://worker-1:8000  worker  0.1.0    api       -       0 run, 2% cpu  id-of-worker-1
 ";
-    assert_eq!(daemon.run_cli("mesh nodes").stdout, expected);
+    let notes = "\
+! gateway has left the mesh; astromeshctl mesh join --url http://gateway:8000 brings it back
+As gateway sees it, which has left the mesh (no leader)
+";
+    let output = daemon.run_cli("mesh nodes");
+    assert_eq!((&*output.stdout, &*output.stderr), (expected, notes));
 }
 
 #[test]
 fn mesh_nodes_sorts_by_status_then_by_name() {
     let output = FakeDaemon::with_status(&five_nodes()).run_cli("mesh nodes");
-    let expected = "  NAME           STATUS   SINCE  URL                     ROLE    VERSION  SERVICES      AGENTS          LOAD            ID
-  worker-7f3a2c  suspect     6s  http://172.18.0.6:8000  worker  0.1.0    agents,tools  coder,research  3 run, 41% cpu  id-of-worker-7f3a2c
-* gateway        alive      14m  http://gateway:8000     worker  0.1.0    api,channels  -               4 run, 12% cpu  id-of-gateway
-  inference      alive      14m  http://inference:8000   worker  0.1.0    api           -               0 run, 2% cpu   id-of-inference
-  worker-1       alive      14m  http://worker-1:8000    worker  0.1.0    api           -               0 run, 2% cpu   id-of-worker-1
-  worker-2       alive      14m  http://worker-2:8000    worker  0.1.0    api           -               2 run, 2% cpu   id-of-worker-2
-
+    let expected = "\
+NAME           STATUS   SINCE  URL                     ROLE    VERSION  SERVICES      AGENTS          LOAD            ID
+worker-7f3a2c  suspect     6s  http://172.18.0.6:8000  worker  0.1.0    agents,tools  coder,research  3 run, 41% cpu  id-of-worker-7f3a2c
+gateway        alive      14m  http://gateway:8000     worker  0.1.0    api,channels  -               4 run, 12% cpu  id-of-gateway
+inference      alive      14m  http://inference:8000   worker  0.1.0    api           -               0 run, 2% cpu   id-of-inference
+worker-1       alive      14m  http://worker-1:8000    worker  0.1.0    api           -               0 run, 2% cpu   id-of-worker-1
+worker-2       alive      14m  http://worker-2:8000    worker  0.1.0    api           -               2 run, 2% cpu   id-of-worker-2
+";
+    let notes = "\
 ! worker-7f3a2c suspect for 6s: last heartbeat 21s ago; becomes dead in 9s
-
-As gateway sees it (* leader)
+As gateway sees it (the leader is gateway)
 ";
     assert_eq!(
         (output.code, output.stdout.as_str(), output.stderr.as_str()),
-        (0, expected, "")
+        (0, expected, notes)
     );
 }
 
 #[test]
-fn mesh_nodes_marks_this_node_and_aligns_wide_characters() {
+fn mesh_nodes_aligns_wide_characters() {
     let mut here = member("gateway");
     (here.here, here.draining) = (true, true);
     let mut leader = member("工作者");
@@ -163,16 +166,12 @@ fn mesh_nodes_marks_this_node_and_aligns_wide_characters() {
         "last heartbeat 89s ago",
         "forgotten in 1s",
     );
-    let expected = "  NAME     STATUS    SINCE  URL                  ROLE    VERSION  SERVICES  AGENTS  LOAD           ID
-  ännchen  dead        59s  http://ännchen:8000  worker  0.1.0    api       -       -              id-of-ännchen
-  zoë      suspect      1s  http://zoë:8000      worker  0.1.0    api       -       0 run, 2% cpu  id-of-zoë
-> gateway  draining    14m  http://gateway:8000  worker  0.1.0    api       -       0 run, 2% cpu  id-of-gateway
-* 工作者   alive        2d  http://工作者:8000   worker  0.1.0    api       -       0 run, 2% cpu  id-of-工作者
-
-! ännchen dead for 59s: last heartbeat 89s ago; forgotten in 1s
-! zoë suspect for 1s: connection refused; becomes dead in 14s
-
-As gateway sees it (* leader, > this node)
+    let expected = "\
+NAME     STATUS    SINCE  URL                  ROLE    VERSION  SERVICES  AGENTS  LOAD           ID
+ännchen  dead        59s  http://ännchen:8000  worker  0.1.0    api       -       -              id-of-ännchen
+zoë      suspect      1s  http://zoë:8000      worker  0.1.0    api       -       0 run, 2% cpu  id-of-zoë
+gateway  draining    14m  http://gateway:8000  worker  0.1.0    api       -       0 run, 2% cpu  id-of-gateway
+工作者   alive        2d  http://工作者:8000   worker  0.1.0    api       -       0 run, 2% cpu  id-of-工作者
 ";
     let seen = seen_by_gateway(vec![leader, lost, here, dead]);
     assert_eq!(
@@ -596,42 +595,57 @@ fn agents_list_shows_agent_files_that_are_not_used() {
     assert!(output.stdout.starts_with(expected), "{output:?}");
 }
 
-/// A gateway whose member `worker-1` has an agent file with an error.
-fn gateway_with_broken_file_elsewhere() -> FakeDaemon {
-    let worker = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let gateway = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let url = |listener: &TcpListener| format!("http://{}", listener.local_addr().expect("bound"));
+#[test]
+fn doctor_names_each_agent_file_with_an_error_once_if_the_nodes_have_an_earlier_release() {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let mut seen = five_nodes();
+    seen.node.rejected_files = serde_json::from_value(broken_file()).expect("valid");
     let members = &mut seen.mesh.as_mut().expect("a mesh").members;
     members.truncate(2);
-    members[0].url = url(&gateway);
-    members[1].url = url(&worker);
-    seen.node.url = url(&gateway);
-    let mut at_worker = seen.clone();
-    at_worker.node.url = url(&worker);
-    at_worker.node.rejected_files = serde_json::from_value(broken_file()).expect("valid");
-    let at_worker = stage::http(200, &stage::json(&at_worker));
-    drop(FakeDaemon::on_listener(worker, move |_| at_worker.clone()));
-    let seen = stage::http(200, &stage::json(&seen));
-    let ready = json!({"ready": true, "status": "ready", "conditions": []});
-    let ready = stage::http(200, ready.to_string().as_bytes());
-    let missing = stage::http(404, br#"{"detail":"no node has an agent \"coder\""}"#);
-    FakeDaemon::on_listener(gateway, move |call| match call {
-        "GET /readyz" => ready.clone(),
-        "GET /v1/system/status" => seen.clone(),
-        _ => missing.clone(),
-    })
+    for (member, listener) in members.iter_mut().zip(&listeners) {
+        member.url = format!("http://{}", listener.local_addr().expect("bound"));
+    }
+    let [gateway, _worker] = listeners.map(|listener| {
+        let ready = json!({"ready": true, "status": "ready", "conditions": []});
+        let seen = seen.clone();
+        FakeDaemon::on_listener(listener, move |call| match call {
+            "GET /readyz" => stage::http(200, &stage::json(&ready)),
+            _ => stage::http(200, &stage::json(&seen)),
+        })
+    });
+    let output = gateway.run_cli("doctor");
+    assert_eq!(output.code, 4);
+    for node in ["gateway", "worker-1"] {
+        let line =
+            format!("\n!   agents       agent coder on {node}: /agents/coder.agent.yaml:6: ");
+        assert_eq!(output.stdout.matches(&line).count(), 1, "{output:?}");
+    }
 }
 
 #[test]
-fn doctor_and_run_name_agent_files_with_errors_on_other_nodes() {
-    let daemon = gateway_with_broken_file_elsewhere();
-    let error = "on worker-1: /agents/coder.agent.yaml:6: spec.modle: unknown key\n";
-    let output = daemon.run_cli("doctor");
-    assert_eq!(output.code, 4);
-    let line = format!("\n!   agents       {error}");
-    assert!(output.stdout.contains(&line), "{output:?}");
+fn all_requests_begin_with_the_path_of_the_url() {
+    let daemon = FakeDaemon::with_response(404, "{}");
+    for command in ["mesh status", "mesh drain", "mesh watch"] {
+        daemon.run_cli(&format!("{command} --url {}/maia/", daemon.url()));
+    }
+    let requests = daemon.requests();
+    let targets = requests.iter().filter_map(|it| it.split(' ').nth(1));
+    let expected = ["system/status", "mesh/drain", "mesh/events"];
+    assert_eq!(
+        targets.collect::<Vec<_>>(),
+        expected.map(|it| format!("/maia/v1/{it}"))
+    );
+}
 
+#[test]
+fn run_names_agent_files_with_errors_on_other_nodes() {
+    let servers =
+        json!({"nodes": [{"node": "worker-1", "rejected": {"agent_files": broken_file()}}]});
+    let daemon = FakeDaemon::new(move |call| match call {
+        "GET /v1/mesh/servers" => stage::http(200, &stage::json(&servers)),
+        _ => stage::http(404, br#"{"detail":"no node has an agent \"coder\""}"#),
+    });
+    let error = "on worker-1: /agents/coder.agent.yaml:6: spec.modle: unknown key\n";
     let output = daemon.run_cli("run coder hi");
     assert_eq!(output.code, 1);
     let line = format!("no node has an agent \"coder\"; {error}");
@@ -921,10 +935,7 @@ fn colours_are_printed_only_to_terminals_or_on_request() {
     };
     assert!(!printed(&[]).contains('\u{1b}'));
     let coloured = printed(&[("CLICOLOR_FORCE", "1")]);
-    assert!(
-        coloured.contains("\u{1b}[33m  worker-7f3a2c"),
-        "{coloured:?}"
-    );
+    assert!(coloured.contains("\u{1b}[33mworker-7f3a2c"), "{coloured:?}");
     assert_eq!(
         anstream::adapter::strip_str(&coloured).to_string(),
         printed(&[])
@@ -934,11 +945,11 @@ fn colours_are_printed_only_to_terminals_or_on_request() {
 #[test]
 fn a_closed_stdout_pipe_is_not_an_error() {
     let daemon = FakeDaemon::with_status(&five_nodes());
-    let mut nodes = program();
-    nodes.args(["mesh", "nodes", "--url", &daemon.url()]);
+    let mut status = program();
+    status.args(["mesh", "status", "--url", &daemon.url()]);
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let output = nodes.stdout(writer).output().expect("runs");
+    let output = status.stdout(writer).output().expect("runs");
     assert_eq!(
         (
             output.status.code(),

@@ -1,7 +1,7 @@
-//! `docs/COMMANDS.md` is the help of both programs as Markdown. After a change of the help, `UPDATE_DOCS=1 cargo test reference` writes it.
+//! `docs/reference/commands.md` is the help of both programs as Markdown. After a change of the help, `UPDATE_DOCS=1 cargo test reference` writes it.
 
 use argh::{ArgsInfo, CommandInfoWithArgs, FlagInfo, FlagInfoKind, Optionality, PositionalInfo};
-use astromesh_core::arguments::{self, Parsed};
+use astromesh_core::config::arguments::{self, Parsed};
 use astromeshctl::CommandLine;
 use astromeshd::options::Options;
 use std::fs;
@@ -162,7 +162,7 @@ fn the_page_has_the_help_of_all_commands() {
         ("index", table(["command", "purpose"], index)),
         ("commands", sections.join("\n\n")),
     ];
-    lab::check_generated_page("COMMANDS.md", &parts);
+    lab::check_generated_page("reference/commands.md", &parts);
 }
 
 /// `ArgsInfo` leaves out a command that is optional, such as `list` in `peers list`. A note has to name it instead.

@@ -81,7 +81,20 @@ As gateway sees it (* leader)
         );
     }
     let wide = on_terminal(80, "mesh nodes --wide", &url);
-    assert_eq!(wide, daemon.run_cli("mesh nodes").stdout);
+    let rows = wide.lines().take_while(|line| !line.is_empty());
+    let without_marks: String = rows.flat_map(|row| [&row[2..], "\n"]).collect();
+    assert_eq!(without_marks, daemon.run_cli("mesh nodes").stdout);
+}
+
+#[test]
+fn mesh_nodes_marks_the_leader_and_this_node_on_a_terminal() {
+    let mut seen = five_nodes();
+    let members = &mut seen.mesh.as_mut().expect("a mesh").members;
+    (members[0].leader, members[1].leader) = (false, true);
+    let printed = on_terminal(100, "mesh nodes", &FakeDaemon::with_status(&seen).url());
+    for part in ["\n> gateway ", "\n* worker-1 ", "(* leader, > this node)\n"] {
+        assert!(printed.contains(part), "{printed}");
+    }
 }
 
 #[test]

@@ -278,7 +278,7 @@ async fn forget_removes_dead_members_by_name_or_id() {
     assert_eq!(
         done.stdout,
         format!(
-            "{url} removed bob ({id}) from its member list; the other nodes have lists of their own\n"
+            "{url} removed bob ({id}) from its member list; the other nodes follow within seconds\n"
         )
     );
     assert_eq!(ana.view().expect("a mesh").members.len(), 1);

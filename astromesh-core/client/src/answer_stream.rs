@@ -3,7 +3,8 @@
 use crate::client::{EventStream, error_in};
 use crate::error::ClientError;
 use astromesh_core::api::RunAnswer;
-use astromesh_core::text::printable;
+use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::text::{excerpt, printable};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -101,7 +102,8 @@ impl<D: AnswerDisplay> AnswerReader<'_, D> {
 
     fn add(&mut self, data: &str) -> Result<(), D::Error> {
         let event: Value = serde_json::from_str(data).unwrap_or_default();
-        if let Some(reason) = error_in(&event) {
+        let failure = AnswerFailure::of(&event).map(|failure| excerpt(&failure.to_string()));
+        if let Some(reason) = error_in(&event).or(failure) {
             return Err(ClientError::StreamFailed(reason).into());
         }
         if let Some(choice) = event.pointer("/choices/0") {

@@ -1,12 +1,12 @@
 //! The routes of the HTTP API, as methods of [`DaemonClient`].
 
-use crate::client::{DaemonClient, QueryResponse, Response};
+use crate::client::{DaemonClient, QueryResponse, Response, StatusResponse};
 use crate::error::ClientError;
 use astromesh_core::api::{
     AgentList, DataToDelete, DeletionReceipt, DeletionRequest, ForgetRequest, Forgotten,
     HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, MeshHealth, ModelList, Readiness,
-    Removal, RemovalRequest, RunRequest, ServerList, SleepAnswer, SleepRequest, SystemStatus,
-    UsageList, WakeRequest,
+    Removal, RemovalRequest, RunRequest, ServerList, SleepAnswer, SleepRequest, UsageList,
+    WakeRequest,
 };
 use maia::wire::Endpoint;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -61,8 +61,10 @@ impl DaemonClient {
     }
 
     /// Requests the status with the load of each member in the last ten minutes.
-    pub async fn status_with_recent_load(&self) -> Result<Json<'_, SystemStatus>, ClientError> {
-        self.get_json("/v1/system/status?recent").await
+    pub async fn status_with_recent_load(&self) -> Result<StatusResponse, ClientError> {
+        let body = self.get_json("/v1/system/status?recent").await?;
+        let (status, json) = (body.parse()?, body.text()?);
+        Ok(StatusResponse { status, json })
     }
 
     /// Requests the metrics, in the text format of Prometheus.

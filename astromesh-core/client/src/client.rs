@@ -3,10 +3,10 @@
 use crate::daemon_url::DaemonUrl;
 use crate::error::ClientError;
 use astromesh_core::api::{CLIENT_HEADER, EXPLAIN_HEADER, SystemStatus};
-use astromesh_core::error_reason::error_reason;
 use astromesh_core::http::tls::Authorities;
 use astromesh_core::http::{Answer, Body, CallError, Client, Stream, empty, full};
-use astromesh_core::sse::{Parser, SseEvent};
+use astromesh_core::model_api::error_reason::error_reason;
+use astromesh_core::streams::sse::{Parser, SseEvent};
 use astromesh_core::text::{excerpt, one_line};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
@@ -298,20 +298,16 @@ impl DaemonClient {
     /// # Errors
     /// If the response does not begin within the timeout, or is an error.
     pub(crate) async fn follow(&self, last_event_id: Option<&str>) -> Result<Stream, ClientError> {
-        let mut headers = HeaderMap::new();
-        let accept = HeaderValue::from_static("text/event-stream");
-        headers.insert(ACCEPT, accept);
-        headers.insert(CLIENT_HEADER, CLIENT);
-        headers.extend(self.authorization());
+        let mut request = self.request(Method::GET, "/v1/mesh/events", None)?;
+        let headers = request.headers_mut();
+        headers.insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
         let id = last_event_id.and_then(|id| HeaderValue::from_str(id).ok());
         if let Some(id) = id {
             headers.insert("last-event-id", id);
         }
         let client = self.http_client(self.timeout);
         let failure = |error| self.failure(error, self.timeout);
-        let stream = client
-            .open(self.url.address(), "/v1/mesh/events", headers)
-            .await;
+        let stream = client.open_request(self.url.address(), request).await;
         let stream = stream.map_err(failure)?;
         if stream.status() != 200 {
             let answer = stream.whole().await.map_err(failure)?;
@@ -379,7 +375,7 @@ impl DaemonClient {
     ) -> Result<Request<Body>, ClientError> {
         let mut request = Request::builder()
             .method(method)
-            .uri(path)
+            .uri(self.url.target(path))
             .header(CONTENT_TYPE, "application/json")
             .header(CLIENT_HEADER, CLIENT)
             .body(body.map_or_else(empty, full))

@@ -5,10 +5,12 @@ use std::fmt;
 
 const HTTPS: &str = "https://";
 
-/// `http://host:port` or `https://host:port`.
+/// `http://host:port` or `https://host:port`, and the path below which a reverse proxy serves the daemon, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DaemonUrl {
     address: Url,
+    /// Empty, or a path without a slash at its end.
+    prefix: String,
     text: String,
 }
 
@@ -16,21 +18,53 @@ impl DaemonUrl {
     /// Parses a URL as people write it. The scheme is `http` by default, and `https` needs no port.
     ///
     /// # Errors
-    /// If it has another scheme, a path, or no valid host and port.
+    /// If it has another scheme, no valid host and port, or a path that is no prefix of the API.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
-        let Some(server) = text.trim().strip_prefix(HTTPS) else {
+        let text = text.trim();
+        let host_start = text.find("://").map_or(0, |place| place + "://".len());
+        let path_start = text[host_start..].find('/');
+        let (server, path) = text.split_at(path_start.map_or(text.len(), |it| host_start + it));
+        let mut url = Self::parse_server(server)?;
+        path.trim_end_matches('/').clone_into(&mut url.prefix);
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-._~%".contains(c);
+        // Clients of OpenAI's API get a base URL that ends so, and people copy it.
+        if url.prefix.ends_with("/v1") || !url.prefix.chars().all(is_plain) {
+            let reason = format!(
+                "expected no path, or the prefix of a reverse proxy without /v1, found {text:?}"
+            );
+            return Err(Invalid::new("url", reason));
+        }
+        url.text += &url.prefix;
+        Ok(url)
+    }
+
+    fn parse_server(text: &str) -> Result<Self, Invalid> {
+        let Some(server) = text.strip_prefix(HTTPS) else {
             return Url::lenient(text).map(Self::from);
         };
-        let server = server.strip_suffix('/').unwrap_or(server);
         // An IPv6 address has colons between its brackets.
         let after_host = server.rsplit(']').next().unwrap_or(server);
         let port = if after_host.contains(':') { "" } else { ":443" };
-        Url::new(&format!("http://{server}{port}")).map(Self::by_https)
+        match Url::new(&format!("http://{server}{port}")) {
+            Ok(address) => Ok(Self::by_https(address)),
+            Err(invalid) => {
+                let reason = invalid.reason().replace("http://", HTTPS);
+                Err(Invalid::new(invalid.field(), reason))
+            }
+        }
     }
 
     fn by_https(address: Url) -> Self {
         let text = format!("{HTTPS}{}:{}", address.host(), address.port());
-        Self { address, text }
+        Self {
+            text,
+            ..address.into()
+        }
+    }
+
+    /// Returns the target of a request for a `path` of the API.
+    pub(crate) fn target(&self, path: &str) -> String {
+        format!("{}{path}", self.prefix)
     }
 
     /// Returns the URL of another node with the same scheme. A token that travels by HTTPS is never sent in plain text.
@@ -59,8 +93,11 @@ impl DaemonUrl {
 
 impl From<Url> for DaemonUrl {
     fn from(address: Url) -> Self {
-        let text = address.to_string();
-        Self { address, text }
+        Self {
+            text: address.to_string(),
+            prefix: String::new(),
+            address,
+        }
     }
 }
 
@@ -83,7 +120,10 @@ mod tests {
             ("https://[::1]", Some("https://[::1]:443")),
             ("https://[::1]:9", Some("https://[::1]:9")),
             ("https://", None),
-            ("https://a/path", None),
+            ("https://a/maia/", Some("https://a:443/maia")),
+            ("a:1/x/y", Some("http://a:1/x/y")),
+            ("https://a/v1", None),
+            ("https://a/maia?b", None),
             ("https://user@a", None),
             ("ftp://a:1", None),
         ] {
@@ -93,9 +133,17 @@ mod tests {
     }
 
     #[test]
+    fn an_error_quotes_the_scheme_that_the_user_wrote() {
+        for text in ["https://user@a", "https://a/v1"] {
+            let invalid = DaemonUrl::parse(text).expect_err("it is wrong");
+            assert!(!invalid.reason().contains("http://"), "{invalid}");
+        }
+    }
+
+    #[test]
     fn other_members_are_called_with_the_same_scheme() {
         let member = Url::new("http://b:2").expect("a URL");
-        for (first, expected) in [("https://a", "https://b:2"), ("a:1", "http://b:2")] {
+        for (first, expected) in [("https://a/maia", "https://b:2"), ("a:1", "http://b:2")] {
             let first = DaemonUrl::parse(first).expect("a URL");
             assert_eq!(first.of_member(member.clone()).as_str(), expected);
         }

@@ -6,8 +6,9 @@ mod slots;
 use crate::client::{DaemonClient, StatusResponse};
 use crate::error::ClientError;
 use crate::member_views::{self, MemberView};
-use astromesh_core::api::{MeshHealth, MeshStatus, MeshTimes, ServerList, ServiceKind, Withheld};
-use astromesh_core::mesh_summary::{self, Problem, count};
+use crate::status;
+use astromesh_core::api::{MeshStatus, MeshTimes, Problem, ServerList, Topic, Withheld};
+use astromesh_core::report::mesh_summary::{self, count};
 use maia::{Host, Url};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -48,7 +49,7 @@ pub async fn check_wake_on_lan(daemon: &DaemonClient) -> Result<Check, ClientErr
 pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError> {
     let seen = daemon.status().await?;
     let ready = ready(daemon).await?;
-    let health = daemon.service_health().await;
+    let problems = status::problems(&seen.status, daemon).await;
     // The certificate of a mesh rarely has the addresses that its members advertise.
     let may_call_members = !daemon.url().is_https();
     let views = match &seen.status.mesh {
@@ -56,10 +57,12 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
         _ => Vec::new(),
     };
     let servers = daemon.servers_or_empty().await;
-    let (mut agents, mut models) = (agents(&seen, &views), models(&seen, &servers));
-    (agents.problems).extend(service_problems(&health, ServiceKind::Agent));
-    (models.problems).extend(service_problems(&health, ServiceKind::Model));
-    let mut checks = vec![ready, settings(&seen), agents, models];
+    let mut checks = vec![
+        ready,
+        settings(&seen),
+        agents(&seen),
+        models(&seen, &servers),
+    ];
     checks.extend(slots::guessed(&servers));
     checks.extend(certificate(&seen));
     if let Some(mesh) = seen.status.mesh.as_ref().filter(|_| !may_call_members) {
@@ -72,13 +75,56 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
         checks.extend(mesh.times.map(|own| times(&own, &views)));
         checks.extend(clocks(mesh, &views));
     }
+    for file in unlisted_files(&views, &problems) {
+        add_problem(&mut checks, "agents", file);
+    }
+    for problem in problems.into_iter().filter(Problem::is_current) {
+        if let Some(name) = check_of(&problem, &seen) {
+            add_problem(&mut checks, name, problem.text);
+        }
+    }
     Ok(checks)
 }
 
-/// The agents or the models of the whole mesh that are down, or whose requests fail.
-fn service_problems(health: &MeshHealth, kind: ServiceKind) -> impl Iterator<Item = String> {
-    let problems = mesh_summary::service_problems(health.of_kind(kind)).into_iter();
-    problems.filter(Problem::is_current).map(|it| it.text)
+/// Returns the name of the check that shows a problem of `mesh status`. `None` for the servers of the node itself, which [`agents`] and
+/// [`models`] describe in more detail.
+fn check_of(problem: &Problem, seen: &StatusResponse) -> Option<&'static str> {
+    // Without a mesh, only the node itself has an id.
+    let mesh = seen.status.mesh.as_ref();
+    let is_own = |id: &String| mesh.is_none_or(|mesh| mesh.node_id == *id);
+    match problem.topic {
+        Topic::Settings => Some("settings"),
+        Topic::Agents => Some("agents"),
+        Topic::Models => Some("models"),
+        Topic::Requests => Some("requests"),
+        Topic::Servers if problem.node_id.as_ref().is_some_and(is_own) => None,
+        Topic::Servers | Topic::Members => Some("members"),
+    }
+}
+
+/// Returns the errors in agent files that are not among the `problems`. Earlier releases neither publish them nor read those of others.
+fn unlisted_files(views: &[MemberView], problems: &[Problem]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for view in views {
+        for file in &view.rejected_files {
+            let error = format!("on {}: {}", view.name, file.reason);
+            if !problems.iter().any(|it| it.text.ends_with(&error)) {
+                lines.push(format!("agent {} {error}", file.name));
+            }
+        }
+    }
+    lines
+}
+
+fn add_problem(checks: &mut Vec<Check>, name: &'static str, problem: String) {
+    match checks.iter_mut().find(|check| check.name == name) {
+        Some(check) => check.problems.push(problem),
+        None => checks.push(Check {
+            name,
+            result: String::new(),
+            problems: vec![problem],
+        }),
+    }
 }
 
 fn unchecked_connections() -> Check {
@@ -139,17 +185,13 @@ fn certificate(seen: &StatusResponse) -> Option<Check> {
     })
 }
 
-/// The agents of the node that are unavailable, and the errors in the agent files of all members.
-fn agents(seen: &StatusResponse, views: &[MemberView]) -> Check {
+/// The agents of the node that are unavailable.
+fn agents(seen: &StatusResponse) -> Check {
     let node = &seen.status.node;
-    let problems = unavailable_agents(&node.withheld).into_iter();
-    let files = node.rejected_files.iter().map(|file| file.reason.clone());
-    let others = member_views::rejected_files(views, node);
-    let others = others.into_iter().map(|(_, error)| error);
     Check {
         name: "agents",
         result: count(node.agents.len() as u64, "agent"),
-        problems: problems.chain(files).chain(others).collect(),
+        problems: unavailable_agents(&node.withheld),
     }
 }
 
@@ -236,20 +278,11 @@ fn address(seen: &StatusResponse, mesh: &MeshStatus, views: &[MemberView]) -> Ch
     }
 }
 
-/// Returns the problems that `mesh status` shows.
 fn members(mesh: &MeshStatus) -> Check {
-    // Other checks are about the servers of this node, and about the agents and models of all.
-    let unhealthy = mesh.health.iter().flat_map(|health| &health.unhealthy);
-    let of_services = mesh_summary::service_problems(unhealthy);
-    let mut mesh = mesh.clone();
-    let here = mesh.members.iter_mut().filter(|member| member.here);
-    here.for_each(|member| member.troubles.clear());
-    let problems = mesh_summary::problems(&mesh).into_iter();
-    let problems = problems.filter(|it| it.is_current() && !of_services.contains(it));
     Check {
         name: "members",
         result: format!("{} alive", count(mesh.members.len() as u64, "node")),
-        problems: problems.map(|problem| problem.text).collect(),
+        problems: Vec::new(),
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT};
 use crate::error::ClientError;
 use crate::status::find_member;
-use astromesh_core::api::{DrainRequest, Drained};
+use astromesh_core::api::{DrainRequest, Drained, ServiceHealth, ServiceState};
 use maia::Url;
 use tokio::time::sleep;
 
@@ -18,25 +18,34 @@ pub async fn set(
     now: bool,
     daemon: &DaemonClient,
 ) -> Result<(Drained, DaemonClient), ClientError> {
-    let (mut node_id, mut url) = ("self".to_owned(), daemon.url().address().clone());
+    let (mut node_id, mut node) = ("self".to_owned(), daemon.within(daemon.time_left()));
     if let Some(who) = who {
         let seen = daemon.status().await?;
         let member = find_member(who, &seen, daemon)?;
         match Url::lenient(&member.url) {
             // The node accepts this from its own machine, and with the key from everywhere.
-            Ok(other) if !member.here => url = other,
+            Ok(other) if !member.here => node = daemon.other_node(other),
             _ => node_id.clone_from(&member.node_id),
         }
     }
-    let daemon = daemon.other_node(url);
     let request = DrainRequest {
         node_id,
         drain: reason.is_some(),
         reason: reason.unwrap_or_default().to_owned(),
         now,
     };
-    let drained = daemon.post_json("/v1/mesh/drain", &request).await?;
-    Ok((drained, daemon))
+    let drained = node.post_json("/v1/mesh/drain", &request).await?;
+    Ok((drained, node))
+}
+
+/// Returns the agents and models that are down and have a replica on the drained node `name`. `node` is the client for that node, because
+/// the others may not know of the drain yet. The list is empty if it does not report their health.
+pub async fn last_replicas(name: &str, node: &DaemonClient) -> Vec<ServiceHealth> {
+    let mut services = node.within(POLL_TIMEOUT).service_health().await.services;
+    services.retain(|service| {
+        service.state == ServiceState::Down && service.replicas.iter().any(|it| it.node == name)
+    });
+    services
 }
 
 /// Waits until a drained node runs nothing, or until the timeout. Returns how many requests are left.

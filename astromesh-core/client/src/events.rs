@@ -7,7 +7,7 @@ use crate::client::DaemonClient;
 use crate::error::ClientError;
 use astromesh_core::api::MeshEvent;
 use astromesh_core::http::Stream;
-use astromesh_core::sse::{Parser, SseEvent};
+use astromesh_core::streams::sse::{Parser, SseEvent};
 use astromesh_core::text::one_line;
 use std::collections::VecDeque;
 use std::time::Duration;

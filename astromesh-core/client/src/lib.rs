@@ -14,4 +14,5 @@ pub mod error;
 pub mod events;
 pub mod member_views;
 pub mod pull;
+pub mod spreadsheet;
 pub mod status;

@@ -68,17 +68,6 @@ pub async fn ask_all(mesh: &MeshStatus, daemon: &DaemonClient) -> Vec<MemberView
     views
 }
 
-/// The agent files that the members other than `node` do not use, each with the name of its agent and the error.
-pub fn rejected_files(views: &[MemberView], node: &NodeStatus) -> Vec<(String, String)> {
-    let others = views.iter().filter(|view| view.url != node.url);
-    let files = others.flat_map(|view| view.rejected_files.iter().map(move |file| (view, file)));
-    let files = files.map(|(view, file)| {
-        let error = format!("on {}: {}", view.name, file.reason);
-        (file.name.clone(), error)
-    });
-    files.collect()
-}
-
 fn unix_seconds() -> f64 {
     clock::unix_time().as_secs_f64()
 }

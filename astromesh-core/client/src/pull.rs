@@ -4,7 +4,7 @@ use crate::api::to_json;
 use crate::client::DaemonClient;
 use crate::error::ClientError;
 use astromesh_core::api::{PullProgress, PullRequest};
-use astromesh_core::json_lines::JsonLines;
+use astromesh_core::streams::json_lines::JsonLines;
 use astromesh_core::text::excerpt;
 use tokio::time::timeout;
 

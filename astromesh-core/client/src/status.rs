@@ -2,9 +2,11 @@
 
 use crate::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, StatusResponse};
 use crate::error::ClientError;
-use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus};
-use astromesh_core::health::text::some_of;
-use astromesh_core::mesh_summary::{count, is_alone};
+use astromesh_core::api::{
+    DepartedNode, MemberStatus, MeshStatus, NodeServers, Problem, SystemStatus,
+};
+use astromesh_core::report::health::text::some_of;
+use astromesh_core::report::mesh_summary::{all_problems, count, is_alone};
 use astromesh_core::text::one_line;
 use std::fmt::Write;
 
@@ -55,6 +57,25 @@ pub fn mesh_of<'a>(
         })
 }
 
+/// Returns the problems and notes of a status. A daemon of an earlier release sends only the facts, to which the same rules are applied here.
+pub async fn problems(status: &SystemStatus, daemon: &DaemonClient) -> Vec<Problem> {
+    if let Some(problems) = &status.problems {
+        return problems.clone();
+    }
+    let services = match status.mesh {
+        Some(_) => Vec::new(),
+        None => daemon.service_health().await.services,
+    };
+    let mesh = status.mesh.as_ref();
+    let mut own = NodeServers {
+        node_id: mesh.map(|mesh| mesh.node_id.clone()).unwrap_or_default(),
+        node: status.node.name.clone(),
+        ..NodeServers::default()
+    };
+    (own.rejected.agent_files).clone_from(&status.node.rejected_files);
+    all_problems(mesh, &services, &[own])
+}
+
 /// Counts the members that are alive.
 pub fn count_alive(mesh: &MeshStatus) -> usize {
     mesh.members
@@ -63,7 +84,7 @@ pub fn count_alive(mesh: &MeshStatus) -> usize {
         .count()
 }
 
-/// Describes the most important problem of the mesh, if it has one.
+/// Describes the most important of those problems that make `--check` fail, if the mesh has one.
 pub fn first_problem(mesh: &MeshStatus) -> Option<String> {
     let (members, alive) = (mesh.members.len(), count_alive(mesh));
     if mesh.left {

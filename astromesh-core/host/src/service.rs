@@ -5,8 +5,8 @@
 mod plan;
 mod step;
 
-use astromesh_core::settings::Environment;
-use astromesh_core::text_file;
+use astromesh_core::config::settings::Environment;
+use astromesh_core::text::text_file;
 use plan::Plan;
 use std::path::{Path, PathBuf};
 use std::process::Command;

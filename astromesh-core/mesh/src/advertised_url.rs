@@ -9,8 +9,8 @@
 //! Networks come and go: Wi-Fi, a VPN, an address from DHCP. So the node looks again if the host has lost the address, and while no
 //! other node reaches it there.
 
+use astromesh_core::config::settings::{MeshSettings, Settings};
 use astromesh_core::http::local_address::is_lost;
-use astromesh_core::settings::{MeshSettings, Settings};
 use maia::tokio::dns;
 use maia::{Command, Handle, Host, Url, is_cable_address, may_be_called};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -270,7 +270,7 @@ fn any_host(addresses: &[IpAddr]) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_core::settings::{Environment, Flags};
+    use astromesh_core::config::settings::{Environment, Flags};
 
     async fn found(host: &str, change: impl FnOnce(&mut MeshSettings)) -> Advertised {
         let environment = Environment::empty()

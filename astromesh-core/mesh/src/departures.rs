@@ -8,7 +8,7 @@ use crate::identity::ROLE;
 use crate::sleep;
 use astromesh_core::api::DepartedNode;
 use maia::view::{Member, Status, View};
-use maia::{Event, MemberEvent, NodeId, Reason};
+use maia::{Event, MemberEvent, NodeId, Reason, Url};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -54,10 +54,11 @@ impl Departures {
         }
     }
 
-    /// Takes in the next view, and adds an event for each member that was drained, or is no longer.
+    /// Takes in the next view, drops the nodes that another member has forgotten, and adds an event for each member that was drained, or is no longer.
     pub(crate) fn update(&self, view: &Arc<View>, events: &EventLog) {
         let mut state = self.0.lock();
         let before = std::mem::replace(&mut state.view, Arc::clone(view));
+        (state.nodes).retain(|(_, node)| !is_forgotten(&node.url, view));
         drop(state);
         drain::report_changes(&before, view, events);
         sleep::report_changes(&before, view, events);
@@ -86,13 +87,20 @@ impl Departures {
 }
 
 /// Whether the silence of a member is no loss: it had taken no more requests, because somebody stopped or drained it, or it is back at
-/// another address. Or its machine is asleep, or about to be.
+/// another address. Or its machine is asleep, or about to be. Or an operator has said that it will not return.
 pub(crate) fn is_expected(member: &Member, view: &View) -> bool {
     let is_back = |other: &Member| {
         other.status == Status::Alive && other.name() == member.name() && other.since > member.heard
     };
     let is_silent = matches!(member.status, Status::Suspect | Status::Dead);
-    is_asleep(member) || is_silent && (member.is_draining() || view.members.iter().any(is_back))
+    is_asleep(member)
+        || is_silent && (member.is_draining() || view.members.iter().any(is_back))
+        || member.status == Status::Dead && view.is_forgotten(member.url())
+}
+
+/// Whether `mesh forget` on any member has taken the node at this address off the lists.
+pub(crate) fn is_forgotten(url: &str, view: &View) -> bool {
+    Url::new(url).is_ok_and(|url| view.is_forgotten(&url))
 }
 
 impl KnownDepartures {

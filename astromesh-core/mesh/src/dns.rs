@@ -1,6 +1,6 @@
 //! Resolves host names and services (SRV records) to addresses. Nothing is cached: the caller wants the current answer.
 
-use astromesh_core::settings::ServiceName;
+use astromesh_core::config::settings::ServiceName;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;

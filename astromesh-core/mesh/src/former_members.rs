@@ -4,8 +4,8 @@
 //! node. If the operator has set a `seeds_file`, the addresses are also in that file, and it decides at the next start.
 
 use crate::{LOG, Membership, OwnFolder};
-use astromesh_core::settings::{MeshSettings, Settings};
-use astromesh_core::text_file;
+use astromesh_core::config::settings::{MeshSettings, Settings};
+use astromesh_core::text::text_file;
 use log::Level;
 use maia::view::{Member, Status, View};
 use maia::{FormerMember, Name, NodeId, Url};

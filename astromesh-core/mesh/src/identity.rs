@@ -1,6 +1,6 @@
 //! The identity of this node in the mesh: its name, URL, services and agents.
 
-use astromesh_core::settings::Settings;
+use astromesh_core::config::settings::Settings;
 use maia::key::{self, Key, MachineId};
 use maia::view::Member;
 use maia::{Config, Host, Identity, Invalid, Label, Metadata, Name, NodeId, Url};

@@ -3,11 +3,12 @@
 pub use crate::announced::{is_alive, machine_of};
 
 use crate::announced::{CARDS, asleep_since, drain_status};
+use crate::departures::is_forgotten;
 use crate::events::unix_seconds;
 use astromesh_core::api::NodeServers;
-use astromesh_core::text_file;
+use astromesh_core::text::text_file;
 use maia::NodeId;
-use maia::view::View;
+use maia::view::{Member, View};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -126,7 +127,8 @@ impl KnownMachines {
                 machine.asleep = None;
             }
         }
-        for member in asleep.into_iter().filter(|member| member.confirmed) {
+        let is_listed = |member: &&Member| member.confirmed && !view.is_forgotten(member.url());
+        for member in asleep.into_iter().filter(is_listed) {
             let id = machine_of(member).map(|id| id.to_string());
             let Some(id) = id.filter(|id| !awake_machines.contains(id)) else {
                 continue;
@@ -156,9 +158,12 @@ impl KnownMachines {
                 machine.last_seen = now;
             }
         }
-        // A machine that was installed anew has another id.
         for machine in known.values_mut() {
-            if machine.asleep.is_some() && awake_names.contains(&*machine.name) {
+            let Some(asleep) = &machine.asleep else {
+                continue;
+            };
+            // A machine that was installed anew has another id.
+            if awake_names.contains(&*machine.name) || is_forgotten(&asleep.url, view) {
                 has_changed = true;
                 machine.asleep = None;
             }

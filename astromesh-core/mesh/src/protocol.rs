@@ -8,7 +8,7 @@ use crate::advertised_url::Advertised;
 use crate::former_members::FormerMembers;
 use crate::local_node::LocalNode;
 use astromesh_core::clock;
-use astromesh_core::settings::{FailureDetectorKind, MeshSettings};
+use astromesh_core::config::settings::{FailureDetectorKind, MeshSettings};
 use maia::election::Bully;
 use maia::failure_detector::{FastFail, FixedTimeouts};
 use maia::tokio::{HttpTransport, Observer, SystemClock};

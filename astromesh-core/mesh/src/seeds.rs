@@ -7,7 +7,7 @@
 use crate::dns::NameServers;
 use arc_swap::ArcSwap;
 use astromesh_core::api::SeedStatus;
-use astromesh_core::settings::{MeshSettings, Seed};
+use astromesh_core::config::settings::{MeshSettings, Seed};
 use maia::tokio::HttpTransport;
 use maia::view::SeedView;
 use maia::{Command, Handle, Host, NodeId, Url, may_be_called};

@@ -7,7 +7,7 @@ use crate::identity::{ROLE, Times};
 use astromesh_core::api::{
     LeaderStatus, MemberStatus, MeshStatus, MeshTimes, QuorumProblem, RoutingStatus, Withheld,
 };
-use astromesh_core::settings::FailureDetectorKind;
+use astromesh_core::config::settings::FailureDetectorKind;
 use maia::view::{Counters, Member, Status, View};
 use maia::{Instant, Label, NodeId};
 use maia::{election, key};
@@ -117,6 +117,7 @@ impl Membership {
             here: member.is_local,
             services: texts(member.services()),
             agents: texts(member.agents()),
+            in_flight_requests: None,
             recent_requests: Vec::new(),
             queued_requests: 0,
             cpu_percent: member.load.cpu_percent(),

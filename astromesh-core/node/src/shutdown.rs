@@ -43,6 +43,7 @@ pub(crate) async fn shut_down(app: &Arc<App>, listener: &mut Listener) {
     if app.router.lifecycle.phase() != Phase::Left {
         drain_and_leave(app, deadline).await;
     }
+    app.router.lifecycle.close_queues();
     close_connections(app, listener, deadline).await;
     save_state(app, deadline).await;
 }

@@ -6,7 +6,7 @@
 
 use crate::tasks::TaskFailure;
 use crate::{Daemon, StartError};
-use astromesh_core::settings::Settings;
+use astromesh_core::config::settings::Settings;
 use futures_util::FutureExt;
 use std::future::pending;
 use std::pin::pin;

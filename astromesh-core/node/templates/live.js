@@ -16,14 +16,16 @@ const search = document.getElementById("search");
 const form = document.getElementById("ask");
 let query = location.search;
 
-// Returns the page as it is now, or nothing if the node does not answer. A request does not run the scripts in it.
+// Returns the status, and the page as it is now if the response is one. A request does not run the scripts in it.
 const load = () => new Promise(done => {
     const request = new XMLHttpRequest();
     request.open("GET", root + query);
+    // Then the node refuses a token without a password dialog, behind which this request would time out.
+    request.setRequestHeader("X-Requested-With", "XMLHttpRequest");
     request.responseType = "document";
     request.timeout = 2 * INTERVAL;
     // The page of a node or a service that is gone has the status 404.
-    request.onloadend = () => done(request.response?.getElementById("content") && request.response);
+    request.onloadend = () => done({status: request.status, page: request.response?.getElementById("content") && request.response});
     request.send();
 });
 
@@ -66,14 +68,15 @@ async function refresh() {
     isLoading = true;
     while (isWanted && !document.hidden) {
         isWanted = false;
-        const page = await load();
+        const {status, page} = await load();
         if (page) {
             lastAnswer = new Date();
             show(page);
         }
         document.body.classList.toggle("stale", !page);
         connection.className = page ? "state good" : "state bad";
-        const text = page ? "Live" : `No answer since ${lastAnswer.toLocaleTimeString()}`;
+        const failure = status === 401 || status === 403 ? "Access denied" : "No answer";
+        const text = page ? "Live" : `${failure} since ${lastAnswer.toLocaleTimeString()}`;
         // Screen readers announce each change.
         if (connection.textContent !== text) connection.textContent = text;
         await new Promise(done => setTimeout(done, PAUSE));

@@ -1,7 +1,7 @@
 //! A node in the process of the test.
 
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::{Answer, Client, full};
-use astromesh_core::settings::{Environment, Flags, Settings};
 use astromesh_node::Daemon;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;

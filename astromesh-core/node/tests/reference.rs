@@ -54,7 +54,10 @@ fn the_openapi_document_is_current() {
 
 #[test]
 fn the_tables_of_the_api_page_are_current() {
-    assert_current("docs/API.md", &page::with_tables(&read("docs/API.md")));
+    assert_current(
+        "docs/reference/http-api.md",
+        &page::with_tables(&read("docs/reference/http-api.md")),
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Telemetry of a node: metrics for Prometheus, traces for OpenTelemetry, and the log.
 
+pub mod client_log;
 mod log_queue;
 pub mod log_throttle;
 pub mod logging;

@@ -3,7 +3,7 @@
 //! The node of a replica sees the requests of all gateways, so it alone judges the replica, and the others read its [`ReplicaReport`].
 //! The state is for people and for `mesh status --check`. It has no effect on routing, which each gateway decides by its own requests.
 
-mod recent_traffic;
+pub(crate) mod recent_traffic;
 
 use astromesh_core::api::{ReplicaError, ReplicaReport, ReplicaState};
 use astromesh_core::clock;
@@ -140,7 +140,7 @@ impl ReplicaRun {
                 record.traffic.add_success(self.start.elapsed());
                 record.succeeded();
             }
-            RunEnding::Refused => record.traffic.add_refusal(),
+            RunEnding::Refused => record.traffic.add_request(),
             RunEnding::Failed(error) => {
                 let error = excerpt(&error);
                 record.add_error(&error);

@@ -12,7 +12,7 @@ mod span;
 pub use opentelemetry::trace::{SpanId, SpanKind, TraceId};
 pub use span::{Span, TraceHeaders, current, instrument};
 
-use astromesh_core::settings::Settings;
+use astromesh_core::config::settings::Settings;
 use export::{SpanCounters, exporter, queue};
 use maia::NodeId;
 use opentelemetry::trace::TracerProvider;

@@ -11,13 +11,14 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::daemon_url::DaemonUrl;
 use astromesh_client::member_views;
-use astromesh_core::agent::FILE_SUFFIX;
 use astromesh_core::api::{
     AgentList, AgentStatus, Carrier, MeshHealth, ReplicaHealth, ReplicaState, ServiceHealth,
     ServiceKind, UnavailableAgent, Withheld,
 };
-use astromesh_core::mesh_summary::{by_number, count};
+use astromesh_core::config::agent::FILE_SUFFIX;
+use astromesh_core::report::mesh_summary::{by_number, count};
 use astromesh_core::text::one_line;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The built-in agent.
@@ -47,7 +48,7 @@ enum AgentsCommand {
     name = "list",
     help_triggers("-h", "--help"),
     note = "`agents` alone does the same. The requests, the errors and the median latency (P50) are those of the last ten minutes.",
-    note = "With --json, the command prints the response of `GET /v1/agents`. `GET /v1/mesh/health` has the health."
+    note = "With --json, the command prints the response of `GET /v1/agents`, and under `health` the agents of `GET /v1/mesh/health`."
 )]
 struct AgentsList {}
 
@@ -57,17 +58,29 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let AgentsCommand::List(_) = options.command;
     let body = daemon.agents().await?;
     let agents = body.parse()?;
+    let health = daemon.service_health().await;
     if context.json {
-        return Ok(CommandOutput::done(body.text()?));
+        return Ok(CommandOutput::done(with_health(body.text()?, &health)));
     }
     let has_own = agents.agents.iter().any(|agent| agent.name != ECHO);
     let folders = match has_own {
         true => Vec::new(),
         false => agent_folders(daemon).await,
     };
-    let health = daemon.service_health().await;
     let text = render(agents, &health, &folders, daemon.url());
     Ok(CommandOutput::done(text))
+}
+
+/// Adds the health of the agents to the JSON of their list, if the daemon reports it.
+fn with_health(list: String, health: &MeshHealth) -> String {
+    let agents: Vec<_> = health.of_kind(ServiceKind::Agent).collect();
+    match serde_json::from_str(&list) {
+        Ok(Value::Object(mut fields)) if !agents.is_empty() => {
+            fields.insert("health".to_owned(), json!(agents));
+            Value::Object(fields).to_string()
+        }
+        _ => list,
+    }
 }
 
 /// Returns the folders from which the nodes read agent files, as far as they can be asked.

@@ -5,7 +5,7 @@ use crate::output::{CommandOutput, CommandResult, Exit};
 use crate::terminal::text::{style, styled};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::doctor::{Check, WAKE_AFTER_SECONDS, all_checks, check_wake_on_lan};
-use astromesh_core::mesh_summary::count;
+use astromesh_core::report::mesh_summary::count;
 use astromesh_core::text::one_line;
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use astromesh_core::api::{
     MeshHealth, ModelServer, NodeServers, ReplicaHealth, ReplicaState, ServerList, ServerOfModel,
     ServiceKind, single_copies, size,
 };
-use astromesh_core::mesh_summary;
+use astromesh_core::report::mesh_summary;
 use astromesh_core::text::{excerpt, one_line};
 use std::collections::{BTreeMap, BTreeSet};
 

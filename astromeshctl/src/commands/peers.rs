@@ -6,8 +6,8 @@ use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::text::{list, style};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{MemberStatus, PeerStatus, SystemStatus};
-use astromesh_core::mesh_summary::{order, shown_status};
-use astromesh_core::settings::Service;
+use astromesh_core::config::settings::Service;
+use astromesh_core::report::mesh_summary::{order, shown_status};
 use astromesh_core::text::one_line;
 use serde::Serialize;
 

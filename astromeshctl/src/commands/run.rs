@@ -12,7 +12,7 @@ use crate::output::{CommandError, CommandResult};
 use crate::terminal::END_OF_INPUT;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::text::one_line;
-use astromesh_core::text_file;
+use astromesh_core::text::text_file;
 use conversation::Conversation;
 use std::io::{self, IsTerminal, Read, Write};
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
-use astromesh_core::settings::Service;
+use astromesh_core::config::settings::Service;
 use std::collections::BTreeMap;
 
 const COLUMNS: [Column; 2] = [Column::left("SERVICE"), Column::left("STATUS")];

@@ -4,12 +4,12 @@ use crate::commands::mesh::status::{self as mesh_status, node_count};
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::health::count_lines;
-use crate::terminal::text::problem_line;
+use crate::terminal::text::warnings;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::error::ClientError;
 use astromesh_core::api::{MeshHealth, SystemStatus};
-use astromesh_core::health::summarize;
-use astromesh_core::mesh_summary::{age, count, service_problems};
+use astromesh_core::report::health::summarize;
+use astromesh_core::report::mesh_summary::{age, count};
 use astromesh_core::text::one_line;
 
 /// Shows the same as `mesh status`, and also works on a node without a mesh.
@@ -45,14 +45,21 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
             let seen = daemon.status().await?;
             Ok(CommandOutput::done(match context.json {
                 true => seen.json,
-                false => render_without_mesh(&seen.status, &daemon.service_health().await),
+                false => {
+                    let warnings = warnings(&seen.status, &daemon).await;
+                    render_without_mesh(&seen.status, &daemon.service_health().await, warnings)
+                }
             }))
         }
         result => result,
     }
 }
 
-fn render_without_mesh(status: &SystemStatus, health: &MeshHealth) -> String {
+fn render_without_mesh(
+    status: &SystemStatus,
+    health: &MeshHealth,
+    warnings: Vec<String>,
+) -> String {
     let node = &status.node;
     let [name, role, url] = [&node.name, &node.role, &node.url].map(|text| one_line(text));
     let peers = count(status.peers.len() as u64, "static peer");
@@ -68,10 +75,9 @@ fn render_without_mesh(status: &SystemStatus, health: &MeshHealth) -> String {
     if !health.services.is_empty() {
         lines.extend(count_lines(&summarize(health)));
     }
-    let problems = service_problems(&health.services);
-    if !problems.is_empty() {
+    if !warnings.is_empty() {
         lines.push(String::new());
-        lines.extend(problems.iter().map(problem_line));
+        lines.extend(warnings);
     }
     lines.join("\n")
 }

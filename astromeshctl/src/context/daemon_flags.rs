@@ -1,7 +1,7 @@
 //! The flags of the daemon in this container. Docker starts the health check and `docker exec` with the variables of the daemon, but
 //! without its arguments.
 
-use astromesh_core::settings::Flags;
+use astromesh_core::config::settings::Flags;
 use std::fs;
 use std::path::Path;
 

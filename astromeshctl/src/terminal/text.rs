@@ -1,8 +1,9 @@
 //! Text for the terminal: lists, questions, styles, and the lines that name the problems of a mesh.
 
 use anstyle::{AnsiColor, Style};
-use astromesh_core::api::MeshStatus;
-use astromesh_core::mesh_summary::{Problem, Severity, problems};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::status::problems;
+use astromesh_core::api::{Problem, Severity, SystemStatus};
 use astromesh_core::text::one_line;
 use std::io::{self, Write};
 
@@ -31,8 +32,12 @@ pub(crate) fn styled(style: Style, text: &str) -> String {
 }
 
 /// Returns a line for each problem, with its cause and what happens next.
-pub(crate) fn warnings(mesh: &MeshStatus) -> Vec<String> {
-    problems(mesh).iter().map(problem_line).collect()
+pub(crate) async fn warnings(status: &SystemStatus, daemon: &DaemonClient) -> Vec<String> {
+    problems(status, daemon)
+        .await
+        .iter()
+        .map(problem_line)
+        .collect()
 }
 
 /// Formats a problem in the colour of its severity.

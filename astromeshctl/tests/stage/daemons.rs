@@ -4,7 +4,7 @@
 //! that waits for the mesh.
 
 use super::{CliOutput, program};
-use astromesh_core::settings::{Environment, Flags, Seed, Settings};
+use astromesh_core::config::settings::{Environment, Flags, Seed, Settings};
 use astromeshd::Daemon;
 use lab::{PATIENCE, eventually};
 use maia::view::Status;

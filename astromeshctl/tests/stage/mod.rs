@@ -231,6 +231,7 @@ pub fn member(name: &str) -> MemberStatus {
         here: false,
         services: vec!["api".to_owned()],
         agents: Vec::new(),
+        in_flight_requests: None,
         recent_requests: Vec::new(),
         queued_requests: 0,
         cpu_percent: 2.0,
@@ -331,6 +332,7 @@ pub fn seen_by_gateway(members: Vec<MemberStatus>) -> SystemStatus {
         peers: Vec::new(),
         providers: Vec::new(),
         batches: Vec::new(),
+        problems: None,
     }
 }
 

@@ -5,8 +5,8 @@
 
 use crate::batch::rows::{Row, Rows};
 use crate::batch::template::{Template, is_word};
-use astromesh_core::suggest::did_you_mean;
 use astromesh_core::text::excerpt;
+use astromesh_core::text::suggest::did_you_mean;
 
 /// What spreadsheet programs put between cells, depending on the country.
 pub(super) const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];

@@ -6,7 +6,7 @@ use crate::batch::rows::Rows;
 use crate::batch::table::{PROMPT, Table};
 use crate::batch::template::{Template, is_word};
 use crate::batch::text::FileText;
-use astromesh_core::batch_file::{CheckedFile, LineError, MAX_FILE_BYTES, MAX_REQUESTS};
+use astromesh_core::model_api::batch_file::{CheckedFile, LineError, MAX_FILE_BYTES, MAX_REQUESTS};
 use astromesh_core::text::excerpt;
 use serde_json::json;
 use std::fs::File;

@@ -6,7 +6,7 @@ use crate::batch::header::{ANSWER, FIRST_ANSWER, Header, is_same};
 use crate::batch::rows::{Row, Rows};
 use crate::batch::template::Template;
 use crate::batch::text::FileText;
-use astromesh_core::spreadsheet::is_formula;
+use crate::spreadsheet::is_formula;
 use astromesh_core::text::printable;
 use csv::{Terminator, WriterBuilder};
 use std::borrow::Cow;

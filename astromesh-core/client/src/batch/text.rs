@@ -1,6 +1,6 @@
 //! The text of an input file, in the encoding that it has or that the user names.
 
-use astromesh_core::batch_file::{self, NOT_UTF8};
+use astromesh_core::model_api::batch_file::{self, NOT_UTF8};
 use encoding_rs::Encoding;
 
 /// The text of a file, and how it was saved.

@@ -1,7 +1,7 @@
 //! What each system needs to start the node with the machine.
 
 use super::step::Step;
-use astromesh_core::settings::service_folder;
+use astromesh_core::config::settings::service_folder;
 use std::path::{Path, PathBuf};
 
 /// The service of the Debian package. The node may use little, and writes only into the folder that it gets.

@@ -32,7 +32,11 @@ pub(super) fn describe(event: &Event, name: impl Fn(&NodeId) -> String) -> MeshE
         },
         Event::Forgotten(member) => MeshEvent {
             after_seconds: Some(member.after.as_secs_f64()),
-            ..about(member, "forgotten", after("was forgotten", member))
+            ..about(
+                member,
+                "forgotten",
+                after("was removed from the member list", member),
+            )
         },
         Event::Replaced { member, by } => {
             let message = format!(

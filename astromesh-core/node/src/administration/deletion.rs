@@ -10,11 +10,11 @@ use astromesh_agents::agent_name;
 use astromesh_core::api::{
     DataToDelete, DeletionReceipt, DeletionRequest, HOPS_HEADER, NodeDeletion,
 };
-use astromesh_core::client_name::ClientName;
+use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::http::response::{error_response, json};
-use astromesh_core::mesh_summary::{by_number, count};
-use astromesh_core::session_owner::SessionOwner;
-use astromesh_core::tombstones::{DataId, Tombstones};
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::identity::session_owner::SessionOwner;
+use astromesh_core::report::mesh_summary::{by_number, count};
 use astromesh_mesh::Membership;
 use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
 use astromesh_telemetry::usage::MAX_DAYS;

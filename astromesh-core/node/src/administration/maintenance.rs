@@ -55,8 +55,8 @@ pub(crate) async fn set_log_level(call: Call<'_>) -> HandlerResult {
     Ok(json(StatusCode::OK, &LogLevel { level, previous }))
 }
 
-/// `POST /v1/mesh/forget`: removes a dead member from the member list of this node, before `forget_after` has passed. Every node
-/// has a list of its own, but none calls the address again. That also holds for a node that left or died within the last day.
+/// `POST /v1/mesh/forget`: removes a dead member from the member list of this node, before `forget_after` has passed. The other
+/// nodes learn that by gossip, stop listing it, and do not call its address again. That also holds for a node that left or died within the last day.
 pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
     let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
     let ForgetRequest { node_id } = call.read_from_administrator().await?;

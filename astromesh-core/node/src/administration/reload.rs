@@ -1,14 +1,14 @@
 //! Reads again what this node has read from files, and applies what has changed: the configuration, keys, secrets and agents.
 //!
 //! Each second the contents are compared, because notifications of the system do not reach into every mounted volume. A file with an
-//! error changes nothing, and does not keep a new key from being used. Some settings need a restart: the log and the status of the node
-//! name them.
+//! error changes nothing, and does not keep a new key from being used. Some settings need a restart. The log and the status of the node
+//! name both.
 
 use crate::app::App;
-use astromesh_core::agent::folder::{Changes, Folder};
-use astromesh_core::error::ConfigError;
+use astromesh_core::config::agent::folder::{Changes, Folder};
+use astromesh_core::config::error::ConfigError;
+use astromesh_core::config::settings::Settings;
 use astromesh_core::http::chain;
-use astromesh_core::settings::Settings;
 use astromesh_telemetry::logging;
 use maia::key::Keys;
 use maia::tokio::Tls;
@@ -72,6 +72,7 @@ pub(crate) async fn watch(app: Arc<App>, agents: Option<Folder>) {
     let settings = Arc::clone(&app.settings);
     let mut key = KeyFile::new(&settings);
     let mut files = Files { settings, agents };
+    let mut last_error = None;
     loop {
         sleep(INTERVAL).await;
         // They may be on a slow network drive.
@@ -88,7 +89,11 @@ pub(crate) async fn watch(app: Arc<App>, agents: Option<Folder>) {
             }
         };
         if let Some(error) = &news.error {
-            log::warn!(target: LOG, "the settings stay as they are: {}", chain(error));
+            let error = chain(error);
+            log::warn!(target: LOG, "the settings stay as they are: {error}");
+            last_error = Some(error);
+        } else if news.settings.is_some() {
+            last_error = None;
         }
         if news.error.is_some() || news.settings.is_some() {
             app.router
@@ -102,6 +107,8 @@ pub(crate) async fn watch(app: Arc<App>, agents: Option<Folder>) {
         }
         // A key that no other node has today may be right tomorrow.
         key.apply(&app, &files.settings);
+        let rejected = last_error.iter().chain(&key.problem).cloned().collect();
+        app.rejected_settings.store(Arc::new(rejected));
         if let Some(folder) = &files.agents {
             if news.agents.files {
                 app.agents.report_rejected(folder);
@@ -183,6 +190,7 @@ impl KeyFile {
         };
         let ids = Some(key.keys.id_list());
         if ids == self.applied {
+            self.problem = None;
             return;
         }
         let problem = match key.keys.ids().eq(tls.keys().ids()) {

@@ -3,10 +3,10 @@
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::ModelList;
-use astromesh_core::client_name::ClientName;
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::Response;
+use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
 use astromesh_models::{ApiFormat, ListRequest, ModelCall, ModelsRequest, Sender};
 use astromesh_router::RequestOrigin;

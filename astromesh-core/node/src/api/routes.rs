@@ -10,10 +10,10 @@ use crate::status::{events, health, metrics, page, servers, services, usage};
 use astromesh_agents::SESSION_PATH;
 use astromesh_agents::channels::is_signed;
 use astromesh_copies::LAYERS_PATH;
+use astromesh_core::config::settings::Service;
 use astromesh_core::http::Body;
 use astromesh_core::http::response::{Response, common_error, not_found, wrong_method};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::settings::Service;
 use astromesh_models::ApiFormat;
 use astromesh_router::{
     LISTS_PATH, QUOTE_PATH, RELEASE_PATH, RESERVE_PATH, SERVERS_PATH, WAKE_PATH,

@@ -9,7 +9,7 @@ use crate::status::servers::{self, LIST_TIMEOUT};
 use astromesh_core::api::{JoinAnswer, JoinCode, JoinCodeRequest, JoinRequest};
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{error_response, json};
-use astromesh_core::mesh_summary::{count, problems};
+use astromesh_core::report::mesh_summary::{count, problems};
 use astromesh_core::text::one_line;
 use astromesh_mesh::invitation_code::Code;
 use astromesh_mesh::known_machines::is_alive;

@@ -3,7 +3,7 @@
 use crate::api::batches;
 use crate::app::App;
 use astromesh_core::http::response::{Response, error_response};
-use astromesh_core::mesh_summary::left_hint;
+use astromesh_core::report::mesh_summary::left_hint;
 use astromesh_mesh::Membership;
 use astromesh_models::HaltCause;
 use astromesh_router::Phase;

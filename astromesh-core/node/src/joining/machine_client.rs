@@ -1,10 +1,12 @@
 //! The client name of the programs on this machine. It is stored beside the machine's key, and follows the rules in
-//! [`astromesh_core::client_name`].
+//! [`astromesh_core::identity::client_name`].
 
-use astromesh_core::client_name::{ClientName, DockerHost, MachineClient, MachineTag, NameClaim};
 use astromesh_core::clock;
-use astromesh_core::settings::node_folder;
-use astromesh_core::text_file;
+use astromesh_core::config::settings::node_folder;
+use astromesh_core::identity::client_name::{
+    ClientName, DockerHost, MachineClient, MachineTag, NameClaim,
+};
+use astromesh_core::text::text_file;
 use astromesh_mesh::{LocalNode, Membership, OwnFolder};
 use maia::key::MachineId;
 use maia::{Command, Metadata, Name};

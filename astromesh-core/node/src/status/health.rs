@@ -6,13 +6,13 @@ use crate::app::App;
 use crate::status::servers::{self, LIST_TIMEOUT};
 use crate::status::services;
 use astromesh_core::api::{
-    CLIENT_HEADER, Condition, HealthReport, MeshStatus, NodeStatus, PeerStatus, Readiness,
-    RequestStatus, SeedStatus, SystemStatus, single_copies,
+    CLIENT_HEADER, Condition, HealthReport, MeshHealth, MeshStatus, NodeServers, NodeStatus,
+    PeerStatus, Readiness, RequestStatus, SeedStatus, SystemStatus, single_copies,
 };
-use astromesh_core::health::summarize;
+use astromesh_core::config::settings::{Service, StaticPeer};
 use astromesh_core::http::response::json;
-use astromesh_core::mesh_summary::left_hint;
-use astromesh_core::settings::{Service, StaticPeer};
+use astromesh_core::report::health::summarize;
+use astromesh_core::report::mesh_summary::{all_problems, left_hint};
 use astromesh_mesh::Membership;
 use astromesh_mesh::events::unix_seconds;
 use astromesh_models::Providers;
@@ -168,22 +168,24 @@ fn joining(seeds: &[SeedStatus]) -> String {
     }
 }
 
-/// `GET /v1/system/status`, with `?recent` also the requests in flight in the last ten minutes.
+/// `GET /v1/system/status`, with `?recent` also the queues and the requests in flight of the members.
 pub(crate) async fn status(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let providers = app
         .models
         .providers_for(call.client.is_local(call.headers()));
-    let is_recent = wants_recent(call.request.uri().query());
-    app.router.request_servers(match is_recent {
-        true => Need::Load,
-        false => Need::Health,
-    });
-    app.router.inventory.wait(LIST_TIMEOUT).await;
-    let mut status = system_status(app, &providers);
-    if let Some(mesh) = status.mesh.as_mut().filter(|_| is_recent) {
-        app.recent_load.add_to_members(mesh);
-        servers::add_queues(app, mesh);
+    // The load costs a request to each member, and `doctor` asks every member for its status.
+    let has_load = wants_recent(call.request.uri().query());
+    let nodes = if has_load {
+        servers::all(app, &providers, LIST_TIMEOUT).await
+    } else {
+        app.router.request_servers(Need::Health);
+        app.router.inventory.wait(LIST_TIMEOUT).await;
+        servers::known(app, &providers)
+    };
+    let (mut status, _) = system_status(app, &providers, &nodes);
+    if has_load && let Some(mesh) = &mut status.mesh {
+        servers::add_load(app, mesh, &nodes);
     }
     status.batches = batches::running(app).await;
     Ok(json(StatusCode::OK, &status))
@@ -195,10 +197,22 @@ fn wants_recent(query: Option<&str>) -> bool {
     parameters.any(|parameter| matches!(parameter, "recent" | "recent=" | "recent=true"))
 }
 
-/// This node with the model servers that the client may use, and the mesh as it sees it.
-pub(crate) fn system_status(app: &App, providers: &Providers) -> SystemStatus {
+/// This node with the model servers that the client may use, the mesh as it sees it, and all problems. Also returns the health behind these.
+/// `nodes` are the lists of all nodes.
+pub(crate) fn system_status(
+    app: &App,
+    providers: &Providers,
+    nodes: &[NodeServers],
+) -> (SystemStatus, MeshHealth) {
+    let (mesh, health) = match &app.mesh {
+        Some(mesh) => {
+            let (mesh, health) = mesh_with_health(app, mesh, nodes.to_vec());
+            (Some(mesh), health)
+        }
+        None => (None, services::assess(app, nodes.to_vec(), None)),
+    };
     let running = app.router.local_load.from_here();
-    SystemStatus {
+    let status = SystemStatus {
         node: node(app),
         requests: RequestStatus {
             active: running,
@@ -206,14 +220,13 @@ pub(crate) fn system_status(app: &App, providers: &Providers) -> SystemStatus {
             total: outcomes(app),
             turned_away: app.server.rejections.counters.snapshot(),
         },
-        mesh: app
-            .mesh
-            .as_ref()
-            .map(|mesh| mesh_status(app, mesh, providers)),
+        problems: Some(all_problems(mesh.as_ref(), &health.services, nodes)),
+        mesh,
         peers: app.settings.peers.iter().map(peer).collect(),
         providers: providers.status(),
         batches: Vec::new(),
-    }
+    };
+    (status, health)
 }
 
 /// The finished requests by outcome.
@@ -264,16 +277,24 @@ fn peer(peer: &StaticPeer) -> PeerStatus {
 
 /// The mesh as this node sees it. `providers` are those of this node that the client may use.
 pub(crate) fn mesh_status(app: &App, mesh: &Membership, providers: &Providers) -> MeshStatus {
+    mesh_with_health(app, mesh, servers::known(app, providers)).0
+}
+
+fn mesh_with_health(
+    app: &App,
+    mesh: &Membership,
+    nodes: Vec<NodeServers>,
+) -> (MeshStatus, MeshHealth) {
     let mut status = services::members(app, mesh);
     let removal = app.settings.removal().map(str::to_owned);
     status.problem = status.problem.or(removal);
     status.continued = app.models.continued.recent();
     status.lost = app.models.continued.lost();
-    let nodes = servers::known(app, providers);
     status.single_copies = single_copies(nodes.iter());
-    status.health = Some(summarize(&services::assess(app, nodes, Some(&status))));
+    let health = services::assess(app, nodes, Some(&status));
+    status.health = Some(summarize(&health));
     if let Some(batches) = &app.batches {
         status.batch_replicas = batches.replicas();
     }
-    status
+    (status, health)
 }

@@ -3,7 +3,7 @@
 //! A problem is reported when it begins and when it gets worse. A replica that has become `unknown` has not recovered, and gets no event.
 
 use astromesh_core::api::{MeshEvent, NodeServers, ReplicaState, ServiceKind};
-use astromesh_core::health::{ListedReplica, replicas_of};
+use astromesh_core::report::health::{ListedReplica, replicas_of};
 use std::collections::BTreeMap;
 
 /// The problems that have been reported, and have not ended.

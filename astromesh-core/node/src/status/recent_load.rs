@@ -1,7 +1,6 @@
-//! The requests in flight in the last ten minutes, and the requests of the last minute, for the page and `astromeshctl mesh top`.
+//! The requests in flight in the last ten minutes, for the page and `astromeshctl mesh top`.
 
-use astromesh_core::api::{MeshStatus, NodeServers};
-use hyper::StatusCode;
+use astromesh_core::api::NodeServers;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,59 +18,37 @@ pub(crate) const SAMPLES: usize = 60;
 /// How many nodes and servers have samples. Each takes up to 200 bytes.
 const MAX_SERIES: usize = 1_200;
 
-/// The samples of a minute.
-const MINUTE: usize = 6;
-
 /// What was in flight, and how many requests there were.
 #[derive(Debug, Default)]
 pub(crate) struct RecentLoad {
     runs: AtomicU64,
-    failures: AtomicU64,
     samples: Mutex<Samples>,
 }
 
-/// A node, or a server of this one.
+/// A node, a server of this one, or what this one has forwarded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Node(Box<str>),
     Agent(Box<str>),
     Models(Box<str>),
+    Forwarded,
 }
 
 #[derive(Debug, Default)]
 struct Samples {
     looks: usize,
     series: BTreeMap<Subject, VecDeque<u16>>,
-    /// The runs and failures until each of the last samples.
-    counts: VecDeque<(u64, u64)>,
 }
 
 impl RecentLoad {
     /// Counts a response of an agent or a model.
-    pub(crate) fn count(&self, status: StatusCode) {
+    pub(crate) fn count_request(&self) {
         self.runs.fetch_add(1, Ordering::Relaxed);
-        if status.is_server_error() {
-            self.failures.fetch_add(1, Ordering::Relaxed);
-        }
     }
 
     /// All requests to agents and models since the start.
     pub(crate) fn requests(&self) -> u64 {
         self.runs.load(Ordering::Relaxed)
-    }
-
-    fn counts(&self) -> (u64, u64) {
-        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        (read(&self.runs), read(&self.failures))
-    }
-
-    /// The requests of the last minute, and how many of them failed.
-    pub(crate) fn last_minute(&self) -> (u64, u64) {
-        let samples = self.samples.lock();
-        // Read after the lock: no sample is newer.
-        let (runs, failures) = self.counts();
-        let before = samples.counts.front().copied().unwrap_or_default();
-        (runs - before.0, failures - before.1)
     }
 
     /// Takes the requests in flight at all nodes, by id, and at the servers of this one. Call this every [`LOOK`].
@@ -81,20 +58,14 @@ impl RecentLoad {
         let agents = agents.map(|agent| (Subject::Agent(agent.name.into()), agent.active_requests));
         let models = servers.models.into_iter();
         let models = models.map(|one| (Subject::Models(one.name.into()), one.active_requests));
-        self.add(&nodes.chain(agents).chain(models).collect());
+        let forwarded = [(Subject::Forwarded, servers.forwarded_requests)];
+        self.add(&nodes.chain(agents).chain(models).chain(forwarded).collect());
     }
 
     fn add(&self, loads: &BTreeMap<Subject, u32>) {
-        let counts = self.counts();
         let mut samples = self.samples.lock();
         let is_new = samples.looks.is_multiple_of(LOOKS);
         samples.looks += 1;
-        if is_new {
-            samples.counts.push_back(counts);
-            if samples.counts.len() > MINUTE {
-                samples.counts.pop_front();
-            }
-        }
         samples
             .series
             .retain(|subject, _| loads.contains_key(subject));
@@ -120,15 +91,14 @@ impl RecentLoad {
         series.map(|load| u32::from(*load)).collect()
     }
 
-    /// Adds the samples to the members.
-    pub(crate) fn add_to_members(&self, mesh: &mut MeshStatus) {
-        for member in &mut mesh.members {
-            member.recent_requests = self.of(&Subject::Node(member.node_id.as_str().into()));
-        }
+    /// Returns the samples of the requests that the node with this id has run.
+    pub(crate) fn of_node(&self, id: &str) -> Vec<u32> {
+        self.of(&Subject::Node(id.into()))
     }
 
     /// Adds the samples to the servers of this node.
     pub(crate) fn add_to_servers(&self, servers: &mut NodeServers) {
+        servers.recent_forwarded_requests = self.of(&Subject::Forwarded);
         for agent in &mut servers.agents {
             agent.recent_requests = self.of(&Subject::Agent(agent.name.as_str().into()));
         }
@@ -176,18 +146,5 @@ mod tests {
         };
         let bytes: usize = samples.series.iter().map(bytes).sum();
         assert!(bytes <= 256 * 1_024, "{bytes}");
-    }
-
-    #[test]
-    fn requests_and_failures_are_those_of_the_last_minute() {
-        let load = RecentLoad::default();
-        load.count(StatusCode::OK);
-        load.count(StatusCode::BAD_GATEWAY);
-        assert_eq!(load.last_minute(), (2, 1));
-        for _ in 0..LOOKS * (MINUTE + 1) {
-            load.add(&BTreeMap::new());
-        }
-        load.count(StatusCode::OK);
-        assert_eq!(load.last_minute(), (1, 0));
     }
 }

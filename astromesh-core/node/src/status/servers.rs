@@ -5,17 +5,18 @@ use crate::app::App;
 use crate::status::health_events::HealthEvents;
 use crate::status::recent_load;
 use astromesh_core::api::{
-    MeshStatus, ModelServer, NodeServers, QueuedRequests, ServerList, ServiceKind, Withheld,
-    is_same_model,
+    MeshStatus, ModelServer, NodeServers, QueuedRequests, Rejected, ServerList, ServiceKind,
+    Withheld, is_same_model,
 };
 use astromesh_core::http::response::json;
-use astromesh_core::mesh_summary::by_number;
+use astromesh_core::report::mesh_summary::by_number;
 use astromesh_mesh::{Membership, is_asleep};
 use astromesh_models::Providers;
 use astromesh_router::Need;
 use hyper::StatusCode;
 use maia::wire::NODE_ID_HEADER;
 use maia::{NodeId, Status};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -59,28 +60,43 @@ pub(crate) async fn all(app: &App, providers: &Providers, limit: Duration) -> Ve
     app.router.inventory.wait(limit).await;
     let mut nodes = others(app);
     nodes.push(own_with_load(app, providers));
-    nodes.sort_by_cached_key(|node| (by_number(&node.node), node.node_id.clone()));
-    nodes
+    sorted(nodes)
 }
 
 /// The servers of all nodes, as far as this one knows.
 pub(crate) fn known(app: &App, providers: &Providers) -> Vec<NodeServers> {
     let mut nodes = others(app);
     nodes.push(own(app, providers));
+    sorted(nodes)
+}
+
+fn sorted(mut nodes: Vec<NodeServers>) -> Vec<NodeServers> {
+    nodes.sort_by_cached_key(|node| (by_number(&node.node), node.node_id.clone()));
     nodes
 }
 
 /// The servers of this node.
 pub(crate) fn own(app: &App, providers: &Providers) -> NodeServers {
+    let (agents, running) = (
+        app.agents.hosted.registry(),
+        app.router.local_load.from_here(),
+    );
     NodeServers {
         node_id: app.router.node.id.to_string(),
         node: app.name().to_owned(),
-        agents: app.agents.hosted.registry().servers(),
+        agents: agents.servers(),
         models: providers.servers(),
         asleep: false,
         storage: app.copies.storage(),
         queued: Vec::new(),
-        forwarded_requests: 0,
+        forwarded_requests: app.router.loads.total().saturating_sub(running),
+        recent_forwarded_requests: Vec::new(),
+        clients: app.client_log.report(),
+        rejected: Rejected {
+            settings: app.rejected_settings.load().to_vec(),
+            agent_files: app.agents.rejected_files(),
+            agents: agents.rejected().to_vec(),
+        },
     }
 }
 
@@ -88,8 +104,6 @@ pub(crate) fn own(app: &App, providers: &Providers) -> NodeServers {
 fn own_with_load(app: &App, providers: &Providers) -> NodeServers {
     let mut servers = own(app, providers);
     app.recent_load.add_to_servers(&mut servers);
-    let running = app.router.local_load.from_here();
-    servers.forwarded_requests = app.router.loads.total().saturating_sub(running);
     servers.queued = app.router.queues();
     servers.queued.extend(app.agents.hosted.registry().queues());
     servers.queued.extend(model_queues(app, &servers.models));
@@ -145,16 +159,16 @@ fn set_trouble(list: &mut NodeServers, reason: &str) {
     list.queued.clear();
 }
 
-/// Adds how many requests wait for the model servers of each member.
-pub(crate) fn add_queues(app: &App, mesh: &mut MeshStatus) {
-    let others = app.router.inventory.others();
-    let queued = |servers: &[ModelServer]| servers.iter().map(|it| it.queued_requests).sum();
+/// Adds the queue and the requests in flight to each member, also those of the last ten minutes. `nodes` are the lists of [`all`].
+pub(crate) fn add_load(app: &App, mesh: &mut MeshStatus, nodes: &[NodeServers]) {
+    let lists: BTreeMap<&str, _> = nodes.iter().map(|it| (it.node_id.as_str(), it)).collect();
     for member in &mut mesh.members {
-        let list = member.node_id.parse().ok().and_then(|id| others.get(&id));
-        member.queued_requests = match list {
-            _ if member.here => queued(&app.models.providers_here().servers()),
-            Some(list) => queued(&list.models),
-            None => 0,
+        let list = lists.get(member.node_id.as_str());
+        member.queued_requests = list.map_or(0, |list| list.queued_requests());
+        member.in_flight_requests = list.map(|it| it.in_flight_requests(member.active_requests));
+        member.recent_requests = match list.filter(|list| list.only_forwards()) {
+            Some(list) => list.recent_forwarded_requests.clone(),
+            None => app.recent_load.of_node(&member.node_id),
         };
     }
 }

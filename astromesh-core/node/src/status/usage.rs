@@ -3,9 +3,9 @@
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::{HOPS_HEADER, NodeUsage, UsageList};
+use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::{error_response, json};
-use astromesh_core::mesh_summary::by_number;
-use astromesh_core::settings::Service;
+use astromesh_core::report::mesh_summary::by_number;
 use astromesh_models::ECHO;
 use astromesh_router::AskedNodes;
 use astromesh_telemetry::usage::MAX_DAYS;

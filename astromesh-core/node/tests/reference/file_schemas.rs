@@ -1,7 +1,7 @@
 //! The JSON Schemas of `runtime.yaml` and of agent files: what their types derive, and the rules that the reader of the files adds.
 
 use super::schemas::plain_description;
-use astromesh_core::file_schemas::{agent_file, runtime_file};
+use astromesh_core::config::file_schemas::{agent_file, runtime_file};
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};

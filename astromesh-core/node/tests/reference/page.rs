@@ -1,4 +1,4 @@
-//! Writes the tables of `docs/API.md`.
+//! Writes the tables of `docs/reference/http-api.md`.
 
 use super::headers::{HEADERS, Header};
 use super::operation::{Group, Operation};
@@ -69,7 +69,7 @@ fn row(operation: &Operation) -> [String; 4] {
         Access::Invited => "a join code".to_owned(),
     };
     let purpose = match operation.page {
-        Some(page) => format!("[{}]({page})", operation.summary),
+        Some(page) => format!("[{}]({})", operation.summary, link(page)),
         None => operation.summary.to_owned(),
     };
     let api = operation
@@ -77,6 +77,14 @@ fn row(operation: &Operation) -> [String; 4] {
         .map(|api| format!("[{}]({})", api.name, api.url));
     let request = format!("`{} {}`", operation.method, operation.path);
     [request, needs, purpose, api.unwrap_or_default()]
+}
+
+/// Turns a path below `docs/` into a link from `docs/reference/`.
+fn link(page: &str) -> String {
+    match page.strip_prefix("reference/") {
+        Some(name) => name.to_owned(),
+        None => format!("../{page}"),
+    }
 }
 
 fn headers(is_internal: bool, meaning: fn(&Header) -> Option<&'static str>) -> String {

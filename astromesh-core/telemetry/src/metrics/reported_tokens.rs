@@ -1,6 +1,6 @@
 //! What a model server reports beside its answer: the tokens, and texts such as the name of the model.
 
-use astromesh_core::token_counts::TokenCounts;
+use astromesh_core::model_api::token_counts::TokenCounts;
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! The requests of one replica in the last ten minutes, in periods of 30 seconds.
+//! The requests of one replica, or of the clients of a node, in the last ten minutes, in periods of 30 seconds.
 
 use astromesh_core::api::{Latency, Traffic};
 use astromesh_core::clock;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// The periods in which requests have ended, the latest last.
 #[derive(Debug)]
-pub(super) struct RecentTraffic {
+pub(crate) struct RecentTraffic {
     /// One moment on both clocks. Periods begin at the same time on all nodes, and do not jump when the time of day is set.
     origin: (Duration, Instant),
     periods: VecDeque<Period>,
@@ -41,11 +41,12 @@ impl RecentTraffic {
         *period.durations.entry(rounded_ms(took)).or_default() += 1;
     }
 
-    pub(super) fn add_refusal(&mut self) {
+    /// Counts a request that is no error, without its duration.
+    pub(crate) fn add_request(&mut self) {
         self.present().requests += 1;
     }
 
-    pub(super) fn add_error(&mut self) {
+    pub(crate) fn add_error(&mut self) {
         let period = self.present();
         period.requests += 1;
         period.errors += 1;
@@ -67,7 +68,7 @@ impl RecentTraffic {
         })
     }
 
-    pub(super) fn read(&self) -> Traffic {
+    pub(crate) fn read(&self) -> Traffic {
         let (mut traffic, mut durations) = (Traffic::default(), BTreeMap::new());
         let (mut requests, mut errors) = ([0; Traffic::PERIODS], [0; Traffic::PERIODS]);
         let now = self.number();

@@ -26,6 +26,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
+/// The name of a span that is not exported. The SDK ends each span that is dropped.
+pub(super) const DISCARDED: &str = "";
+
 /// Spans in the queue, at most.
 const QUEUE: usize = 2_048;
 
@@ -103,6 +106,9 @@ impl SpanProcessor for Queue {
     fn on_start(&self, _: &mut Span, _: &Context) {}
 
     fn on_end(&self, span: SpanData) {
+        if span.name == DISCARDED {
+            return;
+        }
         if self.counters.queued.fetch_add(1, Ordering::Relaxed) < QUEUE {
             self.processor.on_end(span);
         } else {

@@ -1,6 +1,7 @@
 //! One operation that this node performs for a request, until the last byte of the response is sent.
 
 use super::Traces;
+use super::export::DISCARDED;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
@@ -220,6 +221,13 @@ impl Span {
     pub fn succeed(&mut self) {
         if let Some(recording) = &mut self.recording {
             recording.outcome = SpanStatus::Success;
+        }
+    }
+
+    /// Leaves the span out of its trace, because the operation has not taken place. No span may be below it.
+    pub fn discard(&mut self) {
+        if let Some(mut recording) = self.recording.take() {
+            recording.span.update_name(DISCARDED);
         }
     }
 

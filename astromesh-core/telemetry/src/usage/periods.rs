@@ -1,6 +1,6 @@
 //! Rows for each day or each month, with the order in which these periods were first counted.
 
-use astromesh_core::client_name::ClientName;
+use astromesh_core::identity::client_name::ClientName;
 use jiff::civil::Date;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

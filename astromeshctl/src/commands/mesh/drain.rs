@@ -2,10 +2,14 @@
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult, Exit};
+use crate::terminal::text::{style, styled};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::drain;
-use astromesh_core::mesh_summary::{count, shell_word};
+use astromesh_core::api::{Drained, ServiceHealth};
+use astromesh_core::report::health::text::some_of;
+use astromesh_core::report::mesh_summary::{count, shell_word};
 use astromesh_core::text::one_line;
+use serde_json::json;
 use std::time::Duration;
 
 /// The default of `--timeout`. With `--wait`, long answers have to end first.
@@ -20,8 +24,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
     example = r#"astromeshctl mesh drain worker-2 --reason "new disk""#,
     example = "astromeshctl mesh drain --wait --timeout 900",
     note = "`mesh undrain` or a restart of the node ends the drain.",
+    note = "If the node has the last replica of an agent or a model, the command says so, and drains it all the same.",
     note = "With --wait, the default of --timeout is 600 s.",
-    note = r#"With --json, the command prints `{{"name":"…","drain":true,"active_requests":0}}`."#
+    note = r#"With --json, the command prints `{{"name":"…","drain":true,"active_requests":0,"last_replica_of":[{{"type":"agent","name":"…"}}]}}`."#
 )]
 pub(crate) struct Options {
     /// the name or the id of the node; by default the node that the command calls
@@ -45,16 +50,18 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(timeout)?;
     let (mut drained, daemon) =
         drain::set(options.who.as_deref(), Some(&options.reason), false, daemon).await?;
+    let lost = drain::last_replicas(&drained.name, &daemon).await;
     if options.wait {
         drained.active_requests = drain::wait_until_idle(&daemon).await?;
     }
     let (name, running) = (one_line(&drained.name), drained.active_requests);
     let requests = count(running.into(), "request");
     let outcome = CommandOutput::done(match context.json {
-        true => serde_json::json!(drained).to_string(),
+        true => to_json(&drained, &lost),
         false => format!(
-            "{name} is drained and gets no new requests; {requests} running; astromeshctl mesh undrain {} ends this",
-            shell_word(&name)
+            "{name} is drained and gets no new requests; {requests} running; astromeshctl mesh undrain {} ends this{}",
+            shell_word(&name),
+            warning(&name, &lost)
         ),
     });
     Ok(match options.wait && running > 0 {
@@ -66,4 +73,27 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         }
         false => outcome,
     })
+}
+
+/// Returns a further line that names the services whose last replica is on `node`, or nothing.
+fn warning(node: &str, lost: &[ServiceHealth]) -> String {
+    if lost.is_empty() {
+        return String::new();
+    }
+    let names = lost
+        .iter()
+        .map(|it| format!("{} {}", it.kind, one_line(&it.name)));
+    let names = some_of(&names.collect::<Vec<_>>());
+    let whose = if lost.len() == 1 { "its" } else { "their" };
+    let line = format!("! {node} has the last replica of {names}: {whose} requests fail now");
+    format!("\n{}", styled(style("dead"), &line))
+}
+
+fn to_json(drained: &Drained, lost: &[ServiceHealth]) -> String {
+    let mut report = json!(drained);
+    let services = lost
+        .iter()
+        .map(|it| json!({"type": it.kind, "name": it.name}));
+    report["last_replica_of"] = services.collect();
+    report.to_string()
 }

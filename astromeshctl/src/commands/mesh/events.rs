@@ -4,7 +4,7 @@ use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::event_lines::Printer;
 use argh::{ArgsInfo, FromArgs};
-use astromesh_core::settings::parse_seconds;
+use astromesh_core::config::settings::parse_seconds;
 use jiff::Timestamp;
 
 /// Prints past events of the mesh, one on each line.

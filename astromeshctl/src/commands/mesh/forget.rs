@@ -1,4 +1,4 @@
-//! The command `mesh forget`: removes a dead member from the member list of a node.
+//! The command `mesh forget`: takes a node that will not return off the lists of all nodes.
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
@@ -6,14 +6,14 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::status::{find_departed, find_member, mesh_of};
 use astromesh_core::text::one_line;
 
-/// Takes a node that is dead, has left or is asleep off the list of `mesh nodes`.
+/// Takes a node that is dead, has left or is asleep off the lists of all nodes.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "forget",
     help_triggers("-h", "--help"),
     example = "astromeshctl mesh forget worker-2",
-    note = "Without this command, a node that is dead or has left is listed for a day. The other nodes keep their own lists.",
+    note = "Without this command, a node that is dead or has left is listed for a day.",
     note = "No member calls its address again, so the machine can join another mesh.",
     note = "A member that is still running returns. To revoke the access of a machine, use `mesh remove`.",
     note = r#"With --json, the command prints `{{"forgotten":true,"name":"…","node_id":"…","url":"…"}}`."#
@@ -41,7 +41,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         })
         .to_string(),
         false => format!(
-            "{url} removed {} ({}) from its member list; the other nodes have lists of their own",
+            "{url} removed {} ({}) from its member list; the other nodes follow within seconds",
             one_line(name),
             one_line(node_id)
         ),

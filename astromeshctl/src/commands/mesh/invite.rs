@@ -7,7 +7,7 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::mesh_of;
 use astromesh_core::api::MemberStatus;
-use astromesh_core::mesh_summary::shell_word;
+use astromesh_core::report::mesh_summary::shell_word;
 use astromesh_core::text::one_line;
 use maia::Url;
 use std::io::{self, IsTerminal};

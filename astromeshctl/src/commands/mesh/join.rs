@@ -7,7 +7,7 @@ use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
 use astromesh_client::status::mesh_of;
 use astromesh_core::api::{MeshStatus, SeedStatus};
-use astromesh_core::mesh_summary::count;
+use astromesh_core::report::mesh_summary::count;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::output::{CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
-use astromesh_core::mesh_summary::left_hint;
+use astromesh_core::report::mesh_summary::left_hint;
 use std::time::Duration;
 
 /// The advice if `mesh leave` times out. The daemon continues to leave.

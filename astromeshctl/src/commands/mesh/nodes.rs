@@ -8,12 +8,13 @@ use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::terminal_width;
 use crate::terminal::text::{list, style, styled, warnings};
+use anstream::adapter::strip_str;
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::status::{find_departed, find_member, mesh_of};
 use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus, NodeStatus};
-use astromesh_core::mesh_summary::{
-    age, departures, has_load, has_machine_load, order, shown_status, status_age,
+use astromesh_core::report::mesh_summary::{
+    age, departures, has_machine_load, in_flight, order, shown_status, status_age,
 };
 use astromesh_core::text::one_line;
 use filter::NodeFilter;
@@ -46,6 +47,17 @@ const ALL_COLUMNS: [Column; 10] = [
     Column::left("ID"),
 ];
 
+/// Which columns the table has.
+#[derive(Clone, Copy)]
+enum Layout {
+    /// Those that fit into a terminal of this width.
+    Within(usize),
+    /// All of them.
+    Wide,
+    /// All of them, without the marks before the names, which would shift the fields for `awk`.
+    Pipe,
+}
+
 /// Lists the nodes with their status, address, role, version, agents and load.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
@@ -56,6 +68,7 @@ const ALL_COLUMNS: [Column; 10] = [
     example = "astromeshctl mesh nodes --status suspect,dead --role worker",
     example = "astromeshctl mesh nodes worker-2",
     note = "Nodes with problems come first.",
+    note = "Without a terminal, stdout has only the table, and no marks before the names. The problems and the leader are on stderr.",
     note = "With --json, the command prints the response of `GET /v1/system/status`, or the entry of the named node in it. With a filter, `members` and `departed` have only the nodes that pass."
 )]
 pub(crate) struct Options {
@@ -85,14 +98,33 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         });
     }
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
-    let seen = daemon.status().await?;
+    let seen = match context.json {
+        true => daemon.status().await?,
+        false => daemon.status_with_recent_load().await?,
+    };
     let mesh = mesh_of(&seen, daemon)?;
-    let width = terminal_width().filter(|_| !options.wide);
     let Some(who) = &options.who else {
-        return Ok(CommandOutput::done(match context.json {
-            true => filter.apply_to_json(&seen.json, mesh),
-            false => render(&seen.status.node, mesh, &filter, width),
-        }));
+        if context.json {
+            return Ok(CommandOutput::done(filter.apply_to_json(&seen.json, mesh)));
+        }
+        // The problems are those of the whole mesh.
+        let mut notes = match filter.is_empty() {
+            true => warnings(&seen.status, daemon).await,
+            false => Vec::new(),
+        };
+        let Some(width) = terminal_width() else {
+            notes.push(plain_footer(&seen.status.node, mesh));
+            let notes = strip_str(&notes.join("\n")).to_string();
+            return Ok(CommandOutput::done(render(mesh, &filter, Layout::Pipe)).remarking(notes));
+        };
+        let layout = match options.wide {
+            true => Layout::Wide,
+            false => Layout::Within(width),
+        };
+        let footer = styled(Style::new().dimmed(), &footer(&seen.status.node, mesh));
+        let mut parts = vec![render(mesh, &filter, layout), notes.join("\n"), footer];
+        parts.retain(|part| !part.is_empty());
+        return Ok(CommandOutput::done(parts.join("\n\n")));
     };
     if let Some(node) = find_departed(who, mesh) {
         return Ok(CommandOutput::done(match context.json {
@@ -112,13 +144,8 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     Ok(CommandOutput::done(text))
 }
 
-/// Formats the nodes that pass the filter as `node` sees them, with the columns that fit into `width`, or with all if it is `None`.
-fn render(
-    node: &NodeStatus,
-    mesh: &MeshStatus,
-    filter: &NodeFilter<'_>,
-    width: Option<usize>,
-) -> String {
+/// Formats the nodes that pass the filter.
+fn render(mesh: &MeshStatus, filter: &NodeFilter<'_>, layout: Layout) -> String {
     let members = mesh.members.iter();
     let mut members: Vec<_> = members.filter(|it| filter.has_member(it)).collect();
     let departed: Vec<&DepartedNode> = match filter.is_empty() {
@@ -141,20 +168,17 @@ fn render(
             .chain(departed)
             .collect::<Vec<TableRow>>()
     };
-    let mut parts = vec![match width {
-        Some(width) => {
-            let rows = rows(cells, &COLUMNS);
-            table::render_within(width, &COLUMNS, &rows, &SPARE)
+    match layout {
+        Layout::Within(width) => {
+            table::render_within(width, &COLUMNS, &rows(cells, &COLUMNS), &SPARE)
         }
-        None => table::render(&ALL_COLUMNS, &rows(all_cells, &ALL_COLUMNS)),
-    }];
-    let warnings = warnings(mesh);
-    // The problems are those of the whole mesh.
-    if !warnings.is_empty() && filter.is_empty() {
-        parts.push(warnings.join("\n"));
+        Layout::Wide => table::render(&ALL_COLUMNS, &rows(all_cells, &ALL_COLUMNS)),
+        Layout::Pipe => {
+            let mut columns = ALL_COLUMNS;
+            columns[0] = Column::left("NAME");
+            table::render(&columns, &rows(plain_cells, &columns))
+        }
     }
-    parts.push(styled(Style::new().dimmed(), &footer(node, mesh)));
-    parts.join("\n\n")
 }
 
 fn cells(member: &MemberStatus) -> Vec<String> {
@@ -171,7 +195,7 @@ fn cells(member: &MemberStatus) -> Vec<String> {
         known(member.role.as_ref()),
         known(member.version.as_ref()),
         member.agents.len().to_string(),
-        known_if(has_load(member), member.active_requests.to_string()),
+        in_flight(member).map_or_else(|| "-".to_owned(), |count| count.to_string()),
         known_if(
             has_machine_load(member),
             format!("{:.0}%", member.cpu_percent),
@@ -189,16 +213,21 @@ fn all_cells(member: &MemberStatus) -> Vec<String> {
         known(member.version.as_ref()),
         list(&member.services, ","),
         list(&member.agents, ","),
-        match has_load(member) {
-            true if has_machine_load(member) => format!(
-                "{} run, {:.0}% cpu",
-                member.active_requests, member.cpu_percent
-            ),
-            true => format!("{} run", member.active_requests),
-            false => "-".to_owned(),
+        match in_flight(member) {
+            Some(count) if has_machine_load(member) => {
+                format!("{count} run, {:.0}% cpu", member.cpu_percent)
+            }
+            Some(count) => format!("{count} run"),
+            None => "-".to_owned(),
         },
         one_line(&member.node_id),
     ]
+}
+
+fn plain_cells(member: &MemberStatus) -> Vec<String> {
+    let mut cells = all_cells(member);
+    cells[0] = one_line(&member.name);
+    cells
 }
 
 /// What a column shows of a node that is no member any more.
@@ -206,6 +235,7 @@ fn departed_cell(node: &DepartedNode, column: &Column) -> String {
     let url = one_line(&node.url);
     match column.title {
         "  NAME" => format!("  {}", one_line(&node.name)),
+        "NAME" => one_line(&node.name),
         "STATUS" => one_line(&node.status),
         "SINCE" => age(node.since_seconds),
         "ADDRESS" => without_scheme(&url).to_owned(),
@@ -238,14 +268,27 @@ fn mark(member: &MemberStatus) -> char {
     }
 }
 
-fn footer(node: &NodeStatus, mesh: &MeshStatus) -> String {
+fn source(node: &NodeStatus, mesh: &MeshStatus) -> String {
     let name = one_line(&node.name);
-    let has = |wanted| mesh.members.iter().any(|member| mark(member) == wanted);
-    let whose = if mesh.left {
+    if mesh.left {
         format!("As {name} sees it, which has left the mesh")
     } else {
         format!("As {name} sees it")
-    };
+    }
+}
+
+/// The footer of a table without marks.
+fn plain_footer(node: &NodeStatus, mesh: &MeshStatus) -> String {
+    let whose = source(node, mesh);
+    match &mesh.leader {
+        Some(leader) => format!("{whose} (the leader is {})", one_line(&leader.name)),
+        None => format!("{whose} (no leader)"),
+    }
+}
+
+fn footer(node: &NodeStatus, mesh: &MeshStatus) -> String {
+    let has = |wanted| mesh.members.iter().any(|member| mark(member) == wanted);
+    let whose = source(node, mesh);
     match (has('*'), has('>')) {
         (true, true) => format!("{whose} (* leader, > this node)"),
         (true, false) => format!("{whose} (* leader)"),

@@ -5,11 +5,12 @@ mod overview;
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult, Exit};
+use crate::terminal::text::warnings;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::member_views;
 use astromesh_client::status::{count_alive, first_problem, mesh_of, wait_for};
 use astromesh_core::api::MeshStatus;
-use astromesh_core::mesh_summary::count;
+use astromesh_core::report::mesh_summary::count;
 use std::time::Duration;
 
 /// The default of `--timeout`. With `--wait`, nodes may still be starting.
@@ -59,14 +60,12 @@ pub(crate) async fn run(options: &Options, context: &Context) -> CommandResult {
         true => member_views::ask_all(mesh, daemon).await,
         false => Vec::new(),
     };
+    let overview = overview::render(&seen.status, mesh, warnings(&seen.status, daemon).await);
     let outcome = CommandOutput::done(match (context.json, options.all) {
         (true, false) => seen.json.clone(),
         (true, true) => all_views::to_json(&views),
-        (false, false) => overview::render(&seen.status, mesh),
-        (false, true) => {
-            let overview = overview::render(&seen.status, mesh);
-            format!("{overview}\n\n{}", all_views::render(mesh, &views))
-        }
+        (false, false) => overview,
+        (false, true) => format!("{overview}\n\n{}", all_views::render(mesh, &views)),
     });
     let shortfall = options
         .wait

@@ -7,9 +7,11 @@ use crate::terminal::terminal_size;
 use crate::terminal::text::{style, warnings};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
-use astromesh_client::error::ClientError;
+use astromesh_client::status::mesh_of;
 use astromesh_core::api::{MemberStatus, MeshStatus};
-use astromesh_core::mesh_summary::{by_number, has_load, has_machine_load, shown_status, tally};
+use astromesh_core::report::mesh_summary::{
+    by_number, has_machine_load, in_flight, shown_status, tally,
+};
 use astromesh_core::text::one_line;
 use std::cmp::Reverse;
 use std::io::Write;
@@ -51,17 +53,16 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
 async fn show(daemon: &DaemonClient, json: bool) -> CommandResult {
     loop {
         let daemon = daemon.with_new_deadline();
-        let body = daemon.status_with_recent_load().await?;
-        let status = body.parse()?;
-        let url = daemon.url().clone();
-        let mesh = status.mesh.ok_or(ClientError::MeshOff { url })?;
+        let seen = daemon.status_with_recent_load().await?;
+        let mesh = mesh_of(&seen, &daemon)?;
         if json {
-            return Ok(CommandOutput::done(body.text()?));
+            return Ok(CommandOutput::done(seen.json));
         }
+        let warnings = warnings(&seen.status, &daemon).await;
         let Some((_, lines)) = terminal_size() else {
-            return Ok(CommandOutput::done(render(&mesh, usize::MAX)));
+            return Ok(CommandOutput::done(render(mesh, warnings, usize::MAX)));
         };
-        let text = format!("{ERASE}{}\n", render(&mesh, lines));
+        let text = format!("{ERASE}{}\n", render(mesh, warnings, lines));
         let mut stdout = anstream::stdout().lock();
         let written = stdout.write_all(text.as_bytes());
         if written.and_then(|()| stdout.flush()).is_err() {
@@ -73,7 +74,7 @@ async fn show(daemon: &DaemonClient, json: bool) -> CommandResult {
 }
 
 /// Formats the busiest nodes, in at most `lines` lines.
-fn render(mesh: &MeshStatus, lines: usize) -> String {
+fn render(mesh: &MeshStatus, warnings: Vec<String>, lines: usize) -> String {
     const COLUMNS: [Column; 6] = [
         Column::left("NODE"),
         Column::left("STATUS"),
@@ -83,17 +84,14 @@ fn render(mesh: &MeshStatus, lines: usize) -> String {
         Column::right("CPU"),
     ];
     let mut members: Vec<&MemberStatus> = mesh.members.iter().collect();
-    members.sort_by_cached_key(|member| (Reverse(member.active_requests), by_number(&member.name)));
+    members.sort_by_cached_key(|member| (Reverse(in_flight(member)), by_number(&member.name)));
     let samples = members.iter().flat_map(|member| &member.recent_requests);
     let most = samples.copied().max().unwrap_or(0);
     let row = |member: &&MemberStatus| TableRow {
         cells: vec![
             one_line(&member.name),
             one_line(shown_status(member)),
-            match has_load(member) {
-                true => member.active_requests.to_string(),
-                false => "-".to_owned(),
-            },
+            in_flight(member).map_or_else(|| "-".to_owned(), |count| count.to_string()),
             member.queued_requests.to_string(),
             bars(&member.recent_requests, most),
             match has_machine_load(member) {
@@ -103,7 +101,6 @@ fn render(mesh: &MeshStatus, lines: usize) -> String {
         ],
         style: style(shown_status(member)),
     };
-    let warnings = warnings(mesh);
     let room = lines.saturating_sub(warnings.len() + 6).max(3);
     let rows: Vec<TableRow> = members.iter().take(room).map(row).collect();
     let mut parts = vec![tally(mesh), String::new(), table::render(&COLUMNS, &rows)];

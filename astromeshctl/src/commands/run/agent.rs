@@ -6,12 +6,12 @@ use crate::output::{CommandError, CommandOutput, CommandResult};
 use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonClient, QueryResponse, Response};
 use astromesh_client::error::ClientError;
-use astromesh_client::member_views;
 use astromesh_core::api::{AGENT_SERVER_HEADER, ROUTED_TO_HEADER, RunAnswer, RunRequest};
-use astromesh_core::mesh_summary::count;
+use astromesh_core::report::mesh_summary::count;
 use astromesh_core::text::{excerpt, one_line, printable};
 use percent_encoding::percent_decode;
 use serde::de::IgnoredAny;
+use std::fmt::Write;
 
 /// What to do after a name that is neither an agent nor a model.
 pub(super) const WHERE_NAMES_ARE: &str = "astromeshctl agents and astromeshctl models list the names, and astromeshctl pull MODEL downloads a model";
@@ -73,7 +73,7 @@ pub(super) async fn ask(
             })) => detail,
             answer => return answer,
         };
-        let errors = errors_elsewhere(&conversation.agent, daemon).await;
+        let errors = errors_elsewhere(&conversation.agent, detail, daemon).await;
         *detail += &match errors.is_empty() {
             true => format!("\n{no_model}\n{WHERE_NAMES_ARE}"),
             false => errors,
@@ -139,16 +139,19 @@ fn read_whole(
     })
 }
 
-/// Returns the errors in the files of an agent on other nodes. The daemon only names those on its own.
-async fn errors_elsewhere(agent: &str, daemon: &DaemonClient) -> String {
-    let Some((node, views)) = member_views::ask_nodes(daemon).await else {
-        return String::new();
-    };
-    let errors = member_views::rejected_files(&views, &node).into_iter();
-    let errors = errors.filter(|(name, _)| name == agent);
+/// Returns the errors in the files of an agent on all nodes, unless the daemon's `message` has them: it names those on its own.
+async fn errors_elsewhere(agent: &str, message: &str, daemon: &DaemonClient) -> String {
+    let mut errors = String::new();
+    for node in daemon.servers_or_empty().await.nodes {
+        for file in &node.rejected.agent_files {
+            let error = excerpt(&file.reason);
+            if file.name == agent && !message.contains(&error) {
+                write!(errors, "; on {}: {error}", one_line(&node.node))
+                    .expect("writing to a string never fails");
+            }
+        }
+    }
     errors
-        .map(|(_, error)| format!("; {}", excerpt(&error)))
-        .collect()
 }
 
 /// Says who ran it, with what is known of the run.

@@ -5,7 +5,7 @@ use crate::commands::run::{agent, screen};
 use crate::output::{CommandError, CommandOutput, CommandResult, print_output};
 use astromesh_client::client::DaemonClient;
 use astromesh_core::api::is_same_model;
-use astromesh_core::suggest::did_you_mean;
+use astromesh_core::text::suggest::did_you_mean;
 use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::signal::ctrl_c;
 use tokio::task::spawn_blocking;

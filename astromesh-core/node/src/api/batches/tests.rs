@@ -276,7 +276,7 @@ async fn a_request_that_is_dropped_at_any_await_leaves_nothing_that_cannot_be_de
     let heads = machine.files().into_iter();
     let heads = heads.filter(|file| file.ends_with("head.json"));
     assert_eq!(heads.count(), node.batches.metrics().stored);
-    let client = astromesh_core::client_name::ClientName::of_request(&HeaderMap::new());
+    let client = astromesh_core::identity::client_name::ClientName::of_request(&HeaderMap::new());
     let deleted = node.batches.delete_all_of(&client).await;
     assert!(deleted.expect("the disk works") > 3);
     assert!(!machine.has_secret(), "{:?}", machine.files());

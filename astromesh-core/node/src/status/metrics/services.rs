@@ -3,8 +3,8 @@
 use crate::app::App;
 use crate::status::{servers, services};
 use astromesh_core::api::{MeshHealth, ServiceState};
-use astromesh_core::health::replicas_of;
-use astromesh_core::settings::Service;
+use astromesh_core::config::settings::Service;
+use astromesh_core::report::health::replicas_of;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;

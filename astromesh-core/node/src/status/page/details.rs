@@ -10,7 +10,7 @@ use askama::Template;
 use astromesh_core::api::{
     MeshEvent, ReplicaHealth, ServiceHealth, ServiceKind, grouped, is_same_model, size,
 };
-use astromesh_core::mesh_summary::{Problem, Subject, age};
+use astromesh_core::report::mesh_summary::{Problem, age};
 use astromesh_mesh::events::unix_seconds;
 use std::cmp::Reverse;
 
@@ -78,8 +78,7 @@ pub(super) fn node(app: &App, snapshot: &Snapshot, who: &str) -> Option<String> 
         }
     }
     replicas.sort_by_key(|(_, row)| row.state.tone);
-    let is_its_own =
-        |it: &Problem| matches!(&it.subject, Some(Subject::Node(id)) if *id == node.id);
+    let is_its_own = |it: &Problem| it.node_id.as_ref() == Some(&node.id);
     // The name finds the events from before a restart too.
     let is_its_event = |event: &MeshEvent| event.name == node.name;
     let view = NodeView {

@@ -7,7 +7,7 @@ use super::snapshot::{Node, Snapshot};
 use super::state_label::Tone;
 use askama::Template;
 use astromesh_core::api::NodeServers;
-use astromesh_core::mesh_summary::count;
+use astromesh_core::report::mesh_summary::count;
 use astromesh_models::ECHO;
 use std::collections::BTreeMap;
 
@@ -70,7 +70,7 @@ fn tier_of(node: &Node, list: Option<&NodeServers>) -> usize {
         ("worker", _) => 1,
         ("inference", _) => 2,
         (_, Some(list)) if has_models(list) && !has_agents(list) => 2,
-        (_, Some(list)) if list.agents.is_empty() && list.models.is_empty() => 0,
+        (_, Some(list)) if list.only_forwards() => 0,
         _ => 1,
     }
 }

@@ -12,8 +12,8 @@ use crate::api::batches;
 use crate::app::App;
 use crate::status::usage;
 use askama::Template;
-use astromesh_core::api::{self, BatchStatus, ServiceKind, Traffic, UsageRow};
-use astromesh_core::mesh_summary::{self, count};
+use astromesh_core::api::{self, BatchStatus, ServiceKind, Topic, UsageRow};
+use astromesh_core::report::mesh_summary::{self, count};
 use astromesh_models::ECHO;
 
 /// How many agents, models and events are shown. Their own views have all.
@@ -28,13 +28,11 @@ struct Overview<'a> {
     snapshot: &'a Snapshot,
     filter: &'a Filter,
     verdict: StateLabel,
-    tally: String,
     problems: ProblemList,
     counts: [Counts; 3],
-    /// The requests of all replicas.
+    /// The client requests of the whole mesh. Their error count has the colour of the problem that reports these errors.
     traffic: Figures,
-    /// The requests that this node has answered in the last minute, and how many of them failed.
-    last_minute: (u64, u64),
+    traffic_tone: Tone,
     map: MeshMap<'a>,
     sections: [Section; 2],
     events: EventList,
@@ -87,19 +85,22 @@ pub(super) async fn render(app: &App, snapshot: &Snapshot, filter: &Filter) -> S
         names.sort_by_key(|name| (*name == ECHO, *name));
         names
     };
+    let failures = snapshot
+        .problems()
+        .iter()
+        .find(|it| it.topic == Topic::Requests);
     let overview = Overview {
         snapshot,
         filter,
         verdict: verdict(&problems),
-        tally: mesh.map_or_else(|| "The mesh is off".to_owned(), mesh_summary::tally),
         problems,
         counts: [
             Counts::new(View::Nodes, nodes.collect()),
             services(ServiceKind::Agent),
             services(ServiceKind::Model),
         ],
-        traffic: Figures::of(&Traffic::sum(health.services.iter().map(|it| &it.traffic))),
-        last_minute: app.recent_load.last_minute(),
+        traffic: Figures::of(&mesh_summary::client_traffic(mesh, &snapshot.servers)),
+        traffic_tone: failures.map_or(Tone::Good, Tone::of_problem),
         map: MeshMap::new(snapshot, filter),
         sections: [ServiceKind::Agent, ServiceKind::Model]
             .map(|kind| Section::new(snapshot, kind, filter)),

@@ -6,7 +6,7 @@ use super::snapshot::Snapshot;
 use super::state_label::StateLabel;
 use askama::Template;
 use astromesh_core::api::{ReplicaHealth, ServiceHealth, ServiceKind, Traffic, grouped};
-use astromesh_core::health::text::{milliseconds, percent};
+use astromesh_core::report::health::text::{milliseconds, percent};
 
 #[derive(Template)]
 #[template(path = "service_table.html")]

@@ -4,11 +4,12 @@ use super::address::View;
 use super::chart::Chart;
 use super::state_label::{StateLabel, Tone};
 use crate::app::App;
-use crate::status::{health, servers, services};
+use crate::status::{health, servers};
 use astromesh_core::api::{
-    DepartedNode, MemberStatus, MeshHealth, NodeServers, ReplicaHealth, ServiceHealth, SystemStatus,
+    DepartedNode, MemberStatus, MeshHealth, NodeServers, Problem, ReplicaHealth, ServiceHealth,
+    SystemStatus,
 };
-use astromesh_core::mesh_summary::{self, age, by_number, has_load, has_machine_load};
+use astromesh_core::report::mesh_summary::{self, age, by_number, has_machine_load, in_flight};
 use astromesh_models::{ECHO, Providers};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -62,16 +63,15 @@ impl Snapshot {
     /// `providers` are those of this node that the client may use.
     pub(super) async fn take(app: &App, providers: &Providers) -> Self {
         let servers = servers::all(app, providers, LIST_TIMEOUT).await;
-        let mut status = health::system_status(app, providers);
+        let (mut status, mut health) = health::system_status(app, providers, &servers);
         if let Some(mesh) = &mut status.mesh {
-            app.recent_load.add_to_members(mesh);
+            servers::add_load(app, mesh, &servers);
         }
-        let mut health = services::assess(app, servers.clone(), status.mesh.as_ref());
         // What the node has for tests comes last.
         (health.services).sort_by_key(|it| it.name == ECHO && it.reason.is_none());
-        let mut nodes = nodes(&status, app);
+        let mut nodes = nodes(&status, &servers, app);
         add_links(&mut nodes);
-        add_servers(&mut nodes, &servers, &health);
+        add_replicas(&mut nodes, &health);
         nodes.sort_by_cached_key(|node| (node.status.tone, node.tone(), by_number(&node.name)));
         Self {
             status,
@@ -79,6 +79,11 @@ impl Snapshot {
             health,
             nodes,
         }
+    }
+
+    /// Returns the problems and the notes.
+    pub(super) fn problems(&self) -> &[Problem] {
+        self.status.problems.as_deref().unwrap_or_default()
     }
 
     /// Returns the node with this id or name.
@@ -128,7 +133,8 @@ impl Node {
             age: age(mesh_summary::status_age(member)),
             is_leader: member.leader,
             is_here: member.here,
-            in_flight: has_load(member).then_some(member.active_requests),
+            in_flight: in_flight(member),
+            queued: member.queued_requests,
             chart: Chart::of_load(&member.recent_requests),
             cpu: percent(member.cpu_percent),
             memory: percent(member.memory_percent),
@@ -187,7 +193,7 @@ fn key<'a>(id: &'a str, name: &'a str) -> &'a str {
     if id.is_empty() { name } else { id }
 }
 
-fn nodes(status: &SystemStatus, app: &App) -> Vec<Node> {
+fn nodes(status: &SystemStatus, servers: &[NodeServers], app: &App) -> Vec<Node> {
     let here = &status.node;
     match &status.mesh {
         Some(mesh) => {
@@ -196,13 +202,16 @@ fn nodes(status: &SystemStatus, app: &App) -> Vec<Node> {
             members.chain(departed).collect()
         }
         None => {
+            let id = app.router.node.id.as_str();
+            let own = servers.iter().find(|list| list.node_id == id);
             let this = Node {
                 role: here.role.clone(),
                 version: here.version.clone(),
                 age: age(here.uptime_seconds),
                 is_here: true,
-                in_flight: Some(status.requests.active),
-                ..Node::new(app.router.node.id.as_str(), &here.name, &here.url, "alive")
+                in_flight: own.map(|list| list.in_flight_requests(status.requests.active)),
+                queued: own.map_or(0, NodeServers::queued_requests),
+                ..Node::new(id, &here.name, &here.url, "alive")
             };
             let peers = status.peers.iter();
             let peers = peers.map(|peer| Node::new("", &peer.name, &peer.url, "static peer"));
@@ -226,7 +235,7 @@ fn add_links(nodes: &mut [Node]) {
     }
 }
 
-fn add_servers(nodes: &mut [Node], servers: &[NodeServers], health: &MeshHealth) {
+fn add_replicas(nodes: &mut [Node], health: &MeshHealth) {
     let mut replicas = BTreeMap::<&str, Vec<ReplicaLink>>::new();
     for service in &health.services {
         for replica in &service.replicas {
@@ -234,17 +243,9 @@ fn add_servers(nodes: &mut [Node], servers: &[NodeServers], health: &MeshHealth)
             links.or_default().push(ReplicaLink::new(service, replica));
         }
     }
-    let lists = servers.iter().map(|it| (key(&it.node_id, &it.node), it));
-    let lists: BTreeMap<_, _> = lists.collect();
     for node in nodes {
         let key = key(&node.id, &node.name);
         node.replicas = replicas.remove(key).unwrap_or_default();
         node.replicas.sort_by_key(|replica| replica.state.tone);
-        let Some(list) = lists.get(key) else { continue };
-        let queued = list.queued.iter().map(|queue| queue.count);
-        node.queued = queued.fold(0, u32::saturating_add);
-        if list.agents.is_empty() && list.models.is_empty() {
-            node.in_flight = node.in_flight.and(Some(list.forwarded_requests));
-        }
     }
 }

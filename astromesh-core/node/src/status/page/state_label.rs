@@ -1,7 +1,7 @@
 //! The state of a node, a service or a replica as a word with a colour and a shape.
 
 use askama::Template;
-use astromesh_core::api::{ReplicaState, ServiceState};
+use astromesh_core::api::{Problem, ReplicaState, ServiceState, Severity};
 use std::fmt;
 
 /// How a state looks, the worst first. The style sheet has a class for each.
@@ -40,6 +40,14 @@ impl Tone {
             ReplicaState::Degraded => Self::Warning,
             state if state.is_problem() => Self::Bad,
             _ => Self::Neutral,
+        }
+    }
+
+    pub(super) fn of_problem(problem: &Problem) -> Self {
+        match problem.severity {
+            Severity::Error => Self::Bad,
+            Severity::Warning => Self::Warning,
+            Severity::Resolved | Severity::Intended => Self::Neutral,
         }
     }
 

@@ -37,7 +37,7 @@ fn of_agent(operation: Operation) -> Operation {
 fn of_run(operation: Operation) -> Operation {
     operation
         .in_path("id", "The id of a background run.", "run_1")
-        .see("RUN_AGENTS.md#background-runs")
+        .see("guides/agents.md#background-runs")
         .errors_as(ErrorFormat::OpenAi)
         .error("404", "The client has no run with this id.")
         .error(
@@ -78,7 +78,7 @@ pub(super) fn agents() -> Group {
             .error("503", "Nodes have the agent, but none can run it now."),
         running(of_agent(operation("POST /v1/agents/{name}/run", "run_agent", "Run an agent")))
             .about("The node forwards the request to a node that hosts the agent. If the agent has its own server, the response of that server is passed on, also if it is an error with another status.")
-            .see("RUN_AGENTS.md#call-an-agent")
+            .see("guides/agents.md#call-an-agent")
             .headers(
                 &["X-Request-Id", "Idempotency-Key", "X-Astromesh-Explain", "X-Astromesh-Session", "X-Astromesh-Depth", "X-OpenWebUI-User-Name"],
                 OF_RUNS,
@@ -93,7 +93,7 @@ pub(super) fn agents() -> Group {
             .error("404", "No node has the agent.")
             .error("507", "The node has no room for a background run."),
         of_agent(operation("DELETE /v1/agents/{name}/sessions/{id}", "delete_session", "Delete a session of the client on all nodes"))
-            .see("DATA.md#delete-it")
+            .see("operations/data.md#delete-it")
             .in_path("id", "The `session_id`.", "my-session")
             .returns::<DeletionReceipt>("What each node has deleted. An unknown session is no error.")
             .error("503", "A node cannot delete the session from its disk, or from the session store."),
@@ -114,7 +114,7 @@ pub(super) fn agents() -> Group {
             .responds(202, "A notification was accepted.", &[]),
         running(of_channel(operation("POST /v1/channels/{name}", "send_message", "Run the agent of a channel for a signed message")))
             .about("The signature takes the place of a token. Slack, GitHub and WhatsApp sign with their own headers. If the channel has a callback, the node posts a `ChannelAnswer` to it.")
-            .see("CHAT_SERVICES.md#your-own-program")
+            .see("guides/chat-services.md#your-own-program")
             .headers(&["X-Astromesh-Timestamp", "X-Astromesh-Signature"], OF_RUNS)
             .takes_as(JSON, OBJECT)
             .example(json!({"query": "hello"}))
@@ -122,7 +122,7 @@ pub(super) fn agents() -> Group {
             .responds(202, "The answer goes to the callback.", &[(JSON, written::<Accepted>)])
             .error("401", "The signature is missing, wrong or too old."),
         of_channel(operation("GET /v1/channels/{name}", "verify_channel", "Confirm the address of a channel to WhatsApp"))
-            .see("CHAT_SERVICES.md#set-up-a-chat-service")
+            .see("guides/chat-services.md#set-up-a-chat-service")
             .in_query("hub.mode", "`subscribe`", json!({"type": "string"}))
             .in_query("hub.verify_token", "The text in the variable that `verify_token_env` names.", json!({"type": "string"}))
             .in_query("hub.challenge", "The text for the response.", json!({"type": "string"}))

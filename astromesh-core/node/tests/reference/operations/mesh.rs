@@ -21,12 +21,12 @@ const NO_MESH_OR_BUSY: &str = "This node has no mesh, is stopping, or has too ma
 pub(super) fn status() -> Group {
     let operations = vec![
         operation("GET /healthz", "check_liveness", "Check whether the process runs")
-            .see("REFERENCE.md#health-and-status")
+            .see("reference/health-checks.md#health-and-status")
             .returns::<HealthReport>("The process runs."),
         operation("GET /v1/health", "get_health", "The same as `/healthz`")
             .returns::<HealthReport>("The process runs."),
         operation("GET /readyz", "check_readiness", "Check whether the node accepts requests")
-            .see("REFERENCE.md#health-and-status")
+            .see("reference/health-checks.md#health-and-status")
             .returns::<Readiness>("The node accepts requests.")
             .responds(503, "The node is joining, is draining or has left.", &[(JSON, written::<Readiness>)]),
         operation("GET /v1/system/status", "get_status", "Get the state of the node and the members of the mesh")
@@ -41,17 +41,17 @@ pub(super) fn status() -> Group {
             .returns::<MeshState>("The records of the members.")
             .error("503", NO_MESH),
         operation("GET /v1/mesh/events", "stream_events", "Follow the changes in the mesh")
-            .see("REFERENCE.md#events")
+            .see("reference/health-checks.md#events")
             .headers(&["Last-Event-ID"], &[])
             .responds(200, "A stream without an end. The data of each event is a `MeshEvent`.", &[(EVENTS, ANYTHING)])
             .error("503", NO_MESH_OR_BUSY),
         operation("GET /v1/mesh/history", "list_events", "List the recent changes in the mesh")
-            .see("REFERENCE.md#events")
+            .see("reference/health-checks.md#events")
             .in_query("since", "How many seconds the list goes back. By default it has all events that the node keeps.", json!({"type": "number", "minimum": 0}))
             .returns::<History>("The events.")
             .error("503", NO_MESH),
         operation("GET /v1/mesh/usage", "get_usage", "Get the usage of each client and model")
-            .see("MODELS.md#usage")
+            .see("guides/models.md#usage")
             .in_query("days", "The number of days, including today.", json!({"type": "integer", "minimum": 1, "maximum": MAX_DAYS, "default": 1}))
             .returns::<UsageList>("The usage on each node."),
         operation("GET /metrics", "get_metrics", "Get the metrics for Prometheus")
@@ -125,7 +125,7 @@ pub(super) fn administration() -> Group {
         operation(
             "POST /v1/mesh/forget",
             "forget_member",
-            "Remove a dead member from the member list of this node",
+            "Take a node that will not return off the lists of all nodes",
         )
         .takes::<ForgetRequest>()
         .returns::<Forgotten>("The member is removed.")
@@ -173,7 +173,7 @@ pub(super) fn administration() -> Group {
             "delete_client_data",
             "Delete the data of a client on all nodes",
         )
-        .see("DATA.md#delete-it")
+        .see("operations/data.md#delete-it")
         .about("Nodes use the same call, with other fields, to pass a deletion on.")
         .takes::<ClientDeletion>()
         .example(json!({"client": "my-app"}))
@@ -184,7 +184,7 @@ pub(super) fn administration() -> Group {
             "Report that the machine is about to sleep, or is awake",
         )
         .about("With `wake_after`, the node also suspends its machine.")
-        .see("HOME.md#machines-that-sleep")
+        .see("guides/home.md#machines-that-sleep")
         .takes::<SleepRequest>()
         .example(json!({"asleep": false}))
         .returns::<SleepAnswer>("The new state.")
@@ -197,7 +197,7 @@ pub(super) fn administration() -> Group {
             "wake_machine",
             "Wake a sleeping machine",
         )
-        .see("HOME.md#wake-on-lan")
+        .see("guides/home.md#wake-on-lan")
         .takes::<WakeRequest>()
         .example(json!({"who": "desk"}))
         .returns::<SleepAnswer>("The machine is awake.")

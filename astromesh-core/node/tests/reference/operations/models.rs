@@ -6,7 +6,7 @@ use crate::reference::operation::{
 };
 use crate::reference::schemas::{SchemaOf, read, written};
 use astromesh_core::api::{Deleted, Model, ModelList, PullProgress, PullRequest};
-use astromesh_core::batch_file::ENDPOINTS;
+use astromesh_core::model_api::batch_file::ENDPOINTS;
 use serde_json::json;
 
 const OPENAI: Api = Api {
@@ -118,7 +118,7 @@ pub(super) fn models() -> Group {
             .example(json!({"model": "echo", "messages": messages})),
         with_json(operation("POST /v1/responses", "create_response", "Create a response, also in the background"), OPENAI, WHOLE_OR_EVENTS)
             .about("With `background`, the mesh stores the request, and any node returns the response later.")
-            .see("BATCHES.md#background-requests")
+            .see("guides/batches.md#background-requests")
             .example(json!({"model": "echo", "input": "hello"})),
         with_json(operation("POST /v1/completions", "create_completion", "Complete a text"), OPENAI, WHOLE_OR_EVENTS),
         with_json(operation("POST /v1/embeddings", "create_embeddings", "Create embeddings"), OPENAI, WHOLE),
@@ -153,7 +153,9 @@ fn of_mesh(operation: Operation) -> Operation {
 }
 
 fn managing(operation: Operation) -> Operation {
-    operation.follows(OLLAMA).see("MODELS.md#model-replicas")
+    operation
+        .follows(OLLAMA)
+        .see("guides/models.md#model-replicas")
 }
 
 fn of_blob(operation: Operation) -> Operation {
@@ -332,7 +334,7 @@ pub(super) fn batches() -> Group {
             .responds(200, "The content of the file.", &[("application/octet-stream", BYTES)]),
         deleting(operation("DELETE /v1/files/{id}", "delete_file", "Delete a file")),
         stored(operation("POST /v1/batches", "create_batch", "Start a batch"))
-            .see("BATCHES.md#openais-batch-api")
+            .see("guides/batches.md#openais-batch-api")
             .takes_as(JSON, NEW_BATCH)
             .example(json!({"input_file_id": "file-1", "endpoint": "/v1/chat/completions", "completion_window": "24h"})),
         paged(operation("GET /v1/batches", "list_batches", "List the batches of the client")),
@@ -341,7 +343,7 @@ pub(super) fn batches() -> Group {
         deleting(operation("DELETE /v1/batches/{id}", "delete_batch", "Delete a batch and its result files"))
             .about("OpenAI does not have this call."),
         stored(operation("GET /v1/responses/{id}", "get_response", "Get a background response, or resume its stream"))
-            .see("BATCHES.md#resume-a-stream")
+            .see("guides/batches.md#resume-a-stream")
             .in_query("stream", "Whether the response is a stream of events.", json!({"type": "boolean"}))
             .in_query("starting_after", "The sequence number of the last event that the client has.", json!({"type": "integer", "minimum": 0}))
             .responds(200, "As from OpenAI.", WHOLE_OR_EVENTS),

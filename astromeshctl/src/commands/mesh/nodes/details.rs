@@ -6,8 +6,8 @@ use crate::terminal::text::list;
 use astromesh_core::api::{
     DepartedNode, MemberStatus, MeshHealth, NodeServers, ReplicaHealth, ServiceKind,
 };
-use astromesh_core::mesh_summary::{
-    age, count, has_load, has_machine_load, shown_status, status_age,
+use astromesh_core::report::mesh_summary::{
+    age, count, has_load, has_machine_load, next_status, shown_status, status_age,
 };
 use astromesh_core::text::one_line;
 
@@ -25,7 +25,10 @@ pub(super) fn of_member(
         _ => member.reason.as_ref(),
     };
     let reason = reason.filter(|reason| !reason.is_empty());
-    for part in [reason, member.next.as_ref()].into_iter().flatten() {
+    for part in [reason.map(String::as_str), next_status(member)]
+        .into_iter()
+        .flatten()
+    {
         status = format!("{status}; {part}");
     }
     let machine = match has_machine_load(member) {

@@ -1,7 +1,7 @@
 //! The options `--status` and `--role` of `mesh nodes`.
 
 use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus};
-use astromesh_core::mesh_summary::shown_status;
+use astromesh_core::report::mesh_summary::shown_status;
 use serde_json::Value;
 
 const STATUSES: [&str; 8] = [

@@ -1,13 +1,12 @@
 //! The output of `mesh status`: a summary, then a line for each problem.
 
 use crate::terminal::health::count_lines;
-use crate::terminal::text::warnings;
 use astromesh_core::api::{LeaderStatus, MemberStatus, MeshStatus, NodeStatus, SystemStatus};
-use astromesh_core::mesh_summary::{age, count, has_load, tally};
+use astromesh_core::report::mesh_summary::{age, count, has_load, tally};
 use astromesh_core::text::one_line;
 
 /// Formats the mesh as `node` sees it.
-pub(super) fn render(status: &SystemStatus, mesh: &MeshStatus) -> String {
+pub(super) fn render(status: &SystemStatus, mesh: &MeshStatus, warnings: Vec<String>) -> String {
     let node = &status.node;
     let leader = mesh.leader.as_ref().map_or("none".to_owned(), leader);
     let mut lines = vec![
@@ -28,7 +27,6 @@ pub(super) fn render(status: &SystemStatus, mesh: &MeshStatus) -> String {
         lines.push(format!("Restart   needed for {}", keys.join(", ")));
     }
     lines.extend(outdated_tokens(node).map(|tokens| format!("Tokens    {tokens}")));
-    let warnings = warnings(mesh);
     if !warnings.is_empty() {
         lines.push(String::new());
         lines.extend(warnings);
