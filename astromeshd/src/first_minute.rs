@@ -3,8 +3,8 @@
 //! Both write a configuration into the home folder of the user, and use it from then on.
 
 use astromesh_core::api::{BeginAnswer, BeginRequest, HealthReport, JoinCode, SystemStatus};
+use astromesh_core::config::settings::{Environment, Flags, MeshKey, Settings};
 use astromesh_core::http::{CallError, Client};
-use astromesh_core::settings::{Environment, Flags, MeshKey, Settings};
 use astromesh_core::text::one_line;
 use astromeshd::Daemon;
 use astromeshd::own_mesh::{self, Membership, Start};

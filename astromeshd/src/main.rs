@@ -4,9 +4,9 @@
 //! and has a [`Supervisor`] run a [`Daemon`] until a signal stops it.
 //! `astromesh-core/node/src/daemon.rs` connects `maia` to `hyper`.
 
-use astromesh_core::arguments::Parsed;
+use astromesh_core::config::arguments::Parsed;
+use astromesh_core::config::settings::{Environment, Settings};
 use astromesh_core::http::chain;
-use astromesh_core::settings::{Environment, Settings};
 use astromesh_node::{Daemon, Shutdown, Supervisor};
 use astromesh_telemetry::logging;
 use astromeshd::options::Options;

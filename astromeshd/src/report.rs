@@ -1,7 +1,7 @@
 //! What the program tells its operator: the result of `--check`, and the first lines of the log.
 
 use crate::exit::{ExitError, FAILED};
-use astromesh_core::settings::{Origin, Service, Settings};
+use astromesh_core::config::settings::{Origin, Service, Settings};
 use astromesh_core::text::printable;
 use astromesh_node::{Daemon, check};
 use astromesh_telemetry::logging;

@@ -11,8 +11,8 @@ use crate::support::{
     QUICK, client, eventually, folder_with_agent, kill_and_wait, post_with, settings_with,
     wait_for_members,
 };
+use astromesh_core::config::settings::Settings;
 use astromesh_core::http::{Answer, empty, full};
-use astromesh_core::settings::Settings;
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request};

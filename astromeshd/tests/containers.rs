@@ -3,7 +3,7 @@
 use crate::program;
 use crate::support::eventually;
 use astromesh_core::http::full;
-use astromesh_core::mesh_summary::problems;
+use astromesh_core::report::mesh_summary::problems;
 use hyper::Request;
 use lab::{DaemonProcess, wrap};
 use maia::key::Key;

@@ -3,14 +3,16 @@
 
 mod complete_answers;
 
-use crate::mock::{Mock, ReceivedRequest, Step, answer, end, node, part, settings, stream};
+use crate::mock::{
+    Mock, ReceivedRequest, Step, answer, end, node, node_with, part, settings, stream,
+};
 use crate::support::{
     PATIENCE, QUICK, eventually, folder_with_agent, get, member, open, settings_in,
     wait_for_members,
 };
 use astromesh_core::api::SystemStatus;
 use astromesh_core::http::Body;
-use astromesh_core::mesh_summary;
+use astromesh_core::report::mesh_summary;
 use astromesh_models::Providers;
 use astromesh_router::SERVERS_PATH;
 use astromeshd::Daemon;
@@ -169,7 +171,12 @@ async fn two_servers(then: &Step) -> [Mock; 2] {
 #[tokio::test(start_paused = true)]
 async fn another_server_finishes_the_sentence() {
     let error = part("data: {\"error\":{\"code\":500,\"message\":\"out of memory\"}}\n\n");
-    for then in [Step::Cut, end(), error] {
+    let aborted = |reason: &str| {
+        let choice = json!({"index": 0, "delta": {}, "finish_reason": reason});
+        part(&format!("data: {}\n\n", json!({ "choices": [choice] })))
+    };
+    let reasons = ["abort", "error", "insufficient_system_resource"].map(aborted);
+    for then in [Step::Cut, end(), error].into_iter().chain(reasons) {
         let servers = two_servers(&then).await;
         let node = node(
             &[provider("a", &servers[0]), provider("b", &servers[1])],
@@ -214,6 +221,27 @@ async fn the_only_server_continues_when_it_is_back() {
     server.respond_with(rest());
     let got = read(stream).await;
     assert_eq!(got.text, "One two three");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rest_of_an_answer_gets_the_slot_of_its_beginning() {
+    let error = part("data: {\"error\":{\"code\":500,\"message\":\"out of memory\"}}\n\n");
+    for (limits, slots) in [("", ", parallel: 1}"), ("concurrent_requests: 1", "}")] {
+        for then in [Step::Cut, end(), error.clone()] {
+            let server = Mock::with(&["m"]).await;
+            server.respond_with(beginning(then.clone()));
+            let provider = provider("a", &server).replace('}', slots);
+            let node = node_with(&format!("limits: {{{limits}}}"), &[provider], &[]).await;
+            let stream = ask(&node, &json!({"stream_options": {"include_usage": true}})).await;
+            eventually("it has the request", || server.requests().len() == 1).await;
+            server.respond_with(rest());
+            server.go_on();
+            let start = Instant::now();
+            let got = read(stream).await;
+            assert_eq!(got.text, "One two three", "{limits} {then:?}: {got:?}");
+            assert!(start.elapsed().as_secs() < 3, "{limits} {then:?}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ use astromesh_core::api::{
     HOPS_HEADER, IDEMPOTENCY_KEY, NodeServers, RunAnswer, ServerList, SystemStatus,
 };
 use astromesh_core::http::Answer;
-use astromesh_core::sse::Parser;
+use astromesh_core::streams::sse::Parser;
 use astromesh_router::SERVERS_PATH;
 use astromeshd::Daemon;
 use hyper::HeaderMap;

@@ -5,7 +5,7 @@ use crate::support::{
 };
 use astromesh_core::api::{PullProgress, ServerList};
 use astromesh_core::http::Answer;
-use astromesh_core::json_lines::JsonLines;
+use astromesh_core::streams::json_lines::JsonLines;
 use astromeshd::Daemon;
 use hyper::Method;
 use lab::{Ollama, OllamaLibrary};

@@ -2,7 +2,7 @@
 
 use crate::support::{eventually, get, kill_and_wait, start_node, wait_for_members};
 use astromesh_core::api::SystemStatus;
-use astromesh_core::mesh_summary::{self, Severity};
+use astromesh_core::report::mesh_summary::{self, Severity};
 use astromeshd::Daemon;
 use lab::within;
 use std::time::Duration;

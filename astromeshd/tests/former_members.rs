@@ -3,7 +3,7 @@
 use crate::support::{
     QUICK, alive, folder_with_agent, get, post, run, settings_in, wait_for_members,
 };
-use astromesh_core::settings::Environment;
+use astromesh_core::config::settings::Environment;
 use astromeshd::Daemon;
 use lab::{eventually, free_port};
 use std::fs;

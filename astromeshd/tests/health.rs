@@ -10,7 +10,7 @@ use astromesh_core::api::{
     History, MeshHealth, MeshStatus, ReplicaState, ServiceHealth, ServiceKind, ServiceState,
     SystemStatus,
 };
-use astromesh_core::mesh_summary::{Problem, problems, shown_status, tally};
+use astromesh_core::report::mesh_summary::{Problem, problems, shown_status, tally};
 use astromeshd::Daemon;
 use hyper::Method;
 use lab::ok_if;

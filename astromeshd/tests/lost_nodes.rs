@@ -8,7 +8,7 @@ use crate::support::{
 };
 use astromesh_core::api::{RunAnswer, SystemStatus};
 use astromesh_core::http::Answer;
-use astromesh_core::mesh_summary::problems;
+use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use lab::{ok_if, within};
 use serde_json::json;

@@ -76,6 +76,7 @@ mod running;
 mod scheduling;
 mod seeds;
 mod seeds_file;
+mod server_slots;
 mod servers;
 mod sessions;
 mod shared_sessions;

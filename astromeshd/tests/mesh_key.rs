@@ -1,7 +1,9 @@
 //! Tests meshes with a key: which nodes can join, and key rotation while requests run.
 
-use crate::support::{PATIENCE, QUICK, eventually, settings_with, wait_for_members};
-use astromesh_core::api::{RunAnswer, SystemStatus};
+use crate::support::{
+    PATIENCE, QUICK, eventually, keep_until_the_test_ends, settings_with, wait_for_members,
+};
+use astromesh_core::api::{RunAnswer, SystemStatus, Topic};
 use astromesh_core::http::Client;
 use astromeshd::Daemon;
 use hyper::Method;
@@ -39,7 +41,9 @@ pub(crate) async fn node(
     let seed = seed.map(|seed| seed.url().to_string()).unwrap_or_default();
     let spec =
         format!("mesh: {{enabled: true, {QUICK}, seeds: [{seed}]}}\nservices: {{{services}}}");
-    let settings = settings_with(&TempDir::new().unwrap(), name, &spec, &[key]);
+    let folder = TempDir::new().unwrap();
+    let settings = settings_with(&folder, name, &spec, &[key]);
+    keep_until_the_test_ends(folder);
     Daemon::start(settings).await.unwrap()
 }
 
@@ -152,7 +156,19 @@ async fn a_key_is_replaced_in_files_while_requests_run() {
     // Two mistakes must not disturb the mesh: an empty file, and a key that no other node has.
     fs::write(&files[0], "").unwrap();
     fs::write(&files[1], Key::generate().expose()).unwrap();
-    sleep(Duration::from_millis(1_500)).await;
+    let rejected_settings = async || {
+        let status: SystemStatus = client.get(&two.url(), "/v1/system/status").await.unwrap();
+        let problems = status.problems.unwrap().into_iter();
+        let problems = problems.filter(|problem| problem.topic == Topic::Settings);
+        problems.map(|problem| problem.text).collect::<Vec<_>>()
+    };
+    eventually("a third node names both mistakes", async || {
+        let texts = rejected_settings().await;
+        let is_named =
+            texts.len() == 2 && texts[1].contains("on one is not applied: no other node has");
+        lab::ok_if(is_named, texts)
+    })
+    .await;
 
     for (keys, order) in [(vec![&old, &new], [2, 0, 1]), (vec![&new], [0, 1, 2])] {
         for index in order {

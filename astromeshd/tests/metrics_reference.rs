@@ -1,4 +1,4 @@
-//! `docs/METRICS.md` lists the metrics as real nodes export them. After a change, `UPDATE_DOCS=1 cargo test reference` writes the lists.
+//! `docs/reference/metrics.md` lists the metrics as real nodes export them. After a change, `UPDATE_DOCS=1 cargo test reference` writes the lists.
 //!
 //! A node omits a metric that has no series yet. So the names come from the sources, and the test fails unless a node exports each of them.
 
@@ -61,10 +61,7 @@ const CONDITIONS: [(&str, &str); 27] = [
     ("requests_total", FIRST_RESPONSE),
     ("service_replicas", KNOWS_SERVICES),
     ("service_state", KNOWS_SERVICES),
-    (
-        "trace_spans_total",
-        "with [traces](reference/logs.md#traces)",
-    ),
+    ("trace_spans_total", "with [traces](logs.md#traces)"),
     ("turned_away_total", "after the first rejection"),
 ];
 const FIRST_ANSWER: &str = "after the first answer of one of its models";
@@ -378,11 +375,11 @@ async fn the_page_has_all_metrics_and_queries_name_only_those() {
         ("conditional", table(&metrics, |it| condition(it).is_some())),
         ("buckets", buckets(&metrics)),
     ];
-    let page = lab::check_generated_page("METRICS.md", &parts);
+    let page = lab::check_generated_page("reference/metrics.md", &parts);
 
     sources.extend(self::sources(&repository().join("maia/src")));
     check_labels(&page, &metrics, &sources);
-    check_names("METRICS.md", &page, &metrics);
+    check_names("reference/metrics.md", &page, &metrics);
     for file in ["alerts.yml", "grafana/astromesh.json"] {
         let text = fs::read_to_string(repository().join("recipes/monitoring").join(file));
         check_names(file, &text.unwrap(), &metrics);
@@ -392,7 +389,7 @@ async fn the_page_has_all_metrics_and_queries_name_only_those() {
 #[test]
 #[ignore = "needs promtool"]
 fn prometheus_accepts_the_alerts_of_the_page() {
-    let page = fs::read_to_string(repository().join("docs/METRICS.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/reference/metrics.md")).unwrap();
     let (_, rest) = page.split_once("```yaml\n").unwrap();
     let (rules, _) = rest.split_once("```").unwrap();
     let folder = TempDir::new().unwrap();

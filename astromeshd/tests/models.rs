@@ -8,7 +8,7 @@ use crate::support::{
 };
 use astromesh_core::api::{self, ServerList};
 use astromesh_core::http::Answer;
-use astromesh_core::session_owner::hmac_digits;
+use astromesh_core::identity::session_owner::hmac_digits;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use lab::ok_if;

@@ -173,6 +173,29 @@ async fn an_ejected_replica_keeps_only_the_sessions_that_it_has_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_gateway_finds_a_session_that_has_avoided_an_ejected_replica() {
+    let is_broken = Arc::new(AtomicBool::new(true));
+    let fails = Arc::clone(&is_broken);
+    let bad = server(move |_| Some(200 + 300 * u16::from(fails.load(Ordering::Relaxed)))).await;
+    let (gateway, good) = (gateway().await, server(|_| Some(200)).await);
+    let other = steady_member("other", &[&gateway], "agents: false").await;
+    let _good = worker("good", &gateway, &good).await;
+    let _bad = worker("bad", &gateway, &bad).await;
+    for node in [&gateway, &other] {
+        wait_for_replicas(node, "coder", 2).await;
+    }
+    run_until_ejected(&gateway, "bad").await;
+    let sessions: Vec<_> = (0..30).map(|number| format!("new-{number}")).collect();
+    for session in &sessions {
+        assert_eq!(run_in(&gateway, session, "hi").await.1, "good");
+    }
+    is_broken.store(false, Ordering::Relaxed);
+    for session in &sessions {
+        assert_eq!(run_in(&other, session, "hi").await.1, "good", "{session}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_failures_of_one_session_eject_nobody() {
     let server = server(|query| Some(if query == "bad" { 500 } else { 200 })).await;
     let gateway = gateway().await;

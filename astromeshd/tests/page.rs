@@ -5,10 +5,14 @@ use crate::support::agent_nodes::{Worker, gateway, http_agent};
 use crate::support::browser::Browser;
 use crate::support::mock_server::{MockServer, reply_json};
 use crate::support::{
-    get, kill_and_wait, member, run, start_node, steady_member, wait_for_members,
+    get, kill_and_wait, member, run, settings_with, start_node, steady_member, wait_for_members,
 };
+use astromeshd::Daemon;
 use hyper::Method;
+use maia::key::{Key, Keys, Scope};
 use serde_json::json;
+use std::fs;
+use tempfile::TempDir;
 
 /// A node name that would run a script if the page did not escape it.
 const NAME: &str = "<img src=x onerror=alert(1)>";
@@ -163,7 +167,7 @@ async fn the_page_shows_mesh_changes_and_runs_agents() {
 
     kill_and_wait(lost).await;
     browser
-        .eventually("document.querySelector('#tally').textContent.includes('1 dead')")
+        .eventually("document.querySelector('.figures').textContent.includes('1 dead')")
         .await;
     browser
         .eventually("document.querySelector('.card.bad .name').textContent.endsWith('dead')")
@@ -384,4 +388,36 @@ async fn many_healthy_nodes_are_grouped_and_the_filter_finds_one() {
         .eventually(&format!("{} === 'box1,box10'", texts("tbody th a")))
         .await;
     assert_eq!(browser.errors, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "needs chromium"]
+async fn the_page_says_that_its_token_is_revoked() {
+    let (folder, keys) = (TempDir::new().unwrap(), Keys::from(Key::generate()));
+    let (key, token) = (
+        keys.expose(),
+        keys.sign_token("ana", [Scope::Read]).unwrap(),
+    );
+    let settings = settings_with(
+        &folder,
+        "solo",
+        "api: {revoked: []}",
+        &[("ASTROMESH_KEY", &key)],
+    );
+    let node = Daemon::start(settings).await.unwrap();
+    let mut browser = Browser::start().await;
+    browser
+        .open(&format!("http://ana:{token}@{}/", node.address()))
+        .await;
+    let connection = "document.getElementById('connection').textContent";
+    browser
+        .eventually(&format!("{connection} === 'Live'"))
+        .await;
+
+    let path = folder.path().join("runtime.yaml");
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(&path, text.replace("[]", "[ana]")).unwrap();
+    browser
+        .eventually(&format!("{connection}.startsWith('Access denied since')"))
+        .await;
 }

@@ -9,7 +9,7 @@
 
 use crate::support::mock_server::{MockServer, text_response};
 use crate::support::{get, post, post_with};
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName};
@@ -33,7 +33,7 @@ fn recordings() -> Vec<PathBuf> {
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
     let recordings = entries(&releases).flat_map(|release| entries(&release.join("folders")));
     let recordings: Vec<_> = recordings.collect();
-    assert!(recordings.len() >= 2);
+    assert!(recordings.len() >= 3);
     recordings
 }
 

@@ -7,7 +7,7 @@ use crate::support::{
     QUICK, eventually, get, node_that_ran, post, run, start_node, wait_for_members,
 };
 use astromesh_core::api::{MeshStatus, SystemStatus};
-use astromesh_core::mesh_summary::problems;
+use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use hyper::Method;
 use serde_json::json;
@@ -192,13 +192,32 @@ async fn a_model_server_that_refuses_each_request_is_ejected_and_named() {
         for names in [["a", "b"], ["b", "a"]] {
             let node = node(&[openai(names[0], &good), openai(names[1], &bad)], &[KEY]).await;
             let failed = failed_chats(&node, 100).await;
-            assert!(failed <= 25, "{code}: {failed}");
+            assert!(failed <= 4, "{code}: {failed}");
             let providers = status(&node).await.providers.into_iter();
             troubles.extend(providers.filter_map(|provider| provider.trouble));
         }
         let is_named = |text: &String| text.starts_with("is ejected for model \"m\"");
         assert!(troubles.iter().any(is_named), "{troubles:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_all_model_servers_refuse_eject_none() {
+    let servers = [model_server(400).await, model_server(400).await];
+    let node = node(
+        &[openai("a", &servers[0]), openai("b", &servers[1])],
+        &[KEY],
+    )
+    .await;
+    let body = json!({"model": "m", "messages": []}).to_string();
+    for _ in 0..30 {
+        assert_eq!(post(&node, "/v1/chat/completions", &body).await.status, 400);
+    }
+    let providers = status(&node).await.providers;
+    assert!(
+        providers.iter().all(|it| it.trouble.is_none()),
+        "{providers:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! Slots, late binding and cache-aware routing in whole meshes, on a paused clock.
 
 mod mesh;
+mod overload;
 
 use crate::support::get;
 use astromesh_core::api::{ChoiceReason, SystemStatus};
@@ -488,6 +489,64 @@ async fn a_conversation_waits_for_its_cache_as_long_as_reading_again_takes() {
         assert_eq!(mesh.began(name, start).await, expected);
     }
     mesh.assert_nothing_leaked(Model).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conversation_waits_less_for_its_cache_beside_a_server_that_reads_quickly() {
+    let mesh = Mesh::with_slots(1, &[1, 1]).await;
+    let ask = |name: &str, seconds, messages: &[Value]| {
+        succeeded(send(
+            &mesh.gateways[0],
+            chat(name, seconds, &json!(messages)),
+        ))
+    };
+    // Both servers read 40 KiB in a second.
+    for round in 0..4 {
+        let names = [format!("one {round}"), format!("two {round}")];
+        join_all(
+            names
+                .iter()
+                .map(|name| ask(name, 1.0, &[message("user", name, 40)])),
+        )
+        .await;
+    }
+    let mut messages = vec![message("user", "task", 80)];
+    ask("first", 2.0, &messages).await;
+    let home = mesh.arrival("first").await.server;
+    mesh.occupy(&home, Model, 60.0).await;
+    messages.extend([message("assistant", "", 0), message("user", "", 0)]);
+    let start = Instant::now();
+    ask("second", 0.1, &messages).await;
+    assert_ne!(mesh.arrival("second").await.server, home);
+    assert_eq!(seconds_since(start), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_prompt_is_sent_behind_a_long_one_that_the_server_still_reads() {
+    let server = &[Server::Slots(8); 2][..];
+    for (gateways, nodes) in [(2, &[&server[..1]; 2][..]), (0, &[server])] {
+        let mesh = Mesh::start(gateways, "", nodes).await;
+        let ask = |gateway: usize, name: &str, kib, seconds| {
+            let to = mesh.gateways.get(gateway).unwrap_or(&mesh.nodes[0]);
+            send(
+                to,
+                chat(name, seconds, &json!([message("user", name, kib)])),
+            )
+        };
+        let _writes = ask(0, "writes", 0, 60.0);
+        let writer = mesh.arrival("writes").await.server;
+        let _reads = ask(0, "reads", 400, 60.0);
+        assert_ne!(mesh.arrival("reads").await.server, writer);
+        for (number, kib) in [8, 8, 8, 8, 2, 2, 2, 2, 0, 0, 0, 0].into_iter().enumerate() {
+            let name = format!("new {number}");
+            succeeded(ask(1, &name, kib, 0.1)).await;
+            assert_eq!(
+                mesh.arrival(&name).await.server,
+                writer,
+                "{gateways}: {name}"
+            );
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

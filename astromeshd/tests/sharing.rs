@@ -6,8 +6,8 @@ use crate::support::{
     QUICK, eventually, folder_with_agent, get, post, post_with, settings_with, wait_for_members,
 };
 use astromesh_core::api::{NodeUsage, UsageList, UsageRow};
-use astromesh_core::client_name::MachineClient;
 use astromesh_core::http::{Answer, Client};
+use astromesh_core::identity::client_name::MachineClient;
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use hyper::{Method, Request};

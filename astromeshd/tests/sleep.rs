@@ -6,7 +6,7 @@ use crate::mock::{Mock, Step, answer};
 use crate::support::{eventually, wait_for_members};
 use astromesh_core::api::{MeshStatus, ModelList, SleepAnswer, SleepRequest, SystemStatus};
 use astromesh_core::http::{Body, Client};
-use astromesh_core::mesh_summary::{Severity, problems, tally};
+use astromesh_core::report::mesh_summary::{Severity, problems, tally};
 use astromeshd::Daemon;
 use hyper::Response;
 use lab::ok_if;
@@ -139,6 +139,29 @@ async fn an_answer_goes_on_when_its_machine_falls_asleep_and_nobody_takes_it_for
     wait_for_sleepers(&member, &gateway, 0).await;
     for daemon in [sleeper, other, gateway] {
         daemon.kill().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sleeping_machine_that_one_node_forgets_is_listed_by_none() {
+    let key = Key::generate();
+    let (text, member) = (key.expose(), client(&[&key]));
+    let talk = Talk::begin(("ASTROMESH_KEY", text.as_str())).await;
+    let (url, id) = (talk.talking.url(), talk.talking.id().clone());
+    let answer = member.post::<SleepAnswer>(&url, "/v1/mesh/sleep", &ASLEEP);
+    assert!(answer.await.unwrap().asleep);
+    talk.talking.kill().await;
+    wait_for_sleepers(&member, &talk.other, 1).await;
+
+    let (url, request) = (talk.gateway.url(), json!({"node_id": id.as_str()}));
+    eventually("it is silent for long enough", async || {
+        member
+            .post::<Value>(&url, "/v1/mesh/forget", &request)
+            .await
+    })
+    .await;
+    for daemon in [&talk.gateway, &talk.other] {
+        wait_for_sleepers(&member, daemon, 0).await;
     }
 }
 

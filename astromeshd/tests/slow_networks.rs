@@ -2,7 +2,7 @@
 
 use crate::support::dns::Dns;
 use crate::support::{get, settings, settings_with, wait_for_members};
-use astromesh_core::settings::Settings;
+use astromesh_core::config::settings::Settings;
 use astromeshd::Daemon;
 use lab::{connect, eventually, free_address, listen};
 use maia::key::Key;

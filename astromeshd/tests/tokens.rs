@@ -100,3 +100,21 @@ async fn a_client_loses_its_access_when_it_is_revoked_or_its_key_is_removed() {
     assert!(ended.is_err(), "other clients keep their streams");
     node.kill().await;
 }
+
+/// The handler of SIGHUP reads the settings too, and may be the first to see a change.
+#[tokio::test(start_paused = true)]
+async fn a_client_is_revoked_although_the_settings_were_read_before_the_node_looked() {
+    let (folder, key) = (TempDir::new().unwrap(), Key::generate().expose());
+    let keys: Keys = key.parse().unwrap();
+    let token = keys.sign_token("ci", [Scope::Read]).unwrap();
+    let variables = [("ASTROMESH_KEY", key.as_str())];
+    let settings = settings_with(&folder, "solo", "api: {revoked: []}", &variables);
+    let node = Daemon::start(settings.clone()).await.unwrap();
+    until(&node, &token, |status, _| status == "200").await;
+
+    let path = folder.path().join("runtime.yaml");
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(&path, text.replace("[]", "[ci]")).unwrap();
+    settings.reload().unwrap();
+    until(&node, &token, |status, _| status == "401").await;
+}

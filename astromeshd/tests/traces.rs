@@ -9,6 +9,8 @@ use crate::support::{
 use astromesh_core::api::RunAnswer;
 use astromesh_core::http::{Answer, Body};
 use astromeshd::Daemon;
+use futures_util::stream;
+use http_body_util::StreamBody;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Response};
 use maia::Url;
@@ -289,6 +291,50 @@ async fn each_attempt_is_a_span_and_the_parent_of_the_span_it_causes() {
     assert_eq!(worker_span.parent.as_ref(), Some(&second.id));
     gateway.kill().await;
     worker.kill().await;
+}
+
+#[tokio::test]
+async fn a_declined_request_is_no_call_of_a_model() {
+    let collector = collector().await;
+    let silent = MockServer::with_list(|request, _| match request.path.as_str() {
+        "/v1/models" => reply_json(200, &json!({"data": [{"id": "mock-1"}]})),
+        _ => Some(Response::new(Body::new(StreamBody::new(stream::pending())))),
+    })
+    .await;
+    let (folder, url) = (TempDir::new().unwrap(), silent.url("/v1"));
+    let spec = format!(
+        "mesh: {{enabled: true, {STEADY}}}\nproviders: [{{name: p, base_url: '{url}', parallel: 1}}]"
+    );
+    let node = node(&folder, "solo", &spec, Some(&collector.url(""))).await;
+    let ask = || {
+        let body = json!({"model": "mock-1", "messages": [{"role": "user", "content": "hi"}]});
+        let (url, body) = (node.url(), body.to_string());
+        tokio::spawn(async move {
+            post_with(&url, "/v1/chat/completions", &body, HeaderMap::new()).await
+        })
+    };
+    let running = ask();
+    eventually("one request runs", || {
+        completion_headers(&silent).len() == 1
+    })
+    .await;
+    let declined = ask();
+    eventually("the other one waits", async || {
+        let metrics = get(&node, "/metrics").await.body;
+        String::from_utf8_lossy(&metrics).contains("astromesh_requests_queued{for=\"models\"} 1")
+    })
+    .await;
+    declined.abort();
+    // The span of a request ends after those below it.
+    let has_ended = || spans(&collector).iter().any(|span| span.name == CHAT);
+    eventually("the collector has the request", has_ended).await;
+    let names: Vec<_> = spans(&collector)
+        .into_iter()
+        .map(|span| span.name)
+        .collect();
+    assert_eq!(names, [CHAT]);
+    running.abort();
+    node.kill().await;
 }
 
 #[tokio::test]

@@ -272,3 +272,23 @@ async fn an_unknown_id_is_not_missing_while_one_member_may_only_be_cut_off() {
     let _back = mesh.start("n2", &homes[2], &[gateway]).await;
     eventually("the id is unknown", async || status(&new).await == 404).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_id_is_missing_on_all_nodes_once_the_dead_member_is_forgotten() {
+    // The member list has a dead member for a minute.
+    for seconds in [5, 90] {
+        let (mesh, _homes, mut nodes) = start::<3>(QUICK).await;
+        let request = json!({"node_id": nodes[2].id().as_str()}).to_string();
+        kill_and_wait(nodes.remove(2)).await;
+        let path = format!("/v1/files/file-{:032}", 7);
+        let status = async |node: &Daemon| mesh.call("ana", node, Method::GET, &path).await.status;
+        sleep(Duration::from_secs(seconds)).await;
+        assert_eq!(status(&nodes[1]).await, 503);
+
+        mesh.administer(&nodes[0], "/v1/mesh/forget", &request)
+            .await;
+        for node in &nodes {
+            eventually("the id is unknown", async || status(node).await == 404).await;
+        }
+    }
+}

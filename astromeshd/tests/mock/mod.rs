@@ -1,7 +1,7 @@
 //! A mock model provider with scripted responses. It can also delay, interrupt and corrupt them.
 
 use crate::support::{adapt_to_test, keep_until_the_test_ends};
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use lab::untidy;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Gateways, nodes and simulated servers on the paused clock of a test. The daemons are the real ones, and talk over sockets.
 
 use crate::support::mock_server::{MockServer, ReceivedRequest, reply_json};
-use crate::support::{folder_with_agent, get, settings_in, wait_for_members};
+use crate::support::{folder_with_agent, get, settings_with, wait_for_members};
 use astromesh_core::api::ServerList;
 use astromesh_core::http::{Answer, Body, Client, full};
 use astromeshd::Daemon;
@@ -10,6 +10,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use hyper::{Method, Request, Response};
 use lab::eventually;
+use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,7 +57,13 @@ pub(super) struct Mesh {
     pub(super) nodes: Vec<Daemon>,
     servers: Vec<(String, usize, MockServer)>,
     arrivals: Arc<Mutex<Vec<Arrival>>>,
-    folders: Vec<TempDir>,
+    /// Those of the gateways, and then those of the nodes.
+    pub(super) folders: Vec<TempDir>,
+    /// The names of the servers that answer each request with 500.
+    pub(super) failing: Arc<Mutex<BTreeSet<String>>>,
+    /// When those servers got a request.
+    pub(super) failures: Arc<Mutex<Vec<Instant>>>,
+    key: Option<Keys>,
 }
 
 impl Mesh {
@@ -69,7 +76,25 @@ impl Mesh {
 
     /// `limits` are those of the gateways. The further servers of the node `a` are `a1`, `a2` and so on.
     pub(super) async fn start(gateways: usize, limits: &str, nodes: &[&[Server]]) -> Self {
+        Self::start_with(None, gateways, limits, nodes).await
+    }
+
+    /// Each node has one slot, and each client a token.
+    pub(super) async fn with_key(gateways: usize, limits: &str, nodes: usize) -> Self {
+        let nodes = vec![&[Server::Slots(1)][..]; nodes];
+        Self::start_with(Some(Key::generate().into()), gateways, limits, &nodes).await
+    }
+
+    async fn start_with(
+        key: Option<Keys>,
+        gateways: usize,
+        limits: &str,
+        nodes: &[&[Server]],
+    ) -> Self {
         let mut mesh = Self {
+            key,
+            failing: Arc::default(),
+            failures: Arc::default(),
             gateways: Vec::new(),
             nodes: Vec::new(),
             servers: Vec::new(),
@@ -104,7 +129,7 @@ impl Mesh {
             } else {
                 format!("{node}{number}")
             };
-            let mock = server.start(&name, &self.arrivals).await;
+            let mock = server.start(&name, self).await;
             let url = mock.url("");
             providers.push(match server {
                 Server::Slots(slots) => {
@@ -133,7 +158,9 @@ impl Mesh {
         let seeds = seeds.unwrap_or_default();
         let spec = format!("{spec}\nmesh: {{enabled: true, {TIMING}, seeds: [{seeds}]}}");
         let folder = folder_with_agent("coder", agent);
-        let settings = settings_in(&folder, name, &spec);
+        let key = self.key.as_ref().map(Keys::expose);
+        let key = key.as_deref().map(|key| ("ASTROMESH_KEY", key));
+        let settings = settings_with(&folder, name, &spec, key.as_slice());
         self.folders.push(folder);
         Daemon::start(settings).await.unwrap()
     }
@@ -157,6 +184,25 @@ impl Mesh {
         seconds: f64,
     ) -> JoinHandle<Answer> {
         send(&self.gateways[gateway], request(kind, name, seconds))
+    }
+
+    /// Sends a request with the token of a client.
+    pub(super) fn send_as(
+        &self,
+        client: &str,
+        to: &Daemon,
+        mut request: Request<Body>,
+    ) -> JoinHandle<Answer> {
+        let scopes = [Scope::Models, Scope::Run, Scope::Read];
+        let token = self
+            .key
+            .as_ref()
+            .unwrap()
+            .sign_token(client, scopes)
+            .unwrap();
+        let token = format!("Bearer {token}").parse().unwrap();
+        request.headers_mut().insert("authorization", token);
+        send(to, request)
     }
 
     /// Keeps one slot of a server busy for so many seconds. No gateway knows of that.
@@ -254,13 +300,18 @@ impl Server {
         }
     }
 
-    async fn start(self, name: &str, arrivals: &Arc<Mutex<Vec<Arrival>>>) -> MockServer {
-        let (name, arrivals) = (name.to_owned(), Arc::clone(arrivals));
+    async fn start(self, name: &str, mesh: &Mesh) -> MockServer {
+        let (name, arrivals) = (name.to_owned(), Arc::clone(&mesh.arrivals));
+        let (failing, failures) = (Arc::clone(&mesh.failing), Arc::clone(&mesh.failures));
         let slots = Arc::new(Semaphore::new(self.slots()));
         let is_loaded = AtomicBool::new(self != Self::Ollama { is_loaded: false });
         MockServer::with_list(move |request, _| {
             if request.method != Method::POST {
                 return self.list(&request.path, is_loaded.load(Ordering::Relaxed));
+            }
+            if failing.lock().unwrap().contains(&name) {
+                failures.lock().unwrap().push(Instant::now());
+                return reply_json(500, &json!({"error": {"message": "it is broken"}}));
             }
             is_loaded.store(true, Ordering::Relaxed);
             let (body, slot) = (request.json(), Arc::clone(&slots).try_acquire_owned().ok());
@@ -309,7 +360,7 @@ fn answer(request: &ReceivedRequest) -> Bytes {
     answer.to_string().into()
 }
 
-fn request(kind: Kind, name: &str, seconds: f64) -> Request<Body> {
+pub(super) fn request(kind: Kind, name: &str, seconds: f64) -> Request<Body> {
     match kind {
         Kind::Model => chat(name, seconds, &json!([{"role": "user", "content": name}])),
         Kind::Agent => {

@@ -7,12 +7,13 @@ pub(crate) mod browser;
 pub(crate) mod child_process;
 pub(crate) mod collector;
 pub(crate) mod dns;
+pub(crate) mod engine;
 pub(crate) mod mock_server;
 pub(crate) mod model_servers;
 
 use astromesh_core::api::RunAnswer;
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::{Answer, Body, Client, Pool, PoolSettings, Reach, full};
-use astromesh_core::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use http_body_util::BodyExt;
 use hyper::{HeaderMap, Method, Request, Response};

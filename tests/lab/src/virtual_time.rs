@@ -5,7 +5,7 @@
 //! and processes: a test that has any needs the real one.
 
 use astromesh_core::clock;
-use astromesh_core::settings::Settings;
+use astromesh_core::config::settings::Settings;
 use std::cell::RefCell;
 use std::time::Duration;
 use tokio::task::JoinHandle;

@@ -1,0 +1,163 @@
+//! How many requests a model server gets at once if no setting says it: what it reports, or what the node has counted.
+
+use crate::mock::{node, settings};
+use crate::stalls::{solo, worker};
+use crate::support::engine::{CHAT, Kind, Server, ask, ask_all, chat};
+use crate::support::{get, post_with, settle, steady_member};
+use astromesh_core::api::ServerList;
+use astromeshd::Daemon;
+use futures_util::future::join_all;
+use hyper::HeaderMap;
+use hyper::header::AUTHORIZATION;
+use maia::key::{Key, Keys, Scope};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The slots that a node publishes for its first server, and whether they are known.
+async fn published_slots(node: &Daemon) -> (Option<usize>, Option<bool>) {
+    let list: ServerList = get(node, "/v1/mesh/servers").await.json().unwrap();
+    let own = list.nodes.iter().find(|it| it.node == node.name()).unwrap();
+    (own.models[0].parallel, own.models[0].slots_known)
+}
+
+/// A node with one server, and tokens for its clients.
+struct SharedNode(Daemon, Keys);
+
+impl SharedNode {
+    async fn start(server: &Server) -> Self {
+        let keys = Keys::from(Key::generate());
+        let spec = format!("providers: [{}]", server.provider("p", ""));
+        let settings = settings("solo", &spec, &[("ASTROMESH_KEY", &keys.expose())]);
+        let node = Daemon::start(settings).await.unwrap();
+        sleep(2 * SECOND).await;
+        Self(node, keys)
+    }
+
+    /// Sends a chat of a client after `delay`. Returns how many whole seconds its answer takes.
+    async fn ask(&self, client: &str, delay: Duration, prompt: &str) -> u64 {
+        sleep(delay).await;
+        let token = self.1.sign_token(client, [Scope::Models]).unwrap();
+        let token = format!("Bearer {token}").parse().unwrap();
+        let (headers, start) = (
+            HeaderMap::from_iter([(AUTHORIZATION, token)]),
+            Instant::now(),
+        );
+        let body = chat("m", prompt).to_string();
+        let answer = post_with(&self.0.url(), CHAT, &body, headers).await;
+        assert_eq!(answer.status, 200, "{}", answer.detail());
+        start.elapsed().as_secs()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_ollama_of_one_client_loads_each_model_once() {
+    let server = Server::start(Kind::Ollama, 1).await;
+    let node = solo(&server, "").await;
+    let models = [("m", Duration::ZERO), ("other", SECOND / 2)];
+    let requests = models.iter().flat_map(|it| [it; 6]);
+    let answers = requests.map(|(model, delay)| ask(&node, *delay, chat(model, "greet")));
+    assert_eq!(join_all(answers).await, [true; 12]);
+    assert_eq!(server.engine.loads(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn ollama_keeps_a_model_without_keep_alive_while_requests_wait() {
+    let server = Server::start(Kind::Ollama, 1).await;
+    let node = solo(&server, "").await;
+    let mut body = chat("m", "greet");
+    body["keep_alive"] = 0.into();
+    let answers = [(); 8].map(|()| ask(&node, Duration::ZERO, body.clone()));
+    assert_eq!(join_all(answers).await, [true; 8]);
+    assert_eq!(server.engine.loads(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_question_runs_beside_a_long_answer_if_ollama_has_parallel_slots() {
+    for second_client in ["ana", "bob"] {
+        let server = Server::start(Kind::Ollama, 4).await;
+        let node = SharedNode::start(&server).await;
+        let long = node.ask("ana", Duration::ZERO, "write");
+        let questions = async {
+            let first = node.ask(second_client, 3 * SECOND, "greet").await;
+            (first, node.ask(second_client, SECOND, "greet").await)
+        };
+        let (_, (first, second)) = tokio::join!(long, questions);
+        assert!(
+            first <= 1 && second == 0,
+            "{second_client}: {first} and {second} s"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn several_clients_share_the_slot_of_ollama_fairly_and_one_alone_is_not_held_back() {
+    let server = Server::start(Kind::Ollama, 1).await;
+    let node = SharedNode::start(&server).await;
+    node.ask("bob", Duration::ZERO, "greet").await;
+    let script = || join_all([(); 8].map(|()| node.ask("ana", Duration::ZERO, "greet")));
+    let (_, waited) = tokio::join!(script(), node.ask("bob", SECOND / 10, "greet"));
+    assert_eq!((waited, server.engine.queued()), (0, 0));
+    sleep(600 * SECOND).await;
+    script().await;
+    assert_eq!(server.engine.queued(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mesh_comes_to_use_the_slots_that_ollama_has_and_no_more() {
+    for slots in [1, 3, 6] {
+        let gateway = steady_member("gateway", &[], "agents: false, inference: false").await;
+        let servers = [
+            Server::start(Kind::Ollama, slots).await,
+            Server::start(Kind::Ollama, slots).await,
+        ];
+        let ana = worker("ana", &gateway, &servers[0], "").await;
+        let bob = worker("bob", &gateway, &servers[1], "").await;
+        settle(&[&gateway, &ana, &bob]).await;
+        let prompts = vec!["write"; 4 * slots + 8];
+        assert_eq!(ask_all(&gateway, &prompts).await, prompts.len());
+        for (server, node) in servers.iter().zip([&ana, &bob]) {
+            assert_eq!(server.engine.most_running(), slots);
+            assert_eq!(published_slots(node).await, (Some(slots), Some(true)));
+            let queued = server.engine.queued();
+            assert!(
+                queued <= 2,
+                "{queued} requests have waited in a server with {slots} slots"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_slots_that_a_server_reports_hold() {
+    for kind in [
+        Kind::LlamaCpp,
+        Kind::LlamaRouter,
+        Kind::LmStudio,
+        Kind::Sglang,
+    ] {
+        let servers = [Server::start(kind, 2).await, Server::start(kind, 2).await];
+        let providers = [servers[0].provider("a", ""), servers[1].provider("b", "")];
+        let node = node(&providers, &[]).await;
+        sleep(2 * SECOND).await;
+        assert_eq!(
+            published_slots(&node).await,
+            (Some(2), Some(true)),
+            "{kind:?}"
+        );
+        assert_eq!(ask_all(&node, &["write"; 6]).await, 6);
+        for server in &servers {
+            assert_eq!(
+                (server.engine.most_running(), server.engine.queued()),
+                (2, 0),
+                "{kind:?}"
+            );
+            let mut paths = server.http.requests().into_iter().map(|it| it.path);
+            assert!(
+                !paths.any(|path| path.contains("other")),
+                "a question must load no model"
+            );
+        }
+    }
+}

@@ -1,0 +1,382 @@
+//! A model server with slots and an engine that takes time. It behaves as the real ones do in `tests/real_model/differential.py`.
+//!
+//! The first word of a prompt says what the engine does:
+//!
+//! - `write` sends 100 tokens, and `greet` 3.
+//! - `buffer` is silent after 20 of them, while the engine works for the others. Ollama does that during a tool call.
+//! - `call` does the same after it has sent the beginning of a tool call.
+//! - `think` takes five minutes, if it is no stream.
+//! - `read` and `load` block the engine before the first token. llama.cpp finishes that step also if the client leaves.
+//! - `flood` sends more than the buffers of a connection hold, and blocks the engine while its client does not read.
+
+use super::mock_server::{MockServer, ReceivedRequest, reply_json};
+use super::open;
+use astromesh_core::http::{Body, BoxError};
+use astromeshd::Daemon;
+use futures_util::{StreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Bytes, Frame};
+use hyper::{Method, Response};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::{Mutex, Semaphore, mpsc, watch};
+use tokio::time::sleep;
+
+pub(crate) const CHAT: &str = "/v1/chat/completions";
+pub(crate) const TOKEN_GAP: Duration = Duration::from_millis(100);
+
+/// How long a server is silent for a harmless reason. A stall is found in a quarter of that.
+pub(crate) const SILENCE: Duration = Duration::from_secs(60);
+
+/// How long Ollama needs to load a model.
+const LOADING: Duration = Duration::from_secs(1);
+
+/// The program that a server pretends to be. Each has the models `m` and `other`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Unknown,
+    LlamaCpp,
+    /// llama.cpp in router mode.
+    LlamaRouter,
+    LmStudio,
+    Sglang,
+    Vllm,
+    /// It has room for one model.
+    Ollama,
+}
+
+pub(crate) struct Server {
+    pub(crate) http: MockServer,
+    pub(crate) engine: Arc<Engine>,
+}
+
+pub(crate) struct Engine {
+    kind: Kind,
+    slot_count: usize,
+    slots: Semaphore,
+    /// How many things keep it from working.
+    pub(crate) obstacles: watch::Sender<u32>,
+    /// Whether its HTTP front stands still, and with it all responses.
+    is_front_paused: watch::Sender<bool>,
+    runner: watch::Sender<Runner>,
+    /// Held by the request that waits to replace the runner.
+    scheduler: Mutex<()>,
+    /// The most requests that have had a slot at once.
+    most_running: AtomicUsize,
+    /// How many requests have found no free slot.
+    queued: AtomicUsize,
+}
+
+/// The process in which Ollama runs a model.
+#[derive(Default)]
+struct Runner {
+    /// The model and the options with which it was loaded.
+    loaded: Option<(Value, Value)>,
+    /// The requests that run in it, or wait for one of its slots.
+    users: usize,
+    loads: usize,
+}
+
+/// Keeps the runner in memory.
+struct RunnerUse<'a> {
+    engine: &'a Engine,
+    keeps_alive: bool,
+}
+
+impl Drop for RunnerUse<'_> {
+    fn drop(&mut self) {
+        self.engine.runner.send_modify(|runner| {
+            runner.users -= 1;
+            if runner.users == 0 && !self.keeps_alive {
+                runner.loaded = None;
+            }
+        });
+    }
+}
+
+impl Engine {
+    pub(crate) fn block(&self) {
+        self.obstacles.send_modify(|count| *count += 1);
+    }
+
+    pub(crate) fn unblock(&self) {
+        self.obstacles.send_modify(|count| *count -= 1);
+    }
+
+    pub(crate) fn pause_front(&self, is_paused: bool) {
+        self.is_front_paused.send_replace(is_paused);
+    }
+
+    pub(crate) fn loads(&self) -> usize {
+        self.runner.borrow().loads
+    }
+
+    pub(crate) fn most_running(&self) -> usize {
+        self.most_running.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn queued(&self) -> usize {
+        self.queued.load(Ordering::Relaxed)
+    }
+
+    async fn next_token(&self) {
+        sleep(TOKEN_GAP).await;
+        drop(self.obstacles.subscribe().wait_for(|it| *it == 0).await);
+    }
+
+    /// A request for the loaded runner gets it at once. Any other one waits until nobody uses the runner, and replaces it.
+    async fn use_runner(&self, request: &Value) -> RunnerUse<'_> {
+        let use_mmap = request["options"]["use_mmap"].clone();
+        let wanted = Some((request["model"].clone(), use_mmap));
+        if self.runner.borrow().loaded != wanted {
+            let _first = self.scheduler.lock().await;
+            if self.runner.borrow().loaded != wanted {
+                drop(self.runner.subscribe().wait_for(|it| it.users == 0).await);
+                self.runner.send_modify(|runner| runner.loaded = None);
+                sleep(LOADING).await;
+                self.runner.send_modify(|runner| {
+                    runner.loaded = wanted;
+                    runner.loads += 1;
+                });
+            }
+        }
+        self.runner.send_modify(|runner| runner.users += 1);
+        RunnerUse {
+            engine: self,
+            keeps_alive: request["keep_alive"] != 0,
+        }
+    }
+
+    /// Runs a request, and sends the parts of its answer. `is_native` says whether it came by Ollama's own API.
+    async fn run(
+        self: &Arc<Self>,
+        request: Value,
+        is_native: bool,
+        parts: mpsc::Sender<String>,
+    ) -> Option<()> {
+        let mut _runner = None;
+        if self.kind == Kind::Ollama {
+            _runner = Some(self.use_runner(&request).await);
+        }
+        if self.slots.available_permits() == 0 {
+            self.queued.fetch_add(1, Ordering::Relaxed);
+        }
+        let _slot = self.slots.acquire().await.unwrap();
+        let running = self.slot_count - self.slots.available_permits();
+        self.most_running.fetch_max(running, Ordering::Relaxed);
+        let prompt = request["messages"][0]["content"].as_str().unwrap();
+        let is = |word| prompt.starts_with(word);
+        if is("read") || is("load") {
+            self.block();
+            let engine = Arc::clone(self);
+            let step = tokio::spawn(async move {
+                sleep(SILENCE).await;
+                engine.unblock();
+            });
+            step.await.unwrap();
+        }
+        if request["stream"] != true {
+            if is("think") {
+                sleep(5 * SILENCE).await;
+            }
+            self.next_token().await;
+            return parts.send("{}".to_owned()).await.ok();
+        }
+        let event = |delta: Value, reason: Option<&str>| {
+            if is_native {
+                return format!("{}\n", json!({"message": delta, "done": reason.is_some()}));
+            }
+            let choice = json!({"index": 0, "delta": delta, "finish_reason": reason});
+            format!("data: {}\n\n", json!({"id": "c", "choices": [choice]}))
+        };
+        // The text that another server has begun is the second message.
+        let before = request["messages"][1]["content"].as_str();
+        let tokens = if is("greet") { 3 } else { 100 };
+        for token in before.map_or(0, |text| text.split_whitespace().count())..tokens {
+            self.next_token().await;
+            if token == 20 && is("call") {
+                let call = json!({"tool_calls": [{"index": 0, "function": {"name": "f"}}]});
+                parts.send(event(call, None)).await.ok()?;
+            }
+            if token == 20 && (is("buffer") || is("call")) {
+                sleep(SILENCE).await;
+            } else if token == 20 && is("flood") {
+                self.block();
+                for _ in 0..256 {
+                    let padding = json!({"id": "c", "choices": [], "padding": "x".repeat(100_000)});
+                    parts.send(format!("data: {padding}\n\n")).await.ok()?;
+                }
+                self.unblock();
+            }
+            let delta = json!({ "content": format!("{token} ") });
+            parts.send(event(delta, None)).await.ok()?;
+        }
+        let done = if is_native { "" } else { "data: [DONE]\n\n" };
+        let end = event(json!({"content": ""}), Some("stop")) + done;
+        parts.send(end).await.ok()
+    }
+
+    /// What the program says at this path. `None` if it does not know the path.
+    fn describe(&self, path: &str) -> Option<Value> {
+        let slots = self.slot_count;
+        let each = |entry: &dyn Fn(&str) -> Value| ["m", "other"].map(entry);
+        let list = |owner: &str| json!({"data": each(&|id| json!({"id": id, "owned_by": owner}))});
+        Some(match (self.kind, path) {
+            (Kind::Unknown, "/v1/models") => list("me"),
+            (Kind::LlamaCpp, "/v1/models") => list("llamacpp"),
+            (Kind::LlamaCpp, "/props") => json!({ "total_slots": slots }),
+            (Kind::LlamaRouter, "/v1/models") => {
+                let entry = |id: &str| {
+                    let status = if id == "m" { "loaded" } else { "unloaded" };
+                    json!({"id": id, "owned_by": "llamacpp", "status": {"value": status}})
+                };
+                json!({"data": each(&entry)})
+            }
+            (Kind::LlamaRouter, "/props") => json!({"role": "router"}),
+            (Kind::LlamaRouter, "/props?model=m&autoload=false") => json!({ "total_slots": slots }),
+            (Kind::LmStudio, "/v1/models") => list("organization_owner"),
+            (Kind::LmStudio, "/api/v0/models") => json!({"data": [{"id": "m", "state": "loaded"}]}),
+            (Kind::LmStudio, "/api/v1/models") => {
+                let loaded = json!([{"id": "m", "config": {"parallel": slots}}]);
+                json!({"models": [{"key": "m", "loaded_instances": loaded}, {"key": "other", "loaded_instances": []}]})
+            }
+            (Kind::Sglang, "/v1/models") => list("sglang"),
+            (Kind::Sglang, "/server_info") => {
+                json!({"internal_states": [{"effective_max_running_requests_per_dp": slots}]})
+            }
+            (Kind::Vllm, "/v1/models") => list("vllm"),
+            (Kind::Ollama, "/v1/models") => list("library"),
+            (Kind::Ollama, "/api/tags") => json!({"models": each(&|id| json!({ "name": id }))}),
+            (Kind::Ollama, "/api/ps") => {
+                let runner = self.runner.borrow();
+                let loaded = runner.loaded.iter().map(|(id, _)| json!({ "name": id }));
+                json!({"models": loaded.collect::<Value>()})
+            }
+            _ => return None,
+        })
+    }
+
+    fn respond(self: &Arc<Self>, request: &ReceivedRequest) -> Option<Response<Body>> {
+        let (sender, mut parts) = mpsc::channel(1);
+        let mut kind = "application/json";
+        if request.method == Method::GET {
+            let Some(description) = self.describe(&request.path) else {
+                return reply_json(404, &json!({}));
+            };
+            sender.try_send(description.to_string()).unwrap();
+        } else if request.json()["messages"].is_null()
+            || request.json()["_debug_render_only"] == true
+        {
+            return reply_json(404, &json!({}));
+        } else {
+            let is_native = request.path == "/api/chat";
+            let (engine, request) = (Arc::clone(self), request.json());
+            if request["stream"] == true && is_native {
+                kind = "application/x-ndjson";
+            } else if request["stream"] == true {
+                kind = "text/event-stream";
+            }
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = engine.run(request, is_native, sender.clone()) => {}
+                    () = sender.closed() => {}
+                }
+            });
+        }
+        let front = self.is_front_paused.clone();
+        let frames = stream::poll_fn(move |context| parts.poll_recv(context)).then(move |part| {
+            let mut is_paused = front.subscribe();
+            async move {
+                drop(is_paused.wait_for(|is_paused| !is_paused).await);
+                Ok::<_, BoxError>(Frame::data(Bytes::from(part)))
+            }
+        });
+        let response = Response::builder().header("content-type", kind);
+        response.body(Body::new(StreamBody::new(frames))).ok()
+    }
+}
+
+impl Server {
+    pub(crate) async fn start(kind: Kind, slots: usize) -> Self {
+        let engine = Arc::new(Engine {
+            kind,
+            slot_count: slots,
+            slots: Semaphore::new(slots),
+            obstacles: watch::Sender::new(0),
+            is_front_paused: watch::Sender::new(false),
+            runner: watch::Sender::default(),
+            scheduler: Mutex::default(),
+            most_running: AtomicUsize::new(0),
+            queued: AtomicUsize::new(0),
+        });
+        let serving = Arc::clone(&engine);
+        let http = MockServer::with_list(move |request, _| serving.respond(request)).await;
+        Self { http, engine }
+    }
+
+    /// The provider in YAML, with `more` settings.
+    pub(crate) fn provider(&self, name: &str, more: &str) -> String {
+        let (kind, url) = match self.engine.kind {
+            Kind::Ollama => ("ollama", self.http.url("")),
+            _ => ("openai", self.http.url("/v1")),
+        };
+        format!("{{name: {name}, type: {kind}, base_url: '{url}', continues: true, {more}}}")
+    }
+
+    fn count(&self, is_counted: impl Fn(&Value) -> bool) -> usize {
+        let requests = self.http.requests().into_iter();
+        let posts = requests.filter(|request| request.method == Method::POST);
+        posts.filter(|request| is_counted(&request.json())).count()
+    }
+
+    pub(crate) fn probes(&self) -> usize {
+        self.count(|request| request["max_tokens"] == 1 || request["options"]["num_predict"] == 1)
+    }
+
+    pub(crate) fn streams(&self) -> usize {
+        self.count(|request| request["stream"] == true)
+    }
+}
+
+/// The body of a streamed chat.
+pub(crate) fn chat(model: &str, prompt: &str) -> Value {
+    let messages = json!([{"role": "user", "content": prompt}]);
+    json!({"model": model, "stream": true, "messages": messages})
+}
+
+/// Whether a stream has each of its tokens once, and its end.
+pub(crate) async fn is_whole(response: Response<Body>) -> bool {
+    let Ok(body) = response.into_body().collect().await else {
+        return false;
+    };
+    let body = String::from_utf8(body.to_bytes().to_vec()).unwrap();
+    let (mut text, mut has_end) = (String::new(), false);
+    for line in body.lines() {
+        let data = line.strip_prefix("data: ").unwrap_or(line);
+        let event: Value = serde_json::from_str(data).unwrap_or_default();
+        for delta in [&event["choices"][0]["delta"], &event["message"]] {
+            text += delta["content"].as_str().unwrap_or_default();
+        }
+        has_end |= data == "[DONE]" || event["done"] == true;
+    }
+    let tokens = text.split_whitespace().map(|it| it.parse::<u32>().unwrap());
+    has_end && (tokens.clone().eq(0..100) || tokens.eq(0..3))
+}
+
+/// Sends a chat after `delay`, and says whether its answer is whole.
+pub(crate) async fn ask(node: &Daemon, delay: Duration, body: Value) -> bool {
+    sleep(delay).await;
+    is_whole(open(node, CHAT, &body.to_string()).await).await
+}
+
+/// Sends chats with these prompts, 0.3 s apart. Returns how many answers are whole.
+pub(crate) async fn ask_all(node: &Daemon, prompts: &[&str]) -> usize {
+    let chats = (0..).zip(prompts).map(|(number, prompt)| {
+        let body = chat("m", &format!("{prompt} {number}"));
+        ask(node, 3 * TOKEN_GAP * number, body)
+    });
+    let answers = futures_util::future::join_all(chats).await.into_iter();
+    answers.filter(|is_whole| *is_whole).count()
+}
