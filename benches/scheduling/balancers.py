@@ -17,8 +17,8 @@ class Backend:
 
     port: int
     slots: int
-    # Whether the server tells its slots to a Maia node, which then needs no `parallel`.
-    reports_slots: bool = False
+    # Whether a Maia node gets the slots as `parallel`.
+    needs_parallel: bool = True
 
 
 class Balancer(Protocol):
@@ -41,7 +41,7 @@ class Maia:
             await wait_until("a gateway knows all servers", partial(self.knows, port, len(backends)))
 
     @staticmethod
-    def start_node(program: str, port: int, seed: int, backend: Backend | None) -> None:
+    def start_node(program: str, port: int, seed: int, backend: Backend | None, variables: dict[str, str] | None = None) -> None:
         name = f"node-{port}"
         spec: dict[str, object] = {
             "api": {"host": HOST, "port": port},
@@ -49,15 +49,15 @@ class Maia:
             "mesh": {"enabled": True, "node_name": name, "seeds": [f"http://{HOST}:{seed}"]},
         }
         if backend:
-            parallel = {} if backend.reports_slots else {"parallel": backend.slots}
+            parallel = {"parallel": backend.slots} if backend.needs_parallel else {}
             spec["providers"] = [{"name": "server", "base_url": f"http://{HOST}:{backend.port}/v1", **parallel}]
         Path(name).mkdir()
         Path(name, "runtime.yaml").write_text(json.dumps({"apiVersion": "astromesh/v1", "kind": "RuntimeConfig", "spec": spec}))
-        start(name, program, "--config", Path(name).resolve())
+        start(name, program, "--config", Path(name).resolve(), more_variables=variables)
 
     @staticmethod
-    async def knows(port: int, count: int) -> bool:
-        nodes = json.loads(await fetch(port, "/v1/mesh/servers"))["nodes"]
+    async def knows(port: int, count: int, token: str = "") -> bool:
+        nodes = json.loads(await fetch(port, "/v1/mesh/servers", token=token))["nodes"]
         return len([server for node in nodes for server in node["models"] if server["name"] == "server" and server["models"]]) == count
 
 
@@ -115,9 +115,9 @@ class Smg:
         return bool(json.loads(await fetch(port, "/readiness"))["healthy_workers"] == count)
 
 
-def body_hash(*rules: str) -> HaProxy:
-    """Consistent hashing of the first 2 KiB of the body."""
-    return HaProxy(("option http-buffer-request", "balance hash req.body,bytes(0,2048)", "hash-type consistent sdbm avalanche", *rules))
+def body_hash(size: int, *rules: str) -> HaProxy:
+    """Consistent hashing of so many bytes at the beginning of the body."""
+    return HaProxy(("option http-buffer-request", f"balance hash req.body,bytes(0,{size})", "hash-type consistent sdbm avalanche", *rules))
 
 
 # In its first minute, SMG would otherwise divert requests to servers whose caches it wants to fill.
@@ -128,11 +128,15 @@ SETTINGS: dict[str, dict[str, Balancer]] = {
     "Maia": {"defaults": Maia()},
     "HAProxy": {
         "leastconn": HaProxy(("balance leastconn",)),
-        "hash": body_hash(),
-        "bounded hash": body_hash("hash-balance-factor 200"),
+        "hash": body_hash(2048),
+        "bounded hash": body_hash(2048, "hash-balance-factor 200"),
+        # All prompts of the trace begin with the same 2 KiB.
+        "long hash": body_hash(4096, "hash-balance-factor 150"),
     },
     "SMG": {
         "cache_aware": Smg(CACHE_AWARE, has_mesh=True),
+        # Sharing the prompts of the trace takes more than two cores.
+        "unshared cache": Smg(CACHE_AWARE),
         "prefix_hash": Smg(("--policy", "prefix_hash")),
         "power_of_two": Smg(("--policy", "power_of_two", "--power-of-two-load-metric", "least_requests")),
     },

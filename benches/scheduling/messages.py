@@ -39,12 +39,13 @@ def write_message(writer: asyncio.StreamWriter, head: str, body: bytes) -> None:
     writer.write(f"{head}\r\ncontent-type: application/json\r\ncontent-length: {len(body)}\r\n\r\n".encode() + body)
 
 
-async def call(port: int, path: str, body: object = None) -> AsyncIterator[bytes]:
+async def call(port: int, path: str, body: object = None, token: str = "") -> AsyncIterator[bytes]:
     """Sends a GET, or a POST with a JSON body, on a new connection. Yields the body of the response, or raises `OSError`."""
     reader, writer = await asyncio.open_connection(HOST, port)
     try:
         method, data = ("GET", b"") if body is None else ("POST", json.dumps(body).encode())
-        write_message(writer, f"{method} {path} HTTP/1.1\r\nhost: {HOST}:{port}", data)
+        authorization = f"\r\nauthorization: Bearer {token}" if token else ""
+        write_message(writer, f"{method} {path} HTTP/1.1\r\nhost: {HOST}:{port}{authorization}", data)
         response = await read_message(reader)
         if response.first_line[1] != "200":
             raise OSError(f"{path} returned {response.first_line[1]}: {(await response.body())[:300]!r}")
@@ -56,6 +57,6 @@ async def call(port: int, path: str, body: object = None) -> AsyncIterator[bytes
         writer.close()
 
 
-async def fetch(port: int, path: str, body: object = None) -> bytes:
+async def fetch(port: int, path: str, body: object = None, token: str = "") -> bytes:
     """Returns the whole body of the response."""
-    return b"".join([part async for part in call(port, path, body)])
+    return b"".join([part async for part in call(port, path, body, token)])

@@ -4,15 +4,13 @@ import asyncio
 import itertools
 import os
 import subprocess
+import sys
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 # Runs a command in a network that has only loopback, as the first process of a new process tree.
-ISOLATED = [
-    *("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"),
-    *("sh", "-c", 'ip link set lo up && exec "$@"', "sh"),
-]
+ISOLATED = [str(Path(__file__).resolve().parents[2] / "tests/isolated.sh"), "--pid", "--mount-proc", "--kill-child"]
 
 START_TIMEOUT_SECONDS = 120
 
@@ -20,11 +18,21 @@ START_TIMEOUT_SECONDS = 120
 ports = itertools.count(20_000)
 
 
-def start(name: str, *command: object) -> None:
+def can_isolate() -> bool:
+    """Whether this machine allows namespaces. Says what to do if not."""
+    return subprocess.run([*ISOLATED, "true"], check=False).returncode == 0
+
+
+def run_isolated() -> int:
+    """Runs this script again as the first process of its own namespaces. Returns its exit code, or 3 if it cannot run."""
+    return subprocess.run([*ISOLATED, sys.executable, "-Bu", *sys.argv], check=False).returncode
+
+
+def start(name: str, *command: object, more_variables: dict[str, str] | None = None) -> None:
     """Starts a program with a clean environment, in the folder `name`, which also gets its log."""
     folder = Path(name).resolve()
     folder.mkdir(exist_ok=True)
-    variables = {"HOME": str(folder), "PATH": os.environ["PATH"], "HF_HUB_OFFLINE": "1"}
+    variables = {"HOME": str(folder), "PATH": os.environ["PATH"], "HF_HUB_OFFLINE": "1", **(more_variables or {})}
     with (folder / "log").open("wb") as log:
         subprocess.Popen([str(word) for word in command], cwd=folder, env=variables, stdout=log, stderr=log)
 

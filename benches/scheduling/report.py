@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from trial import Result, Trial
-from workloads import REAL_MODEL, WORKLOADS, Workload
+from workloads import REAL_MODEL, TRACE, WORKLOADS, Workload
 
 MAIA = "Maia"
 
@@ -109,7 +109,7 @@ def wins_of_others(results: Results) -> str:
     return "\n".join(lines) or "No other load balancer wins in any workload."
 
 
-def real_model(results: Results) -> str:
+def times(results: Results, workload: str) -> str:
     columns = {
         "cached_percent": "% of the prompt tokens cached",
         "first_token_mean_ms": "first token: mean, ms",
@@ -118,7 +118,7 @@ def real_model(results: Results) -> str:
         "total_mean_ms": "whole answer: mean, ms",
     }
     rows = (
-        [name(it), *(" / ".join(f"{results.figure(it, REAL_MODEL, count, key):,.0f}" for count in results.gateways) for key in columns)]
+        [name(it), *(" / ".join(f"{results.figure(it, workload, count, key):,.0f}" for count in results.gateways) for key in columns)]
         for it in results.contenders
     )
     return table(["settings", *columns.values()], rows)
@@ -127,11 +127,13 @@ def real_model(results: Results) -> str:
 def report(results: Results) -> str:
     parts = [f"Gateways in each cell: {' / '.join(map(str, results.gateways))}."]
     if results.workloads == [REAL_MODEL]:
-        parts.append(real_model(results))
+        parts.append(times(results, REAL_MODEL))
     else:
         parts += ["Each figure is that of the product's best settings for it.", best_settings(results)]
         if len(results.contenders) > len(results.labels):
             parts += ["The figures of all settings:", all_settings(results)]
+    if TRACE in results.workloads:
+        parts += ["The production trace:", times(results, TRACE)]
     if MAIA in results.labels and len(results.labels) > 1:
         parts.append(wins_of_others(results))
     requests = sum(result.requests for _, result in results.trials)

@@ -19,10 +19,10 @@ from pathlib import Path
 
 from balancers import SETTINGS
 from picture import draw
-from processes import ISOLATED
+from processes import ISOLATED, can_isolate
 from report import MAIA, Results, report
 from trial import Result, Trial
-from workloads import REAL_MODEL, WORKLOADS
+from workloads import REAL_MODEL, TRACE, WORKLOADS
 
 TRIAL_TIMEOUT_SECONDS = 900
 
@@ -42,6 +42,9 @@ def parse_options() -> argparse.Namespace:
     add("--products", nargs="+", choices=list(SETTINGS), default=list(SETTINGS), help="haproxy and smg must be on the PATH (all)")
     add("--settings", nargs="+", choices=[name for names in SETTINGS.values() for name in names], help="only these settings of the peers (all)")
     add("--workloads", nargs="+", choices=mocked, default=mocked, help="(all)")
+    add("--trace", metavar="FILE", default="", help="requests in the format of Mooncake; without them, the workload trace is left out")
+    add("--trace-seconds", type=positive, default=1200, help="how much of the trace is sent (%(default)s)")
+    add("--speed", type=positive, default=8, help="how many times as fast as the real time the trace and its servers run (%(default)s)")
     add("--model", metavar="GGUF", help="in place of the workloads with mocks, run llama-server from the PATH with this model")
     add("--gateways", nargs="+", type=positive, default=[1, 4, 8], help="numbers of gateways (1 4 8)")
     add("--seeds", nargs="+", type=int, default=[1], help="each figure is the mean of a trial with each seed (1)")
@@ -70,10 +73,20 @@ def plan(options: argparse.Namespace) -> list[Trial]:
         if not os.path.isfile(options.model):
             sys.exit(f"cannot find the model {options.model}: name a GGUF file with --model")
         llama = (find("llama-server", "install llama.cpp"), os.path.abspath(options.model))
+    workloads = [REAL_MODEL] if options.model else options.workloads
+    if TRACE in workloads and not options.trace:
+        workloads = [name for name in workloads if name != TRACE]
+        print("the workload trace is left out: name a file with --trace (see benches/README.md)", file=sys.stderr)
+    if options.trace and not os.path.isfile(options.trace):
+        sys.exit(f"cannot find the trace {options.trace}: name a file with --trace")
+    if not workloads:
+        sys.exit("no workload is left to run")
+    timings = dict.fromkeys(workloads, (options.seconds, "", 1))
+    timings[TRACE] = (options.trace_seconds, os.path.abspath(options.trace), options.speed)
     # The contenders take turns, so that a busy period of the machine affects all of them.
     return [
-        Trial(label, product, setting, program, workload, gateways, seed, options.seconds, *llama)
-        for workload in ([REAL_MODEL] if options.model else options.workloads)
+        Trial(label, product, setting, program, workload, gateways, seed, *timings[workload], *llama)
+        for workload in workloads
         for gateways in options.gateways
         for seed in options.seeds
         for label, product, program in contenders
@@ -88,7 +101,7 @@ def run(trial: Trial) -> Result | None:
     title = f"{trial.label}, {trial.setting}; {trial.workload}; {trial.gateways} gateways; seed {trial.seed}"
     command = [*ISOLATED, sys.executable, "-B", str(Path(__file__).resolve().with_name("trial.py")), json.dumps(asdict(trial))]
     try:
-        output = subprocess.run(command, cwd=folder, stdout=subprocess.PIPE, check=True, timeout=TRIAL_TIMEOUT_SECONDS + 4 * trial.seconds)
+        output = subprocess.run(command, cwd=folder, stdout=subprocess.PIPE, check=True, timeout=TRIAL_TIMEOUT_SECONDS + 4 * trial.seconds / trial.speed)
     except subprocess.SubprocessError:
         print(f"{title}: the trial failed; the logs are in {folder}", file=sys.stderr)
         return None
@@ -110,8 +123,7 @@ def heading(options: argparse.Namespace) -> str:
 def main() -> int:
     options = parse_options()
     trials = plan(options)
-    if not shutil.which("unshare") or subprocess.run([*ISOLATED, "true"], check=False).returncode != 0:
-        print("cannot create namespaces: install unshare and ip, and allow user namespaces or run this as root", file=sys.stderr)
+    if not can_isolate():
         return 3
     pool = ThreadPoolExecutor(options.jobs or (1 if options.model else 2 * len(os.sched_getaffinity(0))))
     try:

@@ -2,28 +2,22 @@
 
 import asyncio
 import contextlib
-import hashlib
 import json
 import math
 import time
-from collections import OrderedDict
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 
 from balancers import Backend
+from engine import STEP_SECONDS, Engine, Job, Machine, Period
 from messages import HOST, call, fetch, read_message, write_message
 from processes import ports, start, wait_until
 
 MODEL = "model"
 CHAT = "/v1/chat/completions"
 
-# A mock caches prompts in blocks of this size.
-BLOCK_BYTES = 256
-
 Messages = list[dict[str, str]]
-# A beginning and an end.
-Period = tuple[float, float]
 
 
 @dataclass
@@ -31,9 +25,11 @@ class Chat:
     """A request, and what became of it. Times are those of `time.monotonic`."""
 
     messages: Messages
-    # How long a mock needs for the answer, after it has read the prompt.
+    # How long a mock needs for the answer after it has read the prompt, if nothing slows its steps.
     seconds: float
     is_counted: bool = True
+    # Whether a mock is asked for a stream. The client then sees the first token, which the mock reports otherwise.
+    is_stream: bool = False
     sent: float = math.nan
     # When it got a slot. Only mocks tell this.
     started: float = math.nan
@@ -44,16 +40,6 @@ class Chat:
     cached_size: int = 0
     runs: int = 0
     answer: str = ""
-
-
-@dataclass(frozen=True)
-class Machine:
-    """What a model server can do. llama.cpp gets only the slots from this."""
-
-    slots: int
-    cache_bytes: float = math.inf
-    # The speed with which it reads the part of a prompt that it has not cached.
-    prefill_bytes_per_second: float = math.inf
 
 
 class Servers(Protocol):
@@ -69,95 +55,103 @@ class Servers(Protocol):
         """The periods in which one server had a free slot without a break."""
 
 
+def event(delta: dict[str, str], finish_reason: str | None = None) -> bytes:
+    choice = {"index": 0, "delta": delta, "finish_reason": finish_reason}
+    return f"data: {json.dumps({'id': 'chat', 'object': 'chat.completion.chunk', 'created': 1, 'model': MODEL, 'choices': [choice]})}\n\n".encode()
+
+
+def chunk(data: bytes) -> bytes:
+    return b"%x\r\n%s\r\n" % (len(data), data)
+
+
+TOKEN = chunk(event({"content": " word"}))
+STREAM_END = chunk(event({}, "stop") + b"data: [DONE]\n\n") + chunk(b"")
+
+
 @dataclass
 class Mock:
-    """A server with slots, a queue, and an LRU cache of prompt prefixes. It reports its load as vLLM does."""
+    """The HTTP front of an engine. It reports its load as vLLM does, and sends the head of a stream before the prefill."""
 
-    machine: Machine
+    engine: Engine
     # The `seed` of a request is its position in this list.
     chats: list[Chat]
-    cache: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
-    running: int = 0
-    waiting: int = 0
-    free_since: float = 0
-    free_periods: list[Period] = field(default_factory=list)
-
-    def __post_init__(self) -> None:
-        self.slots = asyncio.Semaphore(self.machine.slots)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(asyncio.IncompleteReadError, OSError), contextlib.closing(writer):
             while True:
                 request = await read_message(reader)
-                body = await self.respond(request.first_line[1], await request.body())
-                write_message(writer, "HTTP/1.1 200 OK" if body else "HTTP/1.1 404 Not Found", body.encode())
+                path, body = request.first_line[1], await request.body()
+                if path == CHAT:
+                    await self.chat(json.loads(body), writer)
+                else:
+                    text = self.page(path)
+                    write_message(writer, "HTTP/1.1 200 OK" if text else "HTTP/1.1 404 Not Found", text.encode())
 
-    async def respond(self, path: str, body: bytes) -> str:
-        if path == CHAT:
-            await self.run(self.chats[json.loads(body)["seed"]])
-            choice = {"index": 0, "message": {"role": "assistant", "content": "fine"}, "finish_reason": "stop"}
-            usage = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}
-            return json.dumps({"id": "chat", "object": "chat.completion", "created": 1, "model": MODEL, "choices": [choice], "usage": usage})
+    def page(self, path: str) -> str:
         if path == "/metrics":
-            gauges = {"num_requests_running": self.running, "num_requests_waiting": self.waiting, "kv_cache_usage_perc": 0}
+            engine = self.engine
+            usage = min(1, engine.held_bytes() / engine.machine.cache_bytes) if engine.machine.context_seconds_per_byte else 0
+            gauges = {"num_requests_running": len(engine.running), "num_requests_waiting": len(engine.waiting), "kv_cache_usage_perc": usage}
             return "".join(f'# TYPE vllm:{name} gauge\nvllm:{name}{{model_name="{MODEL}"}} {value}\n' for name, value in gauges.items())
         models = {"object": "list", "data": [{"id": MODEL, "object": "model", "owned_by": "vllm"}]}
         return {"/v1/models": json.dumps(models), "/version": '{"version": "0.11.0"}', "/health": "{}"}.get(path, "")
 
-    async def run(self, chat: Chat) -> None:
-        chat.runs += 1
-        self.waiting += 1
-        async with self.slots:
-            chat.started = time.monotonic()
-            self.waiting -= 1
-            self.running += 1
-            if self.running == self.machine.slots:
-                self.free_periods.append((self.free_since, chat.started))
-                self.free_since = math.inf
-            chat.cached_size, chat.prompt_size = self.read("".join(message["content"] for message in chat.messages).encode())
-            prefill_seconds = (chat.prompt_size - chat.cached_size) * BLOCK_BYTES / self.machine.prefill_bytes_per_second
-            chat.first_token = chat.started + prefill_seconds
-            await asyncio.sleep(prefill_seconds + chat.seconds)
-            self.running -= 1
-            self.free_since = min(self.free_since, time.monotonic())
+    async def chat(self, request: dict[str, Any], writer: asyncio.StreamWriter) -> None:
+        # A load balancer may send probes of its own.
+        chat = self.chats[request["seed"]] if "seed" in request else Chat(request["messages"], 0)
+        is_stream = request.get("stream", False)
 
-    def read(self, prompt: bytes) -> tuple[int, int]:
-        """Caches the prompt. Returns how many of its blocks were cached before, and how many it has."""
-        chain, prefixes = hashlib.blake2b(digest_size=8), []
-        for end in range(BLOCK_BYTES, len(prompt) + 1, BLOCK_BYTES):
-            chain.update(prompt[end - BLOCK_BYTES : end])
-            prefixes.append(chain.digest())
-        cached = next((index for index, prefix in enumerate(prefixes) if prefix not in self.cache), len(prefixes))
-        # The end of a prompt is evicted before its beginning.
-        for prefix in reversed(prefixes):
-            self.cache[prefix] = None
-            self.cache.move_to_end(prefix)
-        while len(self.cache) * BLOCK_BYTES > self.machine.cache_bytes:
-            self.cache.popitem(last=False)
-        return cached, len(prefixes)
+        def on_token() -> None:
+            if is_stream and not writer.is_closing():
+                writer.write(TOKEN)
+
+        if is_stream:
+            writer.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n")
+        prompt = "".join(message["content"] for message in chat.messages).encode()
+        job = Job(prompt, max(1, round(chat.seconds / STEP_SECONDS)), on_token)
+        chat.runs += 1
+        self.engine.submit(job)
+        await job.done.wait()
+        chat.started, chat.cached_size, chat.prompt_size = job.started, job.cached_blocks, len(job.prefixes)
+        if is_stream:
+            writer.write(STREAM_END)
+            return
+        chat.first_token = job.first_token
+        choice = {"index": 0, "message": {"role": "assistant", "content": "fine"}, "finish_reason": "stop"}
+        usage = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}
+        answer = {"id": "chat", "object": "chat.completion", "created": 1, "model": MODEL, "choices": [choice], "usage": usage}
+        write_message(writer, "HTTP/1.1 200 OK", json.dumps(answer).encode())
 
 
 class MockServers:
-    """Mocks in this process."""
+    """Mocks in this process. Their time runs `speed` times as fast as the real one."""
 
-    def __init__(self) -> None:
+    def __init__(self, speed: float = 1) -> None:
+        self.speed = speed
         self.chats: list[Chat] = []
         self.mocks: list[Mock] = []
 
     async def start(self, machines: list[Machine]) -> list[Backend]:
-        self.mocks = [Mock(machine, self.chats) for machine in machines]
-        backends = [Backend(next(ports), machine.slots) for machine in machines]
+        self.mocks = [Mock(Engine(machine, self.speed), self.chats) for machine in machines]
+        backends = [Backend(next(ports), machine.slots, needs_parallel=machine.needs_parallel) for machine in machines]
         for mock, backend in zip(self.mocks, backends, strict=True):
-            await asyncio.start_server(mock.serve, HOST, backend.port)
+            await asyncio.start_server(mock.serve, HOST, backend.port, limit=2**20)
         return backends
 
     async def send(self, gateway: int, chat: Chat) -> None:
         self.chats.append(chat)
         # The number comes last, so that it does not change a hash of the beginning of the body.
-        await fetch(gateway, CHAT, {"model": MODEL, "messages": chat.messages, "seed": len(self.chats) - 1})
+        body = {"model": MODEL, "messages": chat.messages, "stream": chat.is_stream, "seed": len(self.chats) - 1}
+        answer = b""
+        async for part in call(gateway, CHAT, body):
+            answer += part
+            if chat.is_stream and math.isnan(chat.first_token) and b"word" in answer:
+                chat.first_token = time.monotonic()
+        if b'"stop"' not in answer:
+            raise OSError(f"the answer is not complete: {answer[-300:]!r}")
 
     def free_periods(self) -> list[Period]:
-        return [period for mock in self.mocks for period in [*mock.free_periods, (mock.free_since, math.inf)]]
+        return [period for mock in self.mocks for period in mock.engine.free_periods]
 
 
 @dataclass(frozen=True)
@@ -168,7 +162,7 @@ class LlamaServers:
     model_file: str
 
     async def start(self, machines: list[Machine]) -> list[Backend]:
-        backends = [Backend(next(ports), machine.slots, reports_slots=True) for machine in machines]
+        backends = [Backend(next(ports), machine.slots, needs_parallel=False) for machine in machines]
         for backend in backends:
             start(
                 f"llama-{backend.port}",

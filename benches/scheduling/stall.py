@@ -12,8 +12,6 @@ import ctypes
 import json
 import os
 import random
-import shutil
-import subprocess
 import sys
 import tempfile
 import time
@@ -23,9 +21,10 @@ from itertools import pairwise
 from pathlib import Path
 
 from balancers import Maia
+from engine import Machine
 from messages import call, fetch
-from processes import ISOLATED, ports, wait_until
-from servers import CHAT, MODEL, LlamaServers, Machine
+from processes import ports, run_isolated, wait_until
+from servers import CHAT, MODEL, LlamaServers
 from workloads import WORDS
 
 SLOTS = 4
@@ -149,10 +148,7 @@ def main() -> int:
                 for log in [] if has_passed else sorted(Path().glob("node-*/log")):
                     print(f"{log}:", *log.read_text().splitlines()[-20:], sep="\n", file=sys.stderr)
             return 0 if has_passed else 1
-    if not shutil.which("unshare") or subprocess.run([*ISOLATED, "true"], check=False).returncode != 0:
-        print("cannot create namespaces: install unshare and ip, and allow user namespaces or run this as root", file=sys.stderr)
-        return 3
-    return subprocess.run([*ISOLATED, sys.executable, "-Bu", *sys.argv], check=False).returncode
+    return run_isolated()
 
 
 if __name__ == "__main__":

@@ -10,8 +10,9 @@ import time
 from dataclasses import asdict, dataclass
 
 from balancers import SETTINGS
+from engine import Period
 from processes import ports
-from servers import Chat, LlamaServers, MockServers, Period, Servers
+from servers import Chat, LlamaServers, MockServers, Servers
 from workloads import REAL_MODEL, WORKLOADS, Clients, message
 
 # A shorter wait beside a free slot is not counted: it may be the time that the request needs to get there.
@@ -32,6 +33,9 @@ class Trial:
     gateways: int
     seed: int
     seconds: float
+    trace: str
+    # How many times as fast as the real time the servers and the clients run. All figures are in their time.
+    speed: float
     llama_server: str
     model_file: str
 
@@ -46,13 +50,13 @@ class Result:
 
 async def measure(trial: Trial) -> Result:
     workload = WORKLOADS[trial.workload]
-    servers: Servers = LlamaServers(trial.llama_server, trial.model_file) if trial.workload == REAL_MODEL else MockServers()
+    servers: Servers = LlamaServers(trial.llama_server, trial.model_file) if trial.workload == REAL_MODEL else MockServers(trial.speed)
     backends = await servers.start(workload.machines)
     gateways = [next(ports) for _ in range(trial.gateways)]
     await SETTINGS[trial.product][trial.setting].start(trial.program, gateways, backends)
     await warm_up(servers, gateways)
 
-    clients = Clients(servers, gateways, trial.seed, trial.seconds)
+    clients = Clients(servers, gateways, trial.seed, trial.seconds, trial.trace, trial.speed)
     stalls: list[Period] = []
     watcher = asyncio.create_task(watch_stalls(stalls))
     await workload.run(clients)
@@ -62,7 +66,7 @@ async def measure(trial: Trial) -> Result:
     counted = [chat for chat in clients.chats if chat.is_counted and chat.runs]
     if len(counted) < 2:
         raise SystemExit(f"too few requests were answered for a result: {errors[:1] or 'raise --seconds'}")
-    return Result(len(clients.chats), errors, figures(counted, servers.free_periods(), stalls))
+    return Result(len(clients.chats), errors, figures(counted, servers.free_periods(), stalls, trial.speed))
 
 
 async def warm_up(servers: Servers, gateways: list[int]) -> None:
@@ -81,7 +85,7 @@ async def watch_stalls(stalls: list[Period]) -> None:
             stalls.append((due, time.monotonic()))
 
 
-def figures(chats: list[Chat], free_periods: list[Period], stalls: list[Period]) -> dict[str, float]:
+def figures(chats: list[Chat], free_periods: list[Period], stalls: list[Period], speed: float) -> dict[str, float]:
     def is_long(begin: float, end: float) -> bool:
         stalled = (max(0, min(end, stall[1]) - max(begin, stall[0])) for stall in stalls)
         return end - begin >= NEEDLESS_WAIT_SECONDS and end - begin - sum(stalled) >= NEEDLESS_WAIT_SECONDS
@@ -91,14 +95,14 @@ def figures(chats: list[Chat], free_periods: list[Period], stalls: list[Period])
 
     first_sent = min(chat.sent for chat in chats)
     stalled_seconds = sum(max(0, end - max(begin, first_sent)) for begin, end in stalls)
-    first_tokens = [1000 * (chat.first_token - chat.sent) for chat in chats]
+    first_tokens = [1000 * speed * (chat.first_token - chat.sent) for chat in chats]
     return {
         "cached_percent": 100 * sum(chat.cached_size for chat in chats) / sum(chat.prompt_size for chat in chats),
         "needless_wait_percent": 100 * sum(map(waited_needlessly, chats)) / len(chats),
         "first_token_mean_ms": statistics.fmean(first_tokens),
         "first_token_median_ms": statistics.median(first_tokens),
         "first_token_p95_ms": statistics.quantiles(first_tokens, n=20, method="inclusive")[-1],
-        "total_mean_ms": statistics.fmean(1000 * (chat.ended - chat.sent) for chat in chats),
+        "total_mean_ms": statistics.fmean(1000 * speed * (chat.ended - chat.sent) for chat in chats),
         "stalled_percent": 100 * stalled_seconds / (time.monotonic() - first_sent),
     }
 

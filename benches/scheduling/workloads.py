@@ -6,8 +6,12 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
 
-from servers import Chat, Machine, Messages, Servers
+import mooncake
+from engine import STEP_SECONDS, Machine
+from servers import Chat, Messages, Servers
 
 KIB = 1024
 
@@ -25,6 +29,9 @@ class Clients:
     gateways: list[int]
     seed: int
     seconds: float
+    # The file of the workload `trace`, and how many times as fast as the real time it runs.
+    trace: str
+    speed: float
     chats: list[Chat] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
 
@@ -62,6 +69,25 @@ class Clients:
 
 def message(role: str, content: str) -> Messages:
     return [{"role": role, "content": content}]
+
+
+async def trace(clients: Clients) -> None:
+    """Every second conversation of the trace, as streams. The first fifth of the time fills the caches."""
+    requests = mooncake.read(Path(clients.trace), clients.seconds)
+    # Mooncake rounds its times to 3 s. All prompts have the same first block, so the second one names the conversation.
+    timed = [(it.second + 3 * clients.rng(number).random(), number, it) for number, it in enumerate(requests)]
+    timed = [it for it in timed if random.Random(it[2].blocks[:2][-1]).random() >= 0.5]
+    block_text = cache(lambda block: clients.text(mooncake.BLOCK_BYTES, block))
+    # Making the texts would delay the requests that are measured.
+    for _, _, request in timed:
+        request.messages(block_text)
+        await asyncio.sleep(0)
+    begin = time.monotonic()
+    async with asyncio.TaskGroup() as running:
+        for second, number, request in sorted(timed):
+            chat = Chat(request.messages(block_text), request.output_tokens * STEP_SECONDS, second >= clients.seconds / 5, is_stream=True)
+            await asyncio.sleep(begin + second / clients.speed - time.monotonic())
+            running.create_task(clients.send(clients.rng(number, "gateway"), chat))
 
 
 async def system_prompts(clients: Clients) -> None:
@@ -180,9 +206,13 @@ class Workload:
     goal: float | None = None
 
 
-REAL_MODEL = "llama.cpp"
+TRACE, REAL_MODEL = "trace", "llama.cpp"
+
+# It caches a million tokens, and reads 10,000 in a second. A step takes 0.1 ms more for each answer, and 40 ns for each token of its prompt.
+GPU = Machine(64, 4_000_000, 40_000, answer_seconds=1e-4, context_seconds_per_byte=1e-8, needs_parallel=False)
 
 WORKLOADS = {
+    TRACE: Workload("production trace", [GPU] * 4, trace, FIRST_TOKEN),
     "system-prompts": Workload("shared system prompts", [Machine(256, 90 * KIB)] * 8, system_prompts, CACHED, 75),
     "conversations": Workload("conversations", [Machine(256)] * 8, conversations, CACHED, 92),
     "unequal": Workload("unequal machines", [Machine(slots) for slots in (8, 4, 1, 1)], unequal, NEEDLESS_WAITS, 1),
