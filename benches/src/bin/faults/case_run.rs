@@ -15,8 +15,6 @@ pub(crate) struct CaseRun {
     pub(crate) program: PathBuf,
     /// Whether the run is a short one.
     pub(crate) is_slice: bool,
-    /// The number of the run, from 0.
-    pub(crate) number: usize,
 }
 
 impl CaseRun {

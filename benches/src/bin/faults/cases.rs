@@ -1,11 +1,9 @@
 //! The list of cases.
 
-mod boots;
+mod addresses;
 mod clocks;
 mod cuts;
 mod fifty;
-mod forged;
-mod kills;
 mod requests;
 mod scarce;
 mod streams;
@@ -69,13 +67,6 @@ pub(crate) fn all() -> Vec<Case> {
     let short_timers = "50 with 0.5/3/6 s: one killed, then 5 % packet loss";
     let endings = "requests that end in 10 ways, while the node is killed again and again";
     vec![
-        case("halves", "partition 4/4, then healed", cuts::halves).times(20, 1),
-        case(
-            "one-of-eight",
-            "partition 1/7, then healed",
-            cuts::one_of_eight,
-        )
-        .times(20, 1),
         case(
             "refused",
             "partition 1/7 with rejected packets, then healed",
@@ -99,39 +90,12 @@ pub(crate) fn all() -> Vec<Case> {
         case("black-hole", "3 of 8 drop all packets", cuts::black_hole),
         case("loss-5", "5 % packet loss", |run| cuts::loss(run, 5)),
         case("loss-30", "30 % packet loss", |run| cuts::loss(run, 30)),
-        case("kill-leader", "kill -9 of the leader of 8", kills::leader).times(3, 1),
-        case(
-            "kill",
-            "kill -9 of a node that is not the leader",
-            kills::other,
-        )
-        .times(3, 1),
-        case(
-            "sleep",
-            "SIGSTOP of the leader of 8 for 60 s (slice: 40 s)",
-            clocks::suspended_leader,
-        )
-        .times(3, 1),
         case("clocks", clocks, clocks::wrong),
-        case("terminate", "SIGTERM of one of 8", kills::terminated).times(3, 1),
-        case(
-            "leave",
-            "`astromeshctl mesh leave` of one of 8",
-            kills::leaver,
-        ),
-        case(
-            "boots",
-            "4 nodes started in every order (slice: 6 of the 24)",
-            boots::any_order,
-        )
-        .times(24, 6),
         case(
             "open-bind",
             "3 hosts with `bind: 0.0.0.0`, 60 s (slice: 45 s)",
-            boots::open_bind,
+            addresses::open_bind,
         ),
-        case("calm", "no fault", boots::calm),
-        case("forged", "forged messages to all 8", forged::calls),
         case("processor", throttled, scarce::processor),
         case("files", few_files, scarce::files),
         case("memory", "64 MiB for one of 8", scarce::memory),

@@ -45,7 +45,6 @@ impl Figure {
         let Self { what, unit, .. } = self;
         let aim = if self.is_aim { " (aim)" } else { "" };
         let limit = match self.limit {
-            Limit::Within(least, most) if least == most => number(most),
             Limit::Within(least, most) => format!("{}–{}", number(least), number(most)),
             Limit::AtMost(0.0) => "0".to_owned(),
             Limit::AtMost(most) => format!("≤ {}", number(most)),
@@ -97,13 +96,6 @@ impl Findings {
     /// Adds a state that must hold.
     pub(crate) fn always(&mut self, what: &str, holds: bool) {
         self.must(what, "", f64::from(u8::from(holds)), Limit::AtLeast(1.0));
-    }
-
-    /// Adds an exit code that must be this one.
-    pub(crate) fn exit_code(&mut self, what: &str, code: Option<i32>, wanted: u8) {
-        let wanted = f64::from(wanted);
-        let code = code.map_or(f64::NAN, f64::from);
-        self.must(what, "", code, Limit::Within(wanted, wanted));
     }
 
     /// Adds a value with an aim.

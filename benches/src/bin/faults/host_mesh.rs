@@ -55,14 +55,6 @@ impl HostMesh {
         Ok(Self { daemons, network })
     }
 
-    /// Returns the index of the daemon that all others call the leader.
-    pub(crate) async fn leader(&self) -> usize {
-        let leader = lab::one_leader(&self.daemons).await;
-        let leader = leader.expect("the daemons agree on a leader");
-        let place = self.daemons.iter().position(|daemon| daemon.id == leader);
-        place.expect("the leader is one of these daemons")
-    }
-
     /// Ends all faults, measures how long the mesh takes to recover, and checks that it stays stable.
     pub(crate) async fn heal(&self, found: &mut Findings) {
         self.network.heal();

@@ -1,5 +1,8 @@
 //! Injects faults into real daemons: `cargo run --release --bin faults [-- --only NAME] [--slice]`, after `cargo build
-//! --release --bin astromeshd --bin astromeshctl`.
+//! --release --bin astromeshd`.
+//!
+//! It has only the faults that the history checker in `tests/history` and the quick tests cannot cause or judge: single packets, wrong
+//! clocks in failure detection, scarce resources, many nodes, and high load.
 //!
 //! Each case starts daemons in network namespaces or on loopback addresses, causes a fault, and measures how they react.
 //! Prints a Markdown table with a row for each case, and exits with 1 if a limit does not hold. Cases that the machine does
@@ -59,7 +62,7 @@ fn main() -> ExitCode {
     }
     let program = std::env::current_exe().map(|own| own.with_file_name("astromeshd"));
     let Some(program) = program.ok().filter(|program| program.exists()) else {
-        let build = "cargo build --release --bin astromeshd --bin astromeshctl";
+        let build = "cargo build --release --bin astromeshd";
         return print_error(&format!("there is no daemon beside this program: {build}"));
     };
     println!("{}\n\n{}", benches::machine::heading(), report::TABLE_HEAD);

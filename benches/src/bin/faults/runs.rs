@@ -7,6 +7,7 @@ use super::report::{CaseReport, Conclusion};
 use lab::NotRun;
 use std::any::Any;
 use std::collections::VecDeque;
+use std::iter::repeat_n;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Mutex;
@@ -39,7 +40,7 @@ fn run_some(
     threads: usize,
 ) -> Option<Vec<Conclusion>> {
     let runs = cases.iter().enumerate();
-    let runs = runs.flat_map(|(place, case)| (0..case.runs).map(move |number| (place, number)));
+    let runs = runs.flat_map(|(place, case)| repeat_n(place, case.runs));
     let waiting: Mutex<VecDeque<_>> = Mutex::new(runs.collect());
     let reports: Vec<_> = cases
         .iter()
@@ -48,15 +49,11 @@ fn run_some(
     let work = || {
         loop {
             let next = waiting.lock().expect("no panic with the lock").pop_front();
-            let Some((place, number)) = next else {
+            let Some(place) = next else {
                 return true;
             };
             let (case, program) = (&cases[place], program.to_owned());
-            let run = CaseRun {
-                program,
-                is_slice,
-                number,
-            };
+            let run = CaseRun { program, is_slice };
             let ended = catch_unwind(AssertUnwindSafe(|| run_once(case, run)));
             let ended = match ended {
                 Ok(None) => return false,

@@ -1,4 +1,4 @@
-//! Network faults: partitions, one-way failures, dropped and rejected packets, and packet loss.
+//! Network faults: one-way failures, dropped and rejected packets, and packet loss.
 
 use crate::case_run::{CaseResult, CaseRun};
 use crate::findings::{Findings, Limit};
@@ -14,26 +14,12 @@ const ROUND: Limit = Limit::AtMost(3.0);
 const DROP: &str = "DROP";
 const REJECT: &str = "REJECT --reject-with tcp-reset";
 
-/// Splits the mesh into four and four nodes.
-pub(crate) async fn halves(run: CaseRun) -> CaseResult {
-    partition(&run, &[1, 2, 3, 4], DROP).await
-}
-
-/// Cuts off one of eight nodes. Each run selects another one, including the seed and the leader.
-pub(crate) async fn one_of_eight(run: CaseRun) -> CaseResult {
-    partition(&run, &[run.number % 8 + 1], DROP).await
-}
-
-/// The same with rejected instead of dropped packets.
+/// Rejects the packets between one of eight nodes and the others until each side calls the other dead, then heals the network.
 pub(crate) async fn refused(run: CaseRun) -> CaseResult {
-    partition(&run, &[8], REJECT).await
-}
-
-/// Cuts off these hosts until each side calls the other dead, then heals the network.
-async fn partition(run: &CaseRun, side: &[usize], target: &str) -> CaseResult {
-    let mesh = HostMesh::of_eight(run).await?;
-    let other: Vec<_> = (1..=8).filter(|host| !side.contains(host)).collect();
-    mesh.network.cut(side, &other, target);
+    let mesh = HostMesh::of_eight(&run).await?;
+    let side = &[8];
+    let other: Vec<_> = others(8).collect();
+    mesh.network.cut(side, &other, REJECT);
     let span = run.seconds(120, 40);
     sleep(span).await;
     let mut found = Findings::default();

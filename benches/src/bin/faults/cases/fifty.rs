@@ -1,6 +1,6 @@
 //! Fifty daemons on one machine: their resources compared with Debian's `serf`, and failure detection with short timeouts.
 
-use super::boots::start_on_loopback;
+use super::addresses::start_on_loopback;
 use crate::case_run::{CaseResult, CaseRun};
 use crate::findings::{Findings, Limit};
 use crate::host_mesh::{HostMesh, recovery, settle, wait_until_dead};
