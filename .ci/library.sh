@@ -57,7 +57,7 @@ feature_combinations() {
 # As docs.rs builds it. RUSTC_BOOTSTRAP stands in for its nightly compiler.
 feature_marks() {
     local each pages=target/docsrs/doc/maia
-    RUSTC_BOOTSTRAP=maia cargo rustdoc --locked --target-dir target/docsrs -p astromesh-maia --features http2,tls \
+    RUSTC_BOOTSTRAP=maia cargo rustdoc --locked --target-dir target/docsrs -p astromesh-maia --features http2,tls,tonic \
         -- --cfg docsrs -D warnings
     for each in wire:wire/index tokio:tokio/struct.Mesh tls:key/index tls:tokio/struct.Tls; do
         if ! grep -qE "Available on <strong>crate features? (<code>[a-z]+</code> and )?<code>${each%:*}</code>" "$pages/${each#*:}.html"; then
@@ -71,7 +71,7 @@ feature_marks() {
 newest_dependencies() {
     local project=$scratch/embedder
     cargo new --quiet --lib --vcs none "$project"
-    cargo add --quiet --manifest-path "$project/Cargo.toml" --path maia --features http2,sim,tls
+    cargo add --quiet --manifest-path "$project/Cargo.toml" --path maia --features http2,sim,tls,tonic
     RUSTFLAGS='-D warnings' cargo check --manifest-path "$project/Cargo.toml" --target-dir target/newest-dependencies
 }
 

@@ -58,11 +58,14 @@ for page in maia/README.md maia/GUIDE.md; do
 done
 
 for page in docs/*.md docs/*/*.md; do
-    [[ $page == docs/README.md ]] || grep -qF "](${page#docs/})" docs/README.md || report_error "docs/README.md: the index lacks $page"
+    if [[ $page == docs/README.md ]] || grep -qx '# This page has moved' "$page"; then
+        continue
+    fi
+    grep -qF "](${page#docs/})" docs/README.md || report_error "docs/README.md: the index lacks $page"
 done
 
 # The table of variables has each one that the daemon knows. ASTROMESH_ETC is only for the tests of the entrypoint.
-variables=$(sed -n '/^pub(super) const ROLE/,/^const OF_LIBRARIES/p' astromesh-core/src/settings/layers.rs | grep -oE 'ASTROMESH_[A-Z_]+' | sort -u)
+variables=$(sed -n '/^pub(super) const ROLE/,/^const OF_LIBRARIES/p' astromesh-core/src/config/settings/layers.rs | grep -oE 'ASTROMESH_[A-Z_]+' | sort -u)
 table=$(<docs/reference/variables.md)
 for variable in $variables; do
     [[ $variable == ASTROMESH_ETC || $table == *"\`$variable\`"* ]] || report_error "docs/reference/variables.md lacks $variable"
@@ -87,7 +90,7 @@ while read -r key shown; do
 done < <(sed -nE 's/.*\| `(limits|mesh)\.([a-z_]+)` \| ([^|]+) \|.*/\2 \3/p' docs/reference/limits.md)
 
 for example in examples/*.rs; do
-    grep -qF "](../$example)" docs/EXAMPLES.md || report_error "docs/EXAMPLES.md: the examples lack $example"
+    grep -qF "](../../$example)" docs/guides/examples.md || report_error "docs/guides/examples.md: the examples lack $example"
 done
 
 folder=$(mktemp -d)

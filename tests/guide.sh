@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/EXAMPLES.md and of the guides that follow it, as they are extracted from the pages. Each test has an empty folder,
+# Runs the commands of docs/guides/examples.md and of the guides that follow it, as they are extracted from the pages. Each test has an empty folder,
 # and free ports replace those of the pages. Needs the debug builds of `cargo test --workspace --no-run`, and compiles nothing.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -146,7 +146,7 @@ the_first_change_fits_the_source() {
     expect log '"hello 1" was answered by worker-'
 }
 
-pages=("$root"/docs/{EXAMPLES,guides/{leader-failover,simulator,first-change}}.md)
+pages=("$root"/docs/guides/{examples,leader-failover,simulator,first-change}.md)
 for each in the_local_cluster_answers a_killed_leader_is_replaced the_simulator_replays_the_seed_of_the_page \
     the_simulator_partitions_a_mesh the_first_change_fits_the_source every_command_block_is_tested; do
     run_test "examples $each" in_empty_folder "$each"

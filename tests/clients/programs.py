@@ -157,7 +157,7 @@ def main():
 if sys.argv[1:] == ["alone"]:
     main()
 else:
-    isolated = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    isolated = [f"{ROOT}/tests/isolated.sh"]
     try:
         subprocess.run([*isolated, "true"], check=True)
         install()

@@ -77,11 +77,11 @@ class Home:
 
 @case
 def the_readme_is_enough(home):
-    """Types the commands for sharing models, each on the machine that its comment names. docs/HOME.md begins with the same."""
+    """Types the commands for sharing models, each on the machine that its comment names. docs/guides/home.md begins with the same."""
     readme = (HERE.parent.parent / "README.md").read_text()
     commands = re.search(r"\*\*Share the models.*?```sh\n(.*?)```", readme, re.DOTALL)[1]
     build, begin, join, ask = [line.split(" #")[0].strip() for line in commands.splitlines()]
-    page = (HERE.parent.parent / "docs" / "HOME.md").read_text()
+    page = (HERE.parent.parent / "docs" / "guides" / "home.md").read_text()
     box = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]
     assert [line.split(" #")[0].strip() for line in box.splitlines()][:4] == [build, begin, join, ask], box
     assert build == "cargo build -p astromeshd -p astromeshctl && cd target/debug", build

@@ -3,7 +3,7 @@
 #
 # To add a check, write a function with the helpers of helpers.sh, and put its name into one of the lists below. Each check of the
 # first list runs twice: with maia.yaml, and with the defaults of the chart. It calls `need_mesh` or `need_models`, so that it also runs
-# alone, and leaves three ready pods behind. The commands for installation are those of docs/KUBERNETES.md.
+# alone, and leaves three ready pods behind. The commands for installation are those of docs/guides/kubernetes.md.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -309,7 +309,7 @@ run_suite() {
 }
 
 # The commands of the manual run in a folder with a copy of the recipes.
-pages=("$root"/docs/{KUBERNETES,guides/kubernetes-workloads,operations/{kubernetes,kubernetes-access,upgrade}}.md)
+pages=("$root"/docs/{guides/{kubernetes,kubernetes-workloads},operations/{kubernetes,kubernetes-access,upgrade}}.md)
 used_blocks=$CLUSTER/work/used
 rm -rf "$CLUSTER/work"
 mkdir "$CLUSTER/work"

@@ -8,7 +8,6 @@ used_blocks=/dev/null
 # set_scene PAGE
 set_scene() {
     set -e
-    ip link set lo up
     hostname desk
     # A node that is installed on this machine must not lend its configuration or its key.
     local folder
@@ -17,18 +16,19 @@ set_scene() {
     done
     ln -s "$root/target" target
     case ${1#docs/} in
-        README.md | INSTALL.md | MAIA_GUIDE.md | operations/keys.md | reference/configuration.md) ;;
-        CONTAINERS.md) compose_recipe ;;
+        README.md | guides/install.md | MAIA_GUIDE.md | operations/keys.md | reference/configuration.md) ;;
+        guides/containers.md) compose_recipe ;;
         guides/compose.md) compose_recipe_with_ollama ;;
-        KUBERNETES.md) pods ;;
-        EXAMPLES.md) local_cluster ;;
-        HOME.md) machine_at_home ;;
-        CHAT_SERVICES.md) node_with_a_channel ;;
-        MODELS.md | BATCHES.md | guides/clients.md | guides/agent-with-tools.md) model_mesh ;;
+        guides/kubernetes.md) pods ;;
+        guides/examples.md) local_cluster ;;
+        guides/home.md) machine_at_home ;;
+        guides/chat-services.md) node_with_a_channel ;;
+        guides/models.md | guides/batches.md | guides/clients.md | guides/agent-with-tools.md) model_mesh ;;
         guides/sessions.md) model_mesh_with_an_agent ;;
         guides/agent-server.md) tutorial_mesh_with_an_agent ;;
         guides/several-machines.md) three_machines ;;
         guides/static-peers.md) static_peers ;;
+        operations/load-balancers.md) nodes_behind_nginx ;;
         operations/tokens.md) tutorial_mesh_with_a_key ;;
         operations/usage.md) used_model_mesh ;;
         *) tutorial_mesh ;;
@@ -89,6 +89,8 @@ tutorial_mesh() {
     node worker-1 worker 127.0.0.1:8001
     node worker-2 worker 127.0.0.1:8002
     wait_for_nodes 3
+    # Before it knows the second worker, the first one takes its replicas for the last ones.
+    ASTROMESH_URL=http://127.0.0.1:8001 wait_for_nodes 3
 }
 
 tutorial_mesh_with_a_key() {
@@ -169,6 +171,19 @@ three_machines() {
     done
     export ASTROMESH_URL=http://10.0.0.1:8000
     wait_for_nodes 3
+}
+
+nodes_behind_nginx() {
+    pages=("$root/docs/operations/load-balancers.md")
+    add_addresses 10.0.0.{1,2}
+    node worker-1 worker 10.0.0.1:8000
+    node worker-2 worker 10.0.0.2:8000
+    ASTROMESH_URL=http://10.0.0.1:8000 wait_for_nodes 2
+    mount -t tmpfs none /var/lib/nginx
+    mount -t tmpfs none /var/log/nginx
+    # The namespace has no other user for the workers of nginx.
+    printf 'user root; pid %s/nginx.pid; events {} http { %s\n}\n' "$PWD" "$(block nginx upstream)" >nginx.conf
+    nginx -c "$PWD/nginx.conf" -g 'master_process off;'
 }
 
 static_peers() {

@@ -1,6 +1,6 @@
 """Has a real llama.cpp answer a table of 1,000 rows, through a node without any setting.
 
-    unshare --map-root-user --net sh -c 'ip link set lo up && python tests/real_model/batch.py'
+    tests/isolated.sh python tests/real_model/batch.py
 
 Needs the packages of tests/real_model.sh, the programs in target/debug, and a network of its own: the node finds the server at its
 usual port.

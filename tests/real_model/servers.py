@@ -109,7 +109,8 @@ class OllamaServers(LlamaServers):
         super().__init__()
         file = pathlib.Path(self.folder) / "Modelfile"
         file.write_text(MODELFILE)
-        command = ["ollama", "create", "smollm2", "--file", file, "--quantize", "q8_0"]
+        # A quantized model prefers other words after it has read the beginning of its answer at once.
+        command = ["ollama", "create", "smollm2", "--file", file]
         variables = {"PATH": os.environ["PATH"], "HOME": self.folder, "OLLAMA_HOST": f"127.0.0.1:{self.ports[0]}"}
         subprocess.run(command, env=variables, check=True, capture_output=True)
 

@@ -53,8 +53,10 @@ class Member:
             {"name": "vllm", "models": [{"id": name, **fields}], "parallel": 16, "health": {name: {**report(40, False, True), "running": self.load}}}
             for name in self.models
         ]
-        forwarded = random.randint(250, 320) if self.role == "gateway" else 0
-        return {"nodes": [{"node_id": self.id, "node": self.name, "agents": agents, "models": models, "forwarded_requests": forwarded}]}
+        node: dict[str, Any] = {"node_id": self.id, "node": self.name, "agents": agents, "models": models}
+        if self.role == "gateway":
+            node |= {"forwarded_requests": random.randint(250, 320), "clients": report(2750, False, False)}
+        return {"nodes": [node]}
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

@@ -4,8 +4,8 @@
 //! The first byte of an input chooses the places at which the stream is split. The rest is the stream.
 
 use crate::packets::split;
-use astromesh_core::event_splitter::{Delimiter, EventSplitter, MAX_HELD_BYTES};
-use astromesh_core::sse::{Parser, SseEvent, Unreadable};
+use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter, MAX_HELD_BYTES};
+use astromesh_core::streams::sse::{Parser, SseEvent, Unreadable};
 use hyper::body::Bytes;
 
 /// Checks one input.

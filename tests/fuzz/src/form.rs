@@ -4,7 +4,7 @@
 //! The first byte of an input chooses the boundary. The rest is used twice: as a body, and as a list of fields from which a valid form
 //! is written. NUL separates the name, the file name and the value of each field.
 
-use astromesh_core::multipart_form::Form;
+use astromesh_models::Form;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 
 const BOUNDARIES: [&str; 4] = ["x", "x=1", "----WebKitFormBoundary7MA4", "a b"];

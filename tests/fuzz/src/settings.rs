@@ -5,7 +5,7 @@
 //! file. If the rest is empty, there is no file.
 
 use crate::decode::first_line;
-use astromesh_core::settings::{Environment, Flags, Settings};
+use astromesh_core::config::settings::{Environment, Flags, Settings};
 use std::fs;
 use std::path::{Path, PathBuf};
 
