@@ -132,7 +132,7 @@ spec:
       # Whether it continues answers that broke off elsewhere. By default, if it can and has a private address.
       continues: true
       # How many requests it runs at once, an Ollama server for each model. Further ones wait on this node, in a fair
-      # order. By default what llama.cpp says, and for others what the node finds out. Ollama runs one at a time, unless
+      # order. By default what the server reports, or else what the node finds out. Ollama runs one at a time, unless
       # `OLLAMA_NUM_PARALLEL` is set.
       parallel: 4
 

@@ -27,5 +27,3 @@ done
 # The programs contain the profiles, the files of the system service and the OpenAPI document.
 find maia astromesh-core astromeshd astromeshctl profiles recipes/package docs/openapi.json \
     -name tests -prune -o -type f ! -name '*.md' ! -name '*.png' -exec cp --parents --target-directory "$sources" {} +
-# The library includes these as its documentation, which is not part of a program.
-touch "$sources"/maia/{README,GUIDE,src/repository_links}.md

@@ -69,7 +69,7 @@ only_changed_inputs_are_compiled_again() {
     make_clone
     local before after each
     before=$(build_inputs)
-    for each in README.md maia/README.md docs/CONTAINERS.md recipes/mesh-3node.yml recipes/container/entrypoint.sh astromeshd/tests/main.rs; do
+    for each in README.md maia/README.md docs/guides/containers.md recipes/mesh-3node.yml recipes/container/entrypoint.sh astromeshd/tests/main.rs; do
         echo >>"$clone/$each"
     done
     equal "$(build_inputs)" "$before" 'inputs after an edit of documents, recipes and tests'
@@ -90,7 +90,7 @@ the_build_has_all_files_that_the_programs_include() {
     while IFS=: read -r file path; do
         [[ -f $(dirname "$file")/$path ]] || fail "$file includes $path, which $here/build-inputs.sh does not copy"
         count=$((count + 1))
-    done < <(grep -roP --include '*.rs' 'include_(str|bytes)!\("\K[^"]+' .)
+    done < <(grep -roP --include '*.rs' 'include_(str|bytes)!\("\K[^"]+' . | grep -v '\.md$') # only rustdoc reads Markdown
     ((count > 10)) || fail "only $count included files were found"
 }
 

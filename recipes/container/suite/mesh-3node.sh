@@ -45,7 +45,7 @@ mesh_status_works_on_any_node() {
 
 mesh_nodes_lists_all_members() {
     local table
-    table=$(ctl "$gateway" mesh nodes)
+    table=$(ctl "$gateway" mesh nodes 2>&1)
     expect "$table" NAME STATUS SINCE URL SERVICES AGENTS LOAD 'api,channels,observability' \
         'api,agents,memory,tools,rag,observability' 'api,inference,observability' 'As gateway sees it'
     local name
@@ -59,7 +59,7 @@ mesh_nodes_lists_all_members() {
 row() {
     local column
     case $3 in status) column=2 ;; agents) column=8 ;; esac
-    ctl "$1" mesh nodes | awk -v name="$2" -v column="$column" '{ sub(/^[*> ] /, "") } $1 == name { print $column }'
+    ctl "$1" mesh nodes | awk -v name="$2" -v column="$column" '$1 == name { print $column }'
 }
 
 the_generated_configuration_can_be_printed() {

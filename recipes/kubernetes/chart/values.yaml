@@ -1,4 +1,4 @@
-# The values of the chart, with their defaults. docs/KUBERNETES.md has examples, and values.schema.json rejects unknown keys.
+# The values of the chart, with their defaults. docs/guides/kubernetes.md has examples, and values.schema.json rejects unknown keys.
 
 # The objects are named after the release. If another chart of the release uses that name too, set one of these at the installation:
 # nameOverride is appended to the name of the release, and fullnameOverride replaces it.
