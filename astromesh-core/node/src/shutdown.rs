@@ -5,8 +5,7 @@
 use crate::app::App;
 use crate::joining::{leave_and_join, machine};
 use crate::status::usage;
-use astromesh_mesh::OwnFolder;
-use astromesh_router::Phase;
+use astromesh_mesh::{OwnFolder, Phase};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

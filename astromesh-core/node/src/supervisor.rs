@@ -128,7 +128,7 @@ impl Supervisor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_router::Phase;
+    use astromesh_mesh::Phase;
     use std::sync::Arc;
     use tokio::task::yield_now;
 

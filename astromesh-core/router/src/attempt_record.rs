@@ -3,10 +3,11 @@
 use crate::forward::CutOff;
 use crate::outcome::Outcome;
 use crate::stream_end::StreamEnd;
-use crate::{Phase, Router, headers};
+use crate::{Router, headers};
 use astromesh_core::api::BROKEN_HEADER;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
+use astromesh_mesh::Phase;
 use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
 use astromesh_telemetry::traces::Span;
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};

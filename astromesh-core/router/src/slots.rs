@@ -1,10 +1,11 @@
 //! The slots of this node, as gateways use them: a request that may not wait is declined if none is free, and a reservation stands in the
 //! fair queue until the node holds a slot for it. `late_binding` is the side of the gateway.
 
-use crate::{Phase, Router};
+use crate::Router;
 use astromesh_core::api::SLOT_HEADER;
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
+use astromesh_mesh::Phase;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, StatusCode};
 use maia::NodeId;

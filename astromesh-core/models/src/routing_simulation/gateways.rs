@@ -95,7 +95,7 @@ impl Simulation {
         let client = ClientName::of_address(IpAddr::V4(Ipv4Addr::from(person as u32)));
         let mut model_use = self.usage.begin(client, &request.model);
         let (admission, all) = (Admission::Queue, Arc::clone(gateway));
-        let lifecycle = &astromesh_router::Lifecycle::default();
+        let lifecycle = &astromesh_mesh::Lifecycle::default();
         let answer = gateway.forward(
             &request,
             Terms {

@@ -10,8 +10,7 @@ use astromesh_core::http::response::{
     Response, json, mesh_off, not_found, unavailable, wrong_method,
 };
 use astromesh_core::http::{Body, full};
-use astromesh_mesh::Membership;
-use astromesh_router::Phase;
+use astromesh_mesh::{Membership, Phase};
 use astromesh_server::ClientAddr;
 use hyper::body::{Body as _, Bytes};
 use hyper::{Request, StatusCode};

@@ -11,7 +11,7 @@ use crate::status::servers;
 use astromesh_core::api::model_copies;
 use astromesh_core::http::full;
 use astromesh_core::http::response::Response;
-use astromesh_router::Phase;
+use astromesh_mesh::Phase;
 use astromesh_telemetry::logging;
 use astromesh_telemetry::metrics::Reading;
 use hyper::header::{CONTENT_TYPE, HeaderValue};

@@ -6,8 +6,7 @@ use crate::status::servers::{self, LIST_TIMEOUT};
 use astromesh_core::api::{AgentServer, MeshHealth, MeshStatus, NodeServers};
 use astromesh_core::http::response::json;
 use astromesh_core::report::health;
-use astromesh_mesh::Membership;
-use astromesh_router::Phase;
+use astromesh_mesh::{Membership, Phase};
 use hyper::StatusCode;
 use std::collections::BTreeSet;
 

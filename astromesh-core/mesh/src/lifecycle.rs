@@ -1,11 +1,10 @@
 //! Whether this node accepts requests, and how it stops accepting them without losing one.
 
-use crate::Router;
 use astromesh_core::clock;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 /// Whether this node accepts requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +97,7 @@ impl Lifecycle {
     }
 
     /// Whether requests of other nodes are rejected, because the node would never be idle otherwise.
-    pub(crate) fn rejects_nodes(&self) -> bool {
+    pub fn rejects_nodes(&self) -> bool {
         let stopped = self.stopped_millis.load(Ordering::Relaxed);
         stopped > 0 && self.uptime() > Duration::from_millis(stopped) + NOTICE
     }
@@ -140,7 +139,7 @@ impl Lifecycle {
     }
 
     /// Records that another node has forwarded a request to this one.
-    pub(crate) fn record_forwarded(&self) {
+    pub fn record_forwarded(&self) {
         let millis = self.uptime_millis();
         self.last_forwarded_millis.store(millis, Ordering::Relaxed);
     }
@@ -149,33 +148,10 @@ impl Lifecycle {
         self.uptime().as_millis() as u64
     }
 
-    fn since_forwarded(&self) -> Duration {
+    /// Returns how long ago another node last forwarded a request, or else how long the node has been running.
+    pub fn since_forwarded(&self) -> Duration {
         let last = Duration::from_millis(self.last_forwarded_millis.load(Ordering::Relaxed));
         self.uptime().saturating_sub(last)
-    }
-}
-
-impl Router {
-    /// Waits until no request is in flight, `is_idle` returns true, and no other node has forwarded a request for `quiet`. Gives
-    /// up after `limit`.
-    pub async fn wait_until_idle(
-        &self,
-        quiet: Duration,
-        limit: Duration,
-        is_idle: impl Fn() -> bool,
-    ) {
-        let start = Instant::now();
-        let is_quiet =
-            || start.elapsed() >= quiet && self.lifecycle.since_forwarded() >= quiet && is_idle();
-        let idle = async {
-            while self.loads.total() > 0 || !is_quiet() {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        if timeout(limit, idle).await.is_err() {
-            let left = self.loads.total();
-            log::warn!("{left} requests did not finish within {limit:?}");
-        }
     }
 }
 
