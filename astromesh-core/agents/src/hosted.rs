@@ -16,8 +16,9 @@ use astromesh_core::http::{Pool, PoolSettings, Reach};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_id;
 use astromesh_core::identity::session_owner::SessionOwner;
+use astromesh_mesh::NodeContext;
 use astromesh_models::Models;
-use astromesh_router::{RecentSessions, Router};
+use astromesh_router::RecentSessions;
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
 use hyper::body::Bytes;
 use hyper::{HeaderMap, Request, StatusCode};
@@ -93,7 +94,7 @@ impl HostedAgents {
         &self,
         name: &Label,
         request: Request<Bytes>,
-        router: &Router,
+        context: &NodeContext,
         models: &Arc<Models>,
     ) -> Result<Response, Response> {
         let Some(agent) = self.agent(name) else {
@@ -101,12 +102,12 @@ impl HostedAgents {
             return Err(error_response(StatusCode::NOT_FOUND, detail));
         };
         let (mut head, body) = request.into_parts();
-        let traces = router.traces.as_ref();
+        let traces = context.traces.as_ref();
         let span_name = || format!("invoke_agent {name}");
         let mut span = Span::start(traces, SpanKind::Internal, &mut head.headers, span_name);
         span.set_text("gen_ai.operation.name", "invoke_agent");
         span.set_text("gen_ai.agent.name", name.as_str());
-        let result = match prepare_run(name, head.headers, &body, router, models) {
+        let result = match prepare_run(name, head.headers, &body, context, models) {
             Ok(run) => {
                 span.set_text("gen_ai.conversation.id", &run.session.public_id());
                 let is_named = run.body.request.session_id.is_some();
@@ -114,7 +115,7 @@ impl HostedAgents {
                 let result = agent.run(run, body).await;
                 let is_success = result.as_ref().is_ok_and(|it| it.status().is_success());
                 if let Some(session) = session.filter(|_| is_success) {
-                    self.ran_here.insert(&session, router.node.id.clone());
+                    self.ran_here.insert(&session, context.node.id.clone());
                 }
                 result
             }
@@ -157,7 +158,7 @@ fn prepare_run(
     agent: &Label,
     headers: HeaderMap,
     body: &[u8],
-    router: &Router,
+    context: &NodeContext,
     models: &Arc<Models>,
 ) -> Result<Run, String> {
     let is_resumed = headers.contains_key(IS_RESUMED);
@@ -165,9 +166,9 @@ fn prepare_run(
     let body = run_request::parse(body)?;
     let id = body.request.session_id.clone();
     // A gateway finds the node again by the id of a new session.
-    let id = id.unwrap_or_else(|| session_id::mint(&router.node.id));
+    let id = id.unwrap_or_else(|| session_id::mint(&context.node.id));
     Ok(Run {
-        node_name: router.node.name.to_string(),
+        node_name: context.node.name.to_string(),
         session: SessionKey {
             agent: agent.clone(),
             stored_id: SessionOwner::of_run(&headers).session_key(&id),
@@ -175,7 +176,7 @@ fn prepare_run(
         },
         models: Arc::clone(models),
         client: ClientName::of_request(&headers),
-        trace_headers: TraceHeaders::of(&headers, router.traces.as_ref()),
+        trace_headers: TraceHeaders::of(&headers, context.traces.as_ref()),
         headers,
         body,
         sent,

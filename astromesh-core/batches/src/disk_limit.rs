@@ -51,7 +51,7 @@ impl Batches {
 
     /// Rejects a file for which the file system has no room. A container's volume may be much smaller than the limit.
     fn check_volume(&self, bytes: u64) -> Result<(), Rejection> {
-        match self.nodes.router.settings.free_disk_bytes() {
+        match self.context.settings.free_disk_bytes() {
             Some(free) if free < bytes.saturating_add(SPARE_BYTES) => {
                 let reason = format!(
                     "the volume with the folder of this node is full: {free} bytes are free, the request needs {bytes}, and {SPARE_BYTES} stay free for results and sessions; delete batches and files, or give the node a larger volume"
@@ -75,7 +75,7 @@ impl Batches {
     }
 
     pub(crate) fn disk_limit(&self) -> u64 {
-        self.nodes.router.settings.limits.batch_disk_bytes
+        self.context.settings.limits.batch_disk_bytes
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {

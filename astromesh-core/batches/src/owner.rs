@@ -7,13 +7,13 @@ use astromesh_core::identity::client_name::{ClientName, MachineClients, MachineT
 impl Batches {
     /// The machines in the mesh, as clients.
     pub(crate) fn machine_clients(&self) -> MachineClients {
-        let view = self.nodes.router.mesh.as_ref().map(|mesh| mesh.view());
-        self.nodes.router.node.machine_clients(view.as_deref())
+        let view = self.context.view();
+        self.context.node.machine_clients(view.as_deref())
     }
 
     /// The tag of this machine, if `client` is the name that machines with its host name have at first.
     pub(crate) fn machine_of(&self, client: &ClientName) -> Option<MachineTag> {
-        let own = ClientName::of_machine(&self.nodes.router.node.name, None);
+        let own = ClientName::of_machine(&self.context.node.name, None);
         (*client == own).then(|| self.machine.lock().clone())
     }
 

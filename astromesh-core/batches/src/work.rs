@@ -61,7 +61,7 @@ impl Batches {
             let mut busy_at = start;
             while !self.store.jobs().is_idle() && busy_at.elapsed() < QUIET {
                 sleep(POLL_INTERVAL).await;
-                if self.nodes.router.loads.total() > 0 {
+                if self.context.loads.total() > 0 {
                     busy_at = Instant::now();
                 }
             }
@@ -74,7 +74,7 @@ impl Batches {
             );
         }
         let unreplicated = self.store.jobs().unreplicated().len();
-        if unreplicated > 0 && self.nodes.router.mesh.is_some() {
+        if unreplicated > 0 && self.context.mesh.is_some() {
             log::info!(
                 "batches and files that no other machine has: {unreplicated}; they are lost if the folder of this node is"
             );
@@ -89,7 +89,7 @@ impl Batches {
 
     /// How this node and its mesh are now.
     pub(crate) fn conditions(&self) -> Conditions {
-        let phase = self.nodes.router.lifecycle.phase();
+        let phase = self.context.lifecycle.phase();
         if phase == Phase::Running {
             self.store.reopen();
         }
@@ -105,8 +105,8 @@ impl Batches {
     /// How many lines this node may run at once. Some of them wait on the node, so that servers never do. Requests of people do not wait for
     /// these: see `ConcurrencyLimit` in `maia`.
     fn places(&self) -> usize {
-        let is_running = self.nodes.router.lifecycle.phase() == Phase::Running;
-        let has_clients = self.nodes.router.settings.services.contains(&Service::Api);
+        let is_running = self.context.lifecycle.phase() == Phase::Running;
+        let has_clients = self.context.settings.services.contains(&Service::Api);
         if !is_running || !has_clients || self.is_over_disk_limit() {
             return 0;
         }

@@ -44,7 +44,7 @@ struct LastMemory {
 impl Copies {
     /// Has another machine load what a machine had in memory that is gone. Runs until it is dropped.
     pub async fn keep_warm(self: Arc<Self>) {
-        let Some(mesh) = self.router.mesh.clone() else {
+        let Some(mesh) = self.context.mesh.clone() else {
             return;
         };
         let mut remembered = LoadedModels::default();

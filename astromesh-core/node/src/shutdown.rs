@@ -34,22 +34,22 @@ pub(crate) struct Listener {
 /// Does everything that needs the background tasks.
 pub(crate) async fn shut_down(app: &Arc<App>, listener: &mut Listener) {
     let deadline = Instant::now() + app.settings.limits.stop_timeout;
-    app.router.lifecycle.stop();
+    app.context.lifecycle.stop();
     if let Some(mesh) = &app.mesh {
         // One may have fallen asleep just now.
         machine::remember(app, mesh, &mesh.view());
     }
-    if app.router.lifecycle.phase() != Phase::Left {
+    if app.context.lifecycle.phase() != Phase::Left {
         drain_and_leave(app, deadline).await;
     }
-    app.router.lifecycle.close_queues();
+    app.context.lifecycle.close_queues();
     close_connections(app, listener, deadline).await;
     save_state(app, deadline).await;
 }
 
 async fn drain_and_leave(app: &Arc<App>, deadline: Instant) {
     let drained_by = deadline - LEAVING.min(app.settings.limits.stop_timeout / 5);
-    app.router.lifecycle.enter(Phase::Draining);
+    app.context.lifecycle.enter(Phase::Draining);
     let left = async {
         if app.mesh.is_some() {
             leave_and_join::leave(app, drained_by).await;
@@ -90,7 +90,7 @@ async fn save_state(app: &App, deadline: Instant) {
     if timeout_at(deadline, saved).await.is_err() {
         log::error!(target: LOG, "the disk has not stored the last sessions and usage in time; raise spec.limits.stop_timeout");
     }
-    if let Some(traces) = &app.router.traces {
+    if let Some(traces) = &app.context.traces {
         traces.shutdown().await;
     }
 }

@@ -137,10 +137,10 @@ mod tests {
         let (mut supervisor, sender) = Supervisor::new();
         let on_start = async |daemon: &Daemon| {
             let app = Arc::clone(&daemon.app);
-            let request = app.router.local_load.begin();
+            let request = app.context.local_load.begin();
             app.restart.notify_one();
             tokio::spawn(async move {
-                while app.router.lifecycle.phase() == Phase::Running {
+                while app.context.lifecycle.phase() == Phase::Running {
                     yield_now().await;
                 }
                 for signal in signals {
@@ -189,7 +189,7 @@ mod tests {
         let message = error.expect_err("a task has failed").to_string();
         let expected = "the task \"of a test\" has panicked: no entry 7; this is a bug";
         assert!(message.starts_with(expected), "{message}");
-        let phase = app.expect("it has started").router.lifecycle.phase();
+        let phase = app.expect("it has started").context.lifecycle.phase();
         assert_eq!(phase, Phase::Left);
     }
 

@@ -86,7 +86,7 @@ pub(crate) fn start(app: &Arc<App>, agents_folder: Option<Folder>) -> Tasks {
     if let (Some(mesh), Some(settings)) = (&app.mesh, &app.settings.mesh) {
         tasks.watch_membership(mesh.node.clone());
         tasks.spawn("former members", Arc::clone(mesh).keep_former_members());
-        let tls = app.router.node.tls.clone();
+        let tls = app.context.node.tls.clone();
         if let Some(tls) = tls.filter(|_| settings.find_members) {
             tasks.spawn("search for members", Arc::clone(mesh).find_members(tls));
         }

@@ -95,11 +95,11 @@ impl AttemptRecord {
         self.update_health(outcome);
         self.update_span(outcome);
         self.end_run(outcome, || outcome.to_string());
-        self.router.metrics.count_attempt(outcome.name());
+        self.router.context.metrics.count_attempt(outcome.name());
     }
 
     fn is_local(&self) -> bool {
-        self.node == self.router.node.id
+        self.node == self.router.context.node.id
     }
 
     fn update_health(&mut self, outcome: &Outcome) {
@@ -123,7 +123,7 @@ impl AttemptRecord {
                 replica.answered(selector::Outcome::Ignored);
             }
             Outcome::ConnectionLost => {
-                let load = self.router.loads.member(&self.node);
+                let load = self.router.context.loads.member(&self.node);
                 load.failed(&outcome.to_string());
                 load.connection_failed();
                 replica.cancel();
@@ -199,7 +199,7 @@ impl RecordedBody {
     fn broke_off(&mut self, error: &BoxError) {
         let reason = if self.record.is_local() {
             // A node ends its answers itself when its machine sleeps or is needed. That is no fault of the replica.
-            if self.record.router.lifecycle.phase() != Phase::Running {
+            if self.record.router.context.lifecycle.phase() != Phase::Running {
                 self.record.run = None;
             }
             format!("its answer broke off: {}", chain(&**error))

@@ -14,15 +14,18 @@ impl Router {
         is_idle: impl Fn() -> bool,
     ) {
         let start = Instant::now();
-        let is_quiet =
-            || start.elapsed() >= quiet && self.lifecycle.since_forwarded() >= quiet && is_idle();
+        let is_quiet = || {
+            start.elapsed() >= quiet
+                && self.context.lifecycle.since_forwarded() >= quiet
+                && is_idle()
+        };
         let idle = async {
-            while self.loads.total() > 0 || !is_quiet() {
+            while self.context.loads.total() > 0 || !is_quiet() {
                 sleep(Duration::from_millis(10)).await;
             }
         };
         if timeout(limit, idle).await.is_err() {
-            let left = self.loads.total();
+            let left = self.context.loads.total();
             log::warn!("{left} requests did not finish within {limit:?}");
         }
     }

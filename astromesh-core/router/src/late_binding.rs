@@ -145,7 +145,7 @@ impl Router {
         selection.declined(declined);
         let waited = tokio::select! {
             biased;
-            () = self.lifecycle.queues_closed() => Waited::Closed,
+            () = self.context.lifecycle.queues_closed() => Waited::Closed,
             grant = selection.wait_as(list, key, candidates, request, suits, keep) => match grant {
                 Ok(Some((_, grant))) => Waited::Granted(grant),
                 Ok(None) => Waited::Unreserved,
@@ -162,7 +162,7 @@ impl Router {
         let detail = format!(
             "no node has a free slot for {}, and the request cannot wait any longer at {} (limits.queued_requests): try again later",
             attempts.target.description(),
-            self.node.name
+            self.context.node.name
         );
         attempts.record_overload("queued_requests", detail, RETRY_AFTER);
     }

@@ -13,14 +13,14 @@ const MIN_INTERVAL: Duration = Duration::from_millis(250);
 impl Router {
     /// Reports the load once in each gossip round, and soon after a request begins or ends. Returns at once without a mesh.
     pub async fn report_load(self: Arc<Self>) {
-        let Some(mesh) = &self.mesh else {
+        let Some(mesh) = &self.context.mesh else {
             return;
         };
         let interval = mesh.config.gossip_interval.max(MIN_INTERVAL);
         let mut machine = MachineLoad::new();
         loop {
             let (cpu_percent, memory_percent) = machine.measure();
-            let active = self.local_load.from_here();
+            let active = self.context.local_load.from_here();
             match Load::new(cpu_percent, memory_percent, active) {
                 Ok(load) => mesh.node.tell(Command::Load(load)),
                 Err(error) => log::warn!("the measured load is not valid: {error}"),

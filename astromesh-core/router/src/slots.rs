@@ -199,7 +199,7 @@ impl Router {
         let start = Instant::now();
         let queues = || {
             let is_silent = (self.expired_holds.lock().get(gateway)).is_some_and(|at| *at > start);
-            (self.lifecycle.phase() == Phase::Running && !is_silent).then(&queues)?
+            (self.context.lifecycle.phase() == Phase::Running && !is_silent).then(&queues)?
         };
         let held = loop {
             let present = queues()?;

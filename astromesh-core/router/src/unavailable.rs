@@ -17,7 +17,7 @@ impl Router {
         &self,
         has: impl Fn(Option<&Member>, &NodeServers) -> Option<Option<String>>,
     ) -> Vec<String> {
-        let Some(mesh) = &self.mesh else {
+        let Some(mesh) = &self.context.mesh else {
             return Vec::new();
         };
         let (view, now, lists) = (mesh.view(), mesh.now(), self.inventory.others());

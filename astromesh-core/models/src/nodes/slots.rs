@@ -38,7 +38,7 @@ impl Models {
             .map(|(wanted, worst)| self.providers().quote(&wanted, worst, prefixes));
         let (quote, reservations) = quote.unwrap_or_default();
         PromptQuote {
-            load: (self.router.local_load.from_here()).saturating_add(reservations as u32),
+            load: (self.context.local_load.from_here()).saturating_add(reservations as u32),
             ..quote
         }
     }

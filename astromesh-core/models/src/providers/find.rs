@@ -83,7 +83,7 @@ impl Models {
     /// Returns whether another server is there than before.
     async fn look(&self, client: &ProviderClient, place: &mut Place) -> bool {
         let (now, port) = (Instant::now(), place.port);
-        if port == self.router.url().port() || now < place.due {
+        if port == self.context.url().port() || now < place.due {
             return false;
         }
         let reply = ask(client, port).await;

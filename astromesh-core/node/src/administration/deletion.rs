@@ -145,7 +145,7 @@ async fn delete_after(app: &App, data: &DataToDelete, mut tombstones: Tombstones
     last.merge(tombstones.clone());
     tombstones.merge(last.next(data.id()));
     if let DataToDelete::Client(client) = data {
-        let machines = app.router.node.machine_clients(app.view().as_deref());
+        let machines = app.context.node.machine_clients(app.view().as_deref());
         // The usage shows what was stored under these names as this client's.
         for name in machines.earlier_names(client) {
             tombstones.merge(last.next(DataId::of_client(name)));

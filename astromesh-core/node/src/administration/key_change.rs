@@ -55,7 +55,7 @@ impl<'a> KeyStore<'a> {
     /// # Errors
     /// Says where else the key is.
     pub(crate) fn of(app: &'a App) -> Result<Self, String> {
-        let tls = app.router.node.tls.as_ref().ok_or("it has no key")?;
+        let tls = app.context.node.tls.as_ref().ok_or("it has no key")?;
         let folder = OwnFolder::of(&app.settings.environment).ok_or("it has no home folder")?;
         folder.check_key(&app.settings)?;
         Ok(Self { app, tls, folder })
@@ -103,7 +103,7 @@ fn not_written(error: io::Error) -> String {
 
 /// Stops using keys that other members have proved to be revoked. Runs until it is dropped.
 pub(crate) async fn watch(app: Arc<App>) {
-    let Some(tls) = &app.router.node.tls else {
+    let Some(tls) = &app.context.node.tls else {
         return;
     };
     while !app.has_lost_mesh.load(Ordering::Relaxed) {

@@ -25,7 +25,7 @@ pub(crate) async fn drain(call: Call<'_>) -> HandlerResult {
         reason,
         now,
     } = call.read_from_administrator().await?;
-    if node_id != "self" && node_id != app.router.node.id.as_str() {
+    if node_id != "self" && node_id != app.context.node.id.as_str() {
         let view = mesh.view();
         let member = node_id.parse().ok().and_then(|id| view.member(&id));
         let name = member.map_or(node_id.as_str(), |member| member.name().as_str());
@@ -41,7 +41,7 @@ pub(crate) async fn drain(call: Call<'_>) -> HandlerResult {
     let drained = Drained {
         name: app.name().to_owned(),
         drain,
-        active_requests: app.router.local_load.from_here(),
+        active_requests: app.context.local_load.from_here(),
     };
     Ok(json(StatusCode::OK, &drained))
 }

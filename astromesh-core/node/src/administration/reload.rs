@@ -96,7 +96,7 @@ pub(crate) async fn watch(app: Arc<App>, agents: Option<Folder>) {
             last_error = None;
         }
         if news.error.is_some() || news.settings.is_some() {
-            app.router
+            app.context
                 .metrics
                 .count_configuration_load(news.error.is_none());
         }
@@ -185,7 +185,7 @@ impl KeyFile {
     /// Uses new keys in the settings, unless no other node has one of them: a mistake must not end a mesh. The node itself may have other
     /// keys for a moment, before its file is read again.
     fn apply(&mut self, app: &App, settings: &Settings) {
-        let (Some(tls), Some(key)) = (&app.router.node.tls, &settings.key) else {
+        let (Some(tls), Some(key)) = (&app.context.node.tls, &settings.key) else {
             return;
         };
         let ids = Some(key.keys.id_list());

@@ -41,7 +41,7 @@ pub(crate) async fn remove_machine(call: Call<'_>) -> HandlerResult {
 }
 
 async fn remove(app: &App, mesh: &Membership, wanted: &RemovalRequest) -> Result<Removal, String> {
-    let tls = app.router.node.tls.as_ref().ok_or(
+    let tls = app.context.node.tls.as_ref().ok_or(
         "a mesh without a key cannot shut anybody out: astromeshctl key new prints one for all its nodes (ASTROMESH_KEY)",
     )?;
     let store = KeyStore::of(app).map_err(|reason| {
@@ -153,7 +153,7 @@ impl Lost {
 
 /// Finds a machine by the name or the id of its node. The machine may be off.
 fn find(app: &App, mesh: &Membership, view: &View, who: &str) -> Result<Lost, String> {
-    if who == app.name() || who == app.router.node.id.as_str() {
+    if who == app.name() || who == app.context.node.id.as_str() {
         let reason =
             "this is the machine of the node that you ask: remove it from another one (--url)";
         return Err(reason.to_owned());

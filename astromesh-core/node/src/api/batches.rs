@@ -8,9 +8,10 @@ use astromesh_core::api::BatchStatus;
 use astromesh_core::config::settings::node_folder;
 use astromesh_core::http::response::{Response, common_error, error_response};
 use astromesh_core::identity::client_name::ClientName;
-use astromesh_mesh::OwnFolder;
+use astromesh_mesh::{NodeContext, OwnFolder};
 use astromesh_models::{Models, Sender};
 use astromesh_router::RequestOrigin;
+use astromesh_router::Router;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Request, StatusCode};
@@ -31,13 +32,17 @@ pub(crate) fn problem(app: &App) -> Option<String> {
 }
 
 /// Opens the lists of this machine. `None` if it has no folder for them.
-pub(crate) async fn open(models: &Arc<Models>, machine: MachineId) -> Option<Arc<Batches>> {
-    let models = Arc::clone(models);
+pub(crate) async fn open(
+    machine: MachineId,
+    context: Arc<NodeContext>,
+    router: Arc<Router>,
+    models: Arc<Models>,
+) -> Option<Arc<Batches>> {
     let opened = spawn_blocking(move || {
-        let settings = &models.router.settings;
+        let settings = &context.settings;
         let folder = OwnFolder::of(&settings.environment)?;
         let folder = node_folder(folder.path(), &settings.node_name).ok()?;
-        let batches = Batches::open(Disk::default(), &folder, machine, Arc::clone(&models));
+        let batches = Batches::open(Disk::default(), &folder, machine, context, router, models);
         Some(Arc::new(batches))
     });
     opened.await.ok().flatten()

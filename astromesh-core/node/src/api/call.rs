@@ -86,7 +86,7 @@ impl Call<'_> {
     }
 
     async fn read_bytes(self, longest: Longest) -> Result<Bytes, Response> {
-        let (bodies, limits) = (&self.app.router.bodies, &self.app.settings.limits);
+        let (bodies, limits) = (&self.app.context.bodies, &self.app.settings.limits);
         let body = self.request.into_body();
         bodies.read(body, longest, limits.body_timeout).await
     }

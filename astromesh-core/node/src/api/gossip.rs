@@ -36,17 +36,17 @@ pub(crate) async fn receive(call: Call<'_>) -> HandlerResult {
         answer.body().size_hint().lower(),
         answer.status().is_success(),
     );
-    app.router
+    app.context
         .metrics
         .count_gossip_request(endpoint, received + sent, taken);
     if !answer.status().is_success() {
-        app.router.outcomes.count("mesh_refused");
+        app.context.outcomes.count("mesh_refused");
     }
     let is_expected = match answer.status() {
         // The node itself reports another mesh, with both names.
         StatusCode::MISDIRECTED_REQUEST => true,
         // Other nodes call until they know that this one has left.
-        StatusCode::CONFLICT => app.router.lifecycle.phase() != Phase::Running,
+        StatusCode::CONFLICT => app.context.lifecycle.phase() != Phase::Running,
         status => status.is_success(),
     };
     if !is_expected {
@@ -126,7 +126,7 @@ fn is_about_this_node(app: &App, endpoint: Endpoint, body: &[u8]) -> bool {
     }
     let subject = serde_json::from_slice::<MemberRequest>(body);
     subject.is_ok_and(|MemberRequest { node_id }| {
-        node_id == "self" || endpoint == Endpoint::Leave && node_id == app.router.node.id.as_str()
+        node_id == "self" || endpoint == Endpoint::Leave && node_id == app.context.node.id.as_str()
     })
 }
 
@@ -156,7 +156,7 @@ async fn read(app: &App, endpoint: Endpoint, body: Body) -> Result<Bytes, Respon
         (limits.body_bytes, "body_bytes")
     };
     let longest = Longest { bytes, limit };
-    app.router
+    app.context
         .bodies
         .read(body, longest, limits.body_timeout)
         .await

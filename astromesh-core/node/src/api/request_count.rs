@@ -101,7 +101,7 @@ impl Drop for RequestCount {
         if let Some(uri) = &self.client_uri {
             app.client_log.add(self.error(uri.path()).as_deref());
         }
-        app.router.metrics.count_response(
+        app.context.metrics.count_response(
             |name| app.knows_node(name),
             Route::label(self.route),
             self.ran_by.as_ref(),

@@ -40,7 +40,7 @@ impl RequestSpan {
         let logged = || format!("{} {method} {}", client.ip(), request.uri().path());
         let logged = is_logged.then(logged);
         let name = || format!("{method} {route}");
-        let traces = app.router.traces.as_ref();
+        let traces = app.context.traces.as_ref();
         let mut span = Span::start_server(traces, request, name);
         span.set_text("http.request.method", method.as_str());
         span.set_text("http.route", route);

@@ -144,7 +144,7 @@ pub(crate) async fn exchange(call: Call<'_>) -> HandlerResult {
 /// `POST /v1/mesh/invitation`: a machine that has a code gets the key.
 pub(crate) async fn admit(call: Call<'_>) -> HandlerResult {
     let (app, address) = (call.app, call.client.ip());
-    let (Some(mesh), Some(tls)) = (&app.mesh, &app.router.node.tls) else {
+    let (Some(mesh), Some(tls)) = (&app.mesh, &app.context.node.tls) else {
         return Err(conflict("this node has no mesh with a key".to_owned()));
     };
     // The code is valid for these keys, and not for those that replace them while the body arrives.

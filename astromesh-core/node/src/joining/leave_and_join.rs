@@ -42,7 +42,7 @@ enum Departure {
 }
 
 async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> Option<()> {
-    let (mesh, lifecycle) = (app.mesh.as_ref()?, &app.router.lifecycle);
+    let (mesh, lifecycle) = (app.mesh.as_ref()?, &app.context.lifecycle);
     let _guard = app.membership_change.lock().await;
     if lifecycle.phase() != Phase::Left {
         lifecycle.enter(Phase::Draining);
@@ -98,7 +98,7 @@ pub(crate) async fn set_drained(
     mesh: &Membership,
     reason: Option<&str>,
 ) -> Result<(), Response> {
-    let lifecycle = &app.router.lifecycle;
+    let lifecycle = &app.context.lifecycle;
     let _guard = app.membership_change.lock().await;
     if lifecycle.phase() == Phase::Left {
         let detail = left_hint("this node", app.url().as_str());
@@ -121,7 +121,7 @@ pub(crate) async fn set_drained(
 /// Waits until all requests have finished, no other node has forwarded one for `quiet`, and a load balancer had the time to notice that
 /// this node is no longer ready.
 pub(crate) async fn finish_requests(app: &App, quiet: Duration, limit: Duration) {
-    let delay = match app.router.lifecycle.is_behind_balancer() {
+    let delay = match app.context.lifecycle.is_behind_balancer() {
         true => app.settings.limits.stop_delay,
         false => Duration::ZERO,
     };
@@ -137,8 +137,8 @@ pub(crate) async fn rejoin(
 ) -> Option<hyper::Response<Vec<u8>>> {
     let _guard = app.membership_change.lock().await;
     let response = asked.await?;
-    if response.status().is_success() && app.router.lifecycle.phase() == Phase::Left {
-        app.router.lifecycle.enter(Phase::Running);
+    if response.status().is_success() && app.context.lifecycle.phase() == Phase::Left {
+        app.context.lifecycle.enter(Phase::Running);
         let mesh = app.mesh.as_ref()?;
         mesh.undrain();
         mesh.return_to_members();

@@ -30,7 +30,7 @@ pub(crate) fn memory_bytes() -> Option<u64> {
 
 /// Remembers the machines in the mesh. Runs until it is dropped.
 pub(crate) async fn watch(app: Arc<App>) {
-    let (Some(mesh), Some(_)) = (&app.mesh, &app.router.node.tls) else {
+    let (Some(mesh), Some(_)) = (&app.mesh, &app.context.node.tls) else {
         return;
     };
     loop {
@@ -102,7 +102,7 @@ fn replace_key(app: &App, mesh: &Membership) {
     log::info!(target: LOG, "another machine has a copy of this one's identity: this one gets another");
     OwnFolder::remove_machine_key(&app.settings);
     let key = OwnFolder::machine_key(&app.settings);
-    if let Some(tls) = &app.router.node.tls {
+    if let Some(tls) = &app.context.node.tls {
         tls.set_machine_key(&key);
         mesh.announce_machine(key.machine_id());
     }

@@ -93,7 +93,7 @@ pub(crate) async fn wake(call: Call<'_>) -> HandlerResult {
 
 /// Tells the other nodes that this machine is about to sleep, and has them go on with what it runs.
 pub(crate) async fn fall_asleep(app: &App, mesh: &Membership) {
-    let lifecycle = &app.router.lifecycle;
+    let lifecycle = &app.context.lifecycle;
     let _guard = app.membership_change.lock().await;
     // NetworkManager says it for each connection, and systemd once more when the network is gone.
     let is_repeated = mesh.has_announced_sleep() && lifecycle.phase() == Phase::Draining;
@@ -118,7 +118,7 @@ pub(crate) async fn wake_up(app: &App, mesh: &Membership) {
     }
     log::info!(target: LOG, "this machine is awake");
     if mesh.announce_awake() {
-        app.router.lifecycle.enter(Phase::Running);
+        app.context.lifecycle.enter(Phase::Running);
     }
     app.models.halt.end(HaltCause::Sleep);
     mesh.wait_for_commands().await;

@@ -58,7 +58,7 @@ pub(crate) async fn watch(app: Arc<App>) {
         sleep(INTERVAL).await;
         let requests_before = std::mem::replace(&mut requests, app.recent_load.requests());
         let is_used = requests != requests_before
-            || app.router.loads.total() > 0
+            || app.context.loads.total() > 0
             || System::load_average().is_ok_and(|load| load.one >= BUSY);
         // Without a neighbour, nobody could wake it.
         if is_used || has_slept(start, start_of_day) || !mesh.has_awake_neighbour() {

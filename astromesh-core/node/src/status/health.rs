@@ -34,7 +34,7 @@ pub(crate) async fn health(call: Call<'_>) -> HandlerResult {
     let health = HealthReport {
         status: "healthy".to_owned(),
         version: VERSION.to_owned(),
-        uptime_seconds: call.app.router.lifecycle.uptime().as_secs_f64(),
+        uptime_seconds: call.app.context.lifecycle.uptime().as_secs_f64(),
     };
     Ok(json(StatusCode::OK, &health))
 }
@@ -48,7 +48,7 @@ pub(crate) fn is_ready(app: &App) -> bool {
 pub(crate) async fn ready(call: Call<'_>) -> HandlerResult {
     // Our own programs ask, too.
     if !call.headers().contains_key(CLIENT_HEADER) {
-        call.app.router.lifecycle.record_check();
+        call.app.context.lifecycle.record_check();
     }
     let readiness = readiness(call.app);
     let status = if readiness.ready {
@@ -60,7 +60,7 @@ pub(crate) async fn ready(call: Call<'_>) -> HandlerResult {
 }
 
 fn readiness(app: &App) -> Readiness {
-    let phase = app.router.lifecycle.phase();
+    let phase = app.context.lifecycle.phase();
     let view = app.view();
     let has_left = phase == Phase::Left || view.as_ref().is_some_and(|view| view.left);
     let seeds = |view: &View| app.mesh.as_ref().map(|mesh| mesh.seeds.status(&view.seeds));
@@ -72,7 +72,7 @@ fn readiness(app: &App) -> Readiness {
     // Otherwise the last of several machines would never be ready after a restart.
     let is_alone = |view: &View| {
         let is_alone = app.mesh.as_ref().is_some_and(|mesh| mesh.is_alone(view));
-        is_alone && app.router.lifecycle.uptime() >= ALONE_AFTER
+        is_alone && app.context.lifecycle.uptime() >= ALONE_AFTER
     };
     let problem = |view: &View| app.mesh.as_ref()?.address_problem(view);
     let mesh = match view.as_deref() {
@@ -211,12 +211,12 @@ pub(crate) fn system_status(
         }
         None => (None, services::assess(app, nodes.to_vec(), None)),
     };
-    let running = app.router.local_load.from_here();
+    let running = app.context.local_load.from_here();
     let status = SystemStatus {
         node: node(app),
         requests: RequestStatus {
             active: running,
-            forwarded: app.router.loads.total().saturating_sub(running),
+            forwarded: app.context.loads.total().saturating_sub(running),
             total: outcomes(app),
             turned_away: app.server.rejections.counters.snapshot(),
         },
@@ -231,7 +231,7 @@ pub(crate) fn system_status(
 
 /// The finished requests by outcome.
 pub(crate) fn outcomes(app: &App) -> BTreeMap<String, u64> {
-    let mut outcomes = app.router.outcomes.snapshot();
+    let mut outcomes = app.context.outcomes.snapshot();
     // Prometheus does not see an increase if a series starts with 1.
     outcomes.insert("lost".to_owned(), app.models.continued.lost_total());
     outcomes
@@ -248,7 +248,7 @@ fn node(app: &App) -> NodeStatus {
         role: app.settings.role.to_string(),
         url: app.url().to_string(),
         version: VERSION.to_owned(),
-        uptime_seconds: app.router.lifecycle.uptime().as_secs_f64(),
+        uptime_seconds: app.context.lifecycle.uptime().as_secs_f64(),
         services: services.map(ToString::to_string).collect(),
         agents: agents.names().iter().map(ToString::to_string).collect(),
         withheld: agents.unavailable(),

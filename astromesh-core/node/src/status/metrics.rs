@@ -35,8 +35,10 @@ pub(crate) async fn scrape(call: Call<'_>) -> HandlerResult {
 
 fn read(app: &App) -> Registry {
     let mut registry = Registry::with_prefix("astromesh");
-    app.router.metrics.forget_nodes(|name| app.knows_node(name));
-    app.router.metrics.register(&mut registry);
+    app.context
+        .metrics
+        .forget_nodes(|name| app.knows_node(name));
+    app.context.metrics.register(&mut registry);
     services::read(&mut registry, app);
     let mut metrics = Reading(&mut registry);
     node(&mut metrics, app);
@@ -65,7 +67,11 @@ fn node(metrics: &mut Reading<'_>, app: &App) {
         "name",
         app.name(),
     );
-    let started = app.router.lifecycle.start_time().duration_since(UNIX_EPOCH);
+    let started = app
+        .context
+        .lifecycle
+        .start_time()
+        .duration_since(UNIX_EPOCH);
     metrics.gauge(
         "start_time_seconds",
         "Start time of this node, in unix seconds",
@@ -79,7 +85,7 @@ fn node(metrics: &mut Reading<'_>, app: &App) {
     metrics.flag(
         "maintenance",
         "1 if this node takes no requests because its operator has drained or stopped it, or it has left",
-        app.router.lifecycle.phase() != Phase::Running,
+        app.context.lifecycle.phase() != Phase::Running,
     );
     if let Some(ends) = app.server.certificate_ends() {
         metrics.gauge(
@@ -114,8 +120,8 @@ fn node(metrics: &mut Reading<'_>, app: &App) {
 }
 
 fn requests(metrics: &mut Reading<'_>, app: &App) {
-    let running = app.router.local_load.from_here();
-    let elsewhere = app.router.loads.total().saturating_sub(running);
+    let running = app.context.local_load.from_here();
+    let elsewhere = app.context.loads.total().saturating_sub(running);
     metrics.gauges(
         "requests_in_flight",
         "Requests in flight: run by this node (here) or forwarded by it (elsewhere)",
@@ -152,7 +158,7 @@ fn requests(metrics: &mut Reading<'_>, app: &App) {
         "bound",
         app.server.rejections.counters.snapshot(),
     );
-    if let Some(traces) = &app.router.traces {
+    if let Some(traces) = &app.context.traces {
         metrics.counters(
             "trace_spans",
             "Spans that the collector accepted (sent), and discarded spans (lost)",

@@ -47,9 +47,9 @@ pub(crate) async fn list(call: Call<'_>) -> HandlerResult {
 
 /// Answers another node with the lists that this one has of third ones.
 pub(crate) async fn pass_on(call: Call<'_>) -> HandlerResult {
-    let router = &call.app.router;
+    let app = call.app;
     let wanted = call.read().await?;
-    let lists = router.inventory.pass_on(&router.node.id, &wanted);
+    let lists = app.router.inventory.pass_on(&app.context.node.id, &wanted);
     Ok(json(StatusCode::OK, &lists))
 }
 
@@ -79,17 +79,17 @@ fn sorted(mut nodes: Vec<NodeServers>) -> Vec<NodeServers> {
 pub(crate) fn own(app: &App, providers: &Providers) -> NodeServers {
     let (agents, running) = (
         app.agents.hosted.registry(),
-        app.router.local_load.from_here(),
+        app.context.local_load.from_here(),
     );
     NodeServers {
-        node_id: app.router.node.id.to_string(),
+        node_id: app.context.node.id.to_string(),
         node: app.name().to_owned(),
         agents: agents.servers(),
         models: providers.servers(),
         asleep: false,
         storage: app.copies.storage(),
         queued: Vec::new(),
-        forwarded_requests: app.router.loads.total().saturating_sub(running),
+        forwarded_requests: app.context.loads.total().saturating_sub(running),
         recent_forwarded_requests: Vec::new(),
         clients: app.client_log.report(),
         rejected: Rejected {
@@ -182,8 +182,8 @@ pub(crate) fn troubles(app: &App, id: &NodeId) -> Vec<Withheld> {
         });
         troubles.collect()
     };
-    if *id == app.router.node.id {
-        return match app.router.lifecycle.uptime() < STARTING {
+    if *id == app.context.node.id {
+        return match app.context.lifecycle.uptime() < STARTING {
             true => Vec::new(),
             false => troubles(&own(app, &app.models.providers())),
         };
@@ -205,7 +205,7 @@ pub(crate) async fn publish(app: Arc<App>) {
     let mut events = HealthEvents::default();
     loop {
         let servers = own(&app, &app.models.providers());
-        if app.router.lifecycle.uptime() >= STARTING {
+        if app.context.lifecycle.uptime() >= STARTING {
             report_health(&app, mesh, &servers, &mut events);
         }
         app.router.inventory.publish(servers, mesh);
@@ -237,7 +237,7 @@ pub(crate) async fn sample_load(app: Arc<App>) {
         let members = view.iter().flat_map(|view| &view.members);
         let loads = members.map(|member| {
             let load = match member.is_local {
-                true => app.router.local_load.from_here(),
+                true => app.context.local_load.from_here(),
                 false => member.load.active_requests(),
             };
             (member.id().to_string(), load)

@@ -21,7 +21,7 @@ pub(crate) async fn list(call: Call<'_>) -> HandlerResult {
 
 /// The mesh as this node sees it, without what the lists of servers say about all nodes together.
 pub(crate) fn members(app: &App, mesh: &Membership) -> MeshStatus {
-    let is_draining = app.router.lifecycle.phase() == Phase::Draining;
+    let is_draining = app.context.lifecycle.phase() == Phase::Draining;
     mesh.status(is_draining, |id| {
         (app.router.routing_status(id), servers::troubles(app, id))
     })

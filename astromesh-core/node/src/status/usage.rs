@@ -64,7 +64,7 @@ pub(crate) async fn all(app: &App, days: u32, limit: Duration) -> UsageList {
     });
     let own = app.has(Service::Inference).then(|| own(app, days));
     let mut nodes: Vec<_> = others.chain(own).collect();
-    let machines = app.router.node.machine_clients(app.view().as_deref());
+    let machines = app.context.node.machine_clients(app.view().as_deref());
     for row in nodes.iter_mut().flat_map(|node| &mut node.rows) {
         row.client = machines
             .present_name(&row.client.as_str().into(), None)

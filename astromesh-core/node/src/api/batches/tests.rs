@@ -1,11 +1,11 @@
 //! The batches of one node on a disk that fails, and with clients that give up.
 
+use crate::app::App;
 use crate::daemon::Daemon;
 use astromesh_batches::{BackgroundRun, Batches, RunRequest};
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{Body, full, read_bounded};
 use astromesh_mesh::OwnFolder;
-use astromesh_models::Models;
 use hyper::header::CONTENT_TYPE;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use maia::key::MachineId;
@@ -27,7 +27,7 @@ const SECRET: &str = "my diagnosis";
 
 /// A machine with a folder, and with a model and an agent that answer at once.
 struct Machine {
-    models: Arc<Models>,
+    app: Arc<App>,
     id: MachineId,
     folder: TempDir,
     /// How often the agent has run.
@@ -52,10 +52,10 @@ impl Machine {
         let settings = Daemon::settings(&[("ASTROMESH_MESH_ENABLED", "false")]);
         let id = OwnFolder::machine_key(&settings).machine_id();
         let daemon = Daemon::start(settings).await.expect("it starts");
-        let models = Arc::clone(&daemon.app.models);
+        let app = Arc::clone(&daemon.app);
         daemon.kill().await;
         Self {
-            models,
+            app,
             id,
             folder: new_folder(),
             runs: Arc::default(),
@@ -75,8 +75,20 @@ impl Machine {
                 json(StatusCode::OK, &json!({ "answer": SECRET }))
             })
         });
-        let models = Arc::clone(&self.models);
-        let batches = Arc::new(Batches::open(disk, self.folder.path(), self.id, models));
+        let App {
+            context,
+            router,
+            models,
+            ..
+        } = &*self.app;
+        let batches = Arc::new(Batches::open(
+            disk,
+            self.folder.path(),
+            self.id,
+            context.clone(),
+            router.clone(),
+            models.clone(),
+        ));
         let work = tokio::spawn(Arc::clone(&batches).work(Arc::clone(&run)));
         Node { batches, run, work }
     }

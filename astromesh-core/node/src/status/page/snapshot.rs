@@ -202,7 +202,7 @@ fn nodes(status: &SystemStatus, servers: &[NodeServers], app: &App) -> Vec<Node>
             members.chain(departed).collect()
         }
         None => {
-            let id = app.router.node.id.as_str();
+            let id = app.context.node.id.as_str();
             let own = servers.iter().find(|list| list.node_id == id);
             let this = Node {
                 role: here.role.clone(),

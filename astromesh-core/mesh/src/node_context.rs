@@ -1,0 +1,73 @@
+//! [`NodeContext`]: what all parts of a running node need.
+
+use crate::{Lifecycle, LocalNode, Membership};
+use astromesh_core::config::settings::Settings;
+use astromesh_core::counters::NamedCounters;
+use astromesh_core::http::body_limit::Bodies;
+use astromesh_telemetry::metrics::Metrics;
+use astromesh_telemetry::traces::Traces;
+use maia::Url;
+use maia::selector::{LoadTracker, MemberLoad};
+use maia::view::View;
+use std::sync::Arc;
+
+/// The settings, the identity, the membership and the counters of a running node. It exists before the router and the other parts, and
+/// knows none of them.
+#[derive(Debug)]
+pub struct NodeContext {
+    /// The settings of the start.
+    pub settings: Arc<Settings>,
+    /// This node, as other nodes see it.
+    pub node: LocalNode,
+    /// `None` if the mesh is off.
+    pub mesh: Option<Arc<Membership>>,
+    /// Whether this node accepts requests.
+    pub lifecycle: Lifecycle,
+    /// The requests in flight at each node.
+    pub loads: Arc<LoadTracker>,
+    /// The requests in flight on this node itself.
+    pub local_load: Arc<MemberLoad>,
+    /// Reads bodies, within the memory that all requests share.
+    pub bodies: Arc<Bodies>,
+    /// Metrics of requests.
+    pub metrics: Arc<Metrics>,
+    /// How requests ended.
+    pub outcomes: NamedCounters,
+    /// Counts what was rejected, by the name of the limit.
+    pub rejected: Arc<NamedCounters>,
+    /// The collector of traces, if there is one.
+    pub traces: Option<Arc<Traces>>,
+}
+
+impl NodeContext {
+    /// The context of a node, and of the mesh that it has joined.
+    pub fn new(node: LocalNode, mesh: Option<Arc<Membership>>) -> Arc<Self> {
+        let settings = Arc::clone(&node.settings);
+        let rejected = Arc::<NamedCounters>::default();
+        let bodies = Bodies::new(settings.limits.all_bodies_bytes, Arc::clone(&rejected));
+        Arc::new(Self {
+            mesh,
+            lifecycle: Lifecycle::default(),
+            loads: Arc::clone(&node.loads),
+            local_load: node.loads.member(&node.id),
+            bodies: Arc::new(bodies),
+            metrics: Arc::clone(&node.metrics),
+            outcomes: NamedCounters::default(),
+            rejected,
+            traces: Traces::start(&settings, &node.id).map(Arc::new),
+            settings,
+            node,
+        })
+    }
+
+    /// Returns the mesh as this node sees it, or `None` if it is off.
+    pub fn view(&self) -> Option<Arc<View>> {
+        self.mesh.as_ref().map(|mesh| mesh.view())
+    }
+
+    /// Returns the URL under which others reach this node. Without a mesh, this is the URL of its own address.
+    pub fn url(&self) -> Url {
+        let advertised = self.view().and_then(|view| Some(view.me()?.url().clone()));
+        advertised.unwrap_or_else(|| self.node.url.clone())
+    }
+}
