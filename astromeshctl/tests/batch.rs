@@ -3,6 +3,7 @@
 use crate::stage::{CliOutput, program};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
+use lab::servers::scripted::{MockServer, reply_json, text_response};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::Ipv4Addr;
@@ -10,15 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
-
-#[allow(
-    dead_code,
-    clippy::unwrap_used,
-    reason = "the tests of the daemon use all of it"
-)]
-#[path = "../../astromeshd/tests/support/mock_server.rs"]
-mod mock_server;
-use mock_server::{MockServer, reply_json, text_response};
 
 /// A node, its model server, and the folder in which the command runs.
 struct Scene {

@@ -1,10 +1,10 @@
 //! A mesh lives through a year in a minute: networks, addresses, keys, certificates and machines change, and requests go on.
 
 use crate::program;
-use crate::support::mock_server::{MockServer, reply_json, text_response};
 use crate::support::{QUICK, folder_with_agent};
 use astromesh_core::api::MemberStatus;
 use astromesh_core::http::Client;
+use lab::servers::scripted::{MockServer, reply_json, text_response};
 use lab::{DaemonProcess, PATIENCE, RequestLoad, VirtualNetwork, eventually, spec};
 use maia::Url;
 use maia::key::{Key, Keys};

@@ -1,12 +1,13 @@
 //! Servers whose models have one name and can do different things: see, speak with certain voices, or take requests without a model.
 
-use crate::mock::{KEY, Mock, answer, node, openai};
-use crate::support::mock_server::{reply_json, text_response};
-use crate::support::model_servers::{ModelServer, model_requests};
+use crate::support::provider_node::{KEY, node, openai};
 use crate::support::{get, post, post_with};
 use astromesh_core::api::ServerList;
 use hyper::HeaderMap;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
+use lab::servers::raw::{Mock, answer};
+use lab::servers::scripted::{reply_json, text_response};
+use lab::servers::vendors::{ModelServer, model_requests};
 use serde_json::json;
 
 const CHAT: &str = "/v1/chat/completions";

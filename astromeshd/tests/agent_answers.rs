@@ -1,11 +1,11 @@
 //! What the server of an agent sends reaches the client unchanged, from its own node and through a gateway.
 
 use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
-use crate::support::mock_server::{MockServer, reply};
 use crate::support::post;
 use astromesh_core::http::{Answer, Body};
 use hyper::header::HeaderName;
 use hyper::{Method, Response};
+use lab::servers::scripted::{MockServer, reply};
 
 /// The answers of the worker and of its gateway to a run, if the server sends `response`.
 async fn answers(

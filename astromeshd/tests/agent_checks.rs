@@ -2,10 +2,10 @@
 
 use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
 use crate::support::backend::message;
-use crate::support::mock_server::{MockServer, reply_json};
 use crate::support::{eventually, get, node_that_ran, run, start_node};
 use astromesh_core::http::Body;
 use hyper::{Method, Response};
+use lab::servers::scripted::{MockServer, reply_json};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;

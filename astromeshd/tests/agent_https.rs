@@ -1,9 +1,9 @@
 //! The server of an agent may have an `https` URL.
 
-use crate::mock::{Mock, answer};
 use crate::program;
 use crate::support::folder_with_agent;
 use astromesh_core::api::RunAnswer;
+use lab::servers::raw::{Mock, answer};
 use lab::{DaemonProcess, free_port, spec};
 use rustls::ServerConfig;
 use rustls::crypto::ring;

@@ -1,8 +1,8 @@
 //! Models follow the order of keys, so nothing that an agent sends to its model is sorted.
 
 use crate::agent_protocol::{WITH_MODEL, last_post, node, server};
-use crate::support::mock_server::{reply, text_response};
 use crate::support::{post, run};
+use lab::servers::scripted::{reply, text_response};
 
 /// Neither in alphabetical order nor in its reverse.
 const SCHEMA: &str = r#"{"type":"object","properties":{"reasoning":{"type":"string"},"score":{"type":"integer"},"answer":{"anyOf":[{"type":"object","properties":{"z":{"type":"string"},"a":{"type":"string"}}}]}}}"#;

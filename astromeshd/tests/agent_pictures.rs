@@ -1,8 +1,8 @@
 //! Pictures that clients send to agents: models get them as pictures, and everybody else says that they cannot take them.
 
-use crate::support::mock_server::{MockServer, ReceivedRequest, reply_json, text_response};
 use crate::support::{folder_with_agent, post, settings_with, write_agent};
 use astromeshd::Daemon;
+use lab::servers::scripted::{MockServer, ReceivedRequest, reply_json, text_response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -2,9 +2,6 @@
 
 use crate::support::agent_nodes::{Worker, http_agent};
 use crate::support::collector::{collector, spans};
-use crate::support::mock_server::{
-    MockServer, ReceivedRequest, call_response, reply, reply_json, stream_response, text_response,
-};
 use crate::support::{get, post, post_with, run, settings_with, write_agent};
 use astromesh_core::api::{SystemStatus, UsageList};
 use astromesh_core::http::{Answer, Body, BoxError};
@@ -13,6 +10,9 @@ use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use hyper::{HeaderMap, Method, Response};
+use lab::servers::scripted::{
+    MockServer, ReceivedRequest, call_response, reply, reply_json, stream_response, text_response,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -1,10 +1,10 @@
 //! Runs of agents with a model: what the model gets, and what the client gets of its answers.
 
-use crate::support::mock_server::MockServer;
 use crate::support::{folder_with_agent, post, settings_with};
 use astromesh_core::http::full;
 use astromesh_core::http::response::Response;
 use astromeshd::Daemon;
+use lab::servers::scripted::MockServer;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

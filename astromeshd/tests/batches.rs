@@ -6,7 +6,6 @@ mod files;
 mod machines;
 mod servers;
 
-use crate::support::mock_server::{MockServer, reply, reply_json, text_response};
 use crate::support::{
     QUICK, client, eventually, folder_with_agent, kill_and_wait, post_with, settings_with,
     wait_for_members,
@@ -16,6 +15,7 @@ use astromesh_core::http::{Answer, empty, full};
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request};
+use lab::servers::scripted::{MockServer, reply, reply_json, text_response};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

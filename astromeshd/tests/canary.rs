@@ -1,7 +1,7 @@
 //! A node sends a provider's key only to that provider. Logs, gossip and answers do not contain it.
 
-use crate::mock::{Mock, Step, answer, answer_with, chunks};
 use crate::program;
+use lab::servers::raw::{Mock, Step, answer, answer_with, chunks};
 use lab::{DaemonProcess, free_port, spec};
 use serde_json::json;
 

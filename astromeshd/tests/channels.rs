@@ -1,6 +1,5 @@
 //! Messages to channels: signatures, sessions, agents on other nodes, and callbacks.
 
-use crate::support::mock_server::{MockServer, reply, reply_json, text_response};
 use crate::support::{
     QUICK, client, eventually, folder_with_agent, get, member, node_that_ran, post, post_with,
     settings_with, wait_for_members,
@@ -12,6 +11,7 @@ use astromeshd::Daemon;
 use http_body_util::BodyExt;
 use hyper::{HeaderMap, Method, Response};
 use lab::ok_if;
+use lab::servers::scripted::{MockServer, reply, reply_json, text_response};
 use ring::hmac;
 use serde_json::{Value, json};
 use std::sync::Mutex;

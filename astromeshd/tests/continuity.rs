@@ -3,9 +3,7 @@
 
 mod complete_answers;
 
-use crate::mock::{
-    Mock, ReceivedRequest, Step, answer, end, node, node_with, part, settings, stream,
-};
+use crate::support::provider_node::{node, node_with, settings};
 use crate::support::{
     PATIENCE, QUICK, eventually, folder_with_agent, get, member, open, settings_in,
     wait_for_members,
@@ -18,6 +16,7 @@ use astromesh_router::SERVERS_PATH;
 use astromeshd::Daemon;
 use http_body_util::BodyExt;
 use hyper::Response;
+use lab::servers::raw::{Mock, ReceivedRequest, Step, answer, end, part, stream};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 

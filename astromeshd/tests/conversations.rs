@@ -1,9 +1,6 @@
 //! Tests that conversations go on when their node is gone, without a session store.
 
 use crate::program;
-use crate::support::mock_server::{
-    MockServer, ReceivedRequest, call_response, reply_json, stream_response, text_response,
-};
 use crate::support::{
     QUICK, eventually, folder_with_agent, get, kill_and_wait, node_that_ran, post_with,
     settings_with, wait_for_members,
@@ -18,6 +15,9 @@ use astromesh_router::SERVERS_PATH;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
+use lab::servers::scripted::{
+    MockServer, ReceivedRequest, call_response, reply_json, stream_response, text_response,
+};
 use lab::{DaemonProcess, VirtualNetwork, free_port, spec};
 use maia::Url;
 use maia::key::{Key, Keys, Scope};

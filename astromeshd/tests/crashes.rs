@@ -1,11 +1,10 @@
 //! Tests meshes of real processes: crashes, suspended processes, partitions and shutdowns. `membership/timing.rs` tests how soon the
 //! others notice these.
 
-use crate::mock;
-use crate::mock::{Mock, Step};
 use crate::program;
 use crate::support::QUICK;
 use astromesh_core::api::MeshStatus;
+use lab::servers::raw::{self, Mock, Step};
 use lab::{
     DaemonProcess, PATIENCE, RequestLoad, VirtualNetwork, all_alive, eventually, final_leader,
     free_port, is_one_mesh, member, one_leader, spec, throughout, wait_for_members, wall, within,
@@ -125,7 +124,7 @@ async fn a_terminated_node_is_removed_and_no_request_fails() {
 #[tokio::test]
 async fn a_response_ends_when_its_suspended_node_is_declared_dead() {
     let model = Mock::with(&["m"]).await;
-    model.respond_with(vec![mock::stream(), mock::part("data: {}\n\n"), Step::Hang]);
+    model.respond_with(vec![raw::stream(), raw::part("data: {}\n\n"), Step::Hang]);
     let gateway = node("gateway", GATEWAY, QUICK, &[]).await;
     let port = free_port(&["127.0.0.1"]);
     let api = format!("host: 127.0.0.1, port: {port}");

@@ -1,6 +1,5 @@
 //! Tests that the data of a client, or one session, is deleted on all nodes, and does not come back with a node that was off.
 
-use crate::support::mock_server::{MockServer, text_response};
 use crate::support::{
     QUICK, client, eventually, folder_with_agent, get, post, post_with, settings_with,
     wait_for_members,
@@ -10,6 +9,7 @@ use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Method};
+use lab::servers::scripted::{MockServer, text_response};
 use maia::key::{Key, Keys, Scope};
 use serde_json::json;
 use std::fs;

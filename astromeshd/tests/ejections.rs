@@ -1,6 +1,5 @@
 //! Status, metrics and readiness when nodes fail, die or cannot be reached.
 
-use crate::support::mock_server::{MockServer, reply};
 use crate::support::{
     QUICK, alive, client, eventually, folder_with_agent, get, kill_and_wait, member, run, settings,
     settings_in, wait_for_members,
@@ -9,6 +8,7 @@ use astromesh_core::api::{AgentStatus, MemberStatus, SystemStatus};
 use astromeshd::Daemon;
 use hyper::Method;
 use lab::ok_if;
+use lab::servers::scripted::{MockServer, reply};
 use maia::{Host, Url};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

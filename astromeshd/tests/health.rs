@@ -1,8 +1,7 @@
 //! One model of health: all nodes and all views say the same about an agent or a model whose requests fail.
 
-use crate::mock::{self, KEY, Mock, Step, answer, openai};
 use crate::support::agent_nodes::{Worker, gateway, http_agent};
-use crate::support::mock_server::{MockServer, reply, reply_json};
+use crate::support::provider_node::{self, KEY, openai};
 use crate::support::{
     STEADY, eventually, get, kill_and_wait, member, open, post, run, settle, steady_member,
 };
@@ -14,6 +13,8 @@ use astromesh_core::report::mesh_summary::{Problem, problems, shown_status, tall
 use astromeshd::Daemon;
 use hyper::Method;
 use lab::ok_if;
+use lab::servers::raw::{self, Mock, Step, answer};
+use lab::servers::scripted::{MockServer, reply, reply_json};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -221,7 +222,7 @@ async fn a_stream_that_ends_with_an_error_has_failed() {
 #[tokio::test(start_paused = true)]
 async fn each_model_of_a_server_has_its_own_state_and_traffic() {
     let server = Mock::with(&["bad", "good:latest", "idle"]).await;
-    let node = mock::node(&[openai("p", &server)], &[KEY]).await;
+    let node = provider_node::node(&[openai("p", &server)], &[KEY]).await;
     let ask = async |model: &str| {
         let body = json!({"model": model, "messages": []}).to_string();
         post(&node, "/v1/chat/completions", &body).await.status
@@ -249,7 +250,7 @@ async fn each_model_of_a_server_has_its_own_state_and_traffic() {
 #[tokio::test(start_paused = true)]
 async fn a_model_has_the_slots_of_its_servers_and_the_queue_of_the_gateway() {
     let (gateway, server) = (gateway().await, Mock::with(&["m"]).await);
-    server.respond_with(vec![mock::stream(), Step::Hang]);
+    server.respond_with(vec![raw::stream(), Step::Hang]);
     let mut nodes = Vec::new();
     for name in ["one", "two"] {
         let (seed, address) = (gateway.url(), server.address);
@@ -257,7 +258,7 @@ async fn a_model_has_the_slots_of_its_servers_and_the_queue_of_the_gateway() {
             "mesh: {{enabled: true, {STEADY}, seeds: [{seed}]}}\nproviders: [{{name: p, base_url: 'http://{address}/v1', parallel: 1}}]"
         );
         nodes.push(
-            Daemon::start(mock::settings(name, &spec, &[]))
+            Daemon::start(provider_node::settings(name, &spec, &[]))
                 .await
                 .unwrap(),
         );

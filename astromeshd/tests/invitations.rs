@@ -1,6 +1,5 @@
 //! Tests how a machine gets the key of a mesh with a code.
 
-use crate::support::mock_server::{MockServer, reply_json};
 use crate::support::{PATIENCE, QUICK, post, settings_with};
 use astromesh_core::api::{JoinCode, JoinCodeRequest, Spake2Answer};
 use astromesh_core::http::Client;
@@ -8,6 +7,7 @@ use astromeshd::Daemon;
 use astromeshd::invitation_code::Code;
 use astromeshd::join_request::request_key;
 use lab::free_port;
+use lab::servers::scripted::{MockServer, reply_json};
 use maia::Url;
 use maia::key::Key;
 use maia::tokio::Tls;

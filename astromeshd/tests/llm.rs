@@ -1,9 +1,6 @@
 //! Agents that use a model: prompts, tool calls, sessions and streams.
 
 use crate::support;
-use crate::support::mock_server::{
-    MockServer, ReceivedRequest, call_response, reply, reply_json, stream_response, text_response,
-};
 use crate::support::{
     PATIENCE, eventually, folder_with_agent, get, node_that_ran, post, post_with, settings_with,
     write_agent,
@@ -13,6 +10,9 @@ use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use lab::ok_if;
+use lab::servers::scripted::{
+    MockServer, ReceivedRequest, call_response, reply, reply_json, stream_response, text_response,
+};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! What clients and operators are told when a node or a server is gone: the reason, broken responses, and lost conversations.
 
-use crate::mock::{KEY, Mock, Step, openai, part, stream};
-use crate::support::mock_server::{MockServer, text_response};
+use crate::support::provider_node::{KEY, openai};
 use crate::support::{
     QUICK, eventually, folder_with_agent, get, kill_and_wait, post, run, settings_with, settle,
     start_node, wait_for_members,
@@ -10,6 +9,8 @@ use astromesh_core::api::{RunAnswer, SystemStatus};
 use astromesh_core::http::Answer;
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
+use lab::servers::raw::{Mock, Step, part, stream};
+use lab::servers::scripted::{MockServer, text_response};
 use lab::{ok_if, within};
 use serde_json::json;
 use std::time::Duration;

@@ -50,7 +50,6 @@ mod mesh_calls;
 mod mesh_key;
 mod metrics;
 mod metrics_reference;
-mod mock;
 mod models;
 mod neighbours;
 mod offer;

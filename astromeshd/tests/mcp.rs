@@ -1,8 +1,5 @@
 //! Tests the Model Context Protocol: agents offered as tools, and agents that use the tools of MCP servers.
 
-use crate::support::mock_server::{
-    MockServer, ReceivedRequest, call_response, reply, reply_json, text_response,
-};
 use crate::support::{
     PATIENCE, QUICK, eventually, folder_with_agent, kill_and_wait, member, post, post_with, run,
     settings_in, settings_with, start_node, wait_for_members, write_agent,
@@ -11,6 +8,9 @@ use astromesh_core::api::RunAnswer;
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::header::{HeaderMap, HeaderValue};
+use lab::servers::scripted::{
+    MockServer, ReceivedRequest, call_response, reply, reply_json, text_response,
+};
 use maia::view::Status;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -2,11 +2,11 @@
 
 mod timing;
 
-use crate::support::mock_server::{MockServer, reply};
 use crate::support::{QUICK, member, post, post_with, run, start_node, wait_for_members};
 use astromesh_core::clock;
 use hyper::HeaderMap;
 use hyper::StatusCode;
+use lab::servers::scripted::{MockServer, reply};
 use maia::wire::{MESH_HEADER, RECIPIENT_HEADER};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,7 +1,6 @@
 //! Tests a mesh of daemons: joining, leaving, failures, and forwarding of agent requests.
 
 use crate::support;
-use crate::support::mock_server::{MockServer, reply};
 use crate::support::{
     QUICK, alive, eventually, folder_with_agent, get, kill_and_wait, member, node_that_ran, post,
     post_with, run, settings_in, steady_member, wait_for_members,
@@ -9,6 +8,7 @@ use crate::support::{
 use astromesh_core::api::{AgentList, HOPS_HEADER, Readiness, SystemStatus};
 use astromeshd::Daemon;
 use hyper::HeaderMap;
+use lab::servers::scripted::{MockServer, reply};
 use maia::wire::NODE_ID_HEADER;
 use std::collections::BTreeSet;
 use std::sync::Arc;

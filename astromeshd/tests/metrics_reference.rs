@@ -4,10 +4,10 @@
 
 use crate::mesh_key;
 use crate::support::collector::collector;
-use crate::support::mock_server::reply_json;
-use crate::support::model_servers::ModelServer;
 use crate::support::{eventually, get, post, settings_with, start_node, wait_for_members};
 use astromeshd::Daemon;
+use lab::servers::scripted::reply_json;
+use lab::servers::vendors::ModelServer;
 use maia::key::Key;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

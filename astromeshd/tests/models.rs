@@ -1,8 +1,7 @@
 //! Tests that model requests reach a node that serves the model, also after failures and changes.
 
-use crate::mock::{KEY, Mock, Step, answer, answer_with, openai, settings};
 use crate::support;
-use crate::support::model_servers::ModelServer;
+use crate::support::provider_node::{KEY, openai, settings};
 use crate::support::{
     QUICK, STEADY, eventually, get, kill_and_wait, post, post_with, settle, wait_for_members,
 };
@@ -12,6 +11,8 @@ use astromesh_core::identity::session_owner::hmac_digits;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use lab::ok_if;
+use lab::servers::raw::{Mock, Step, answer, answer_with};
+use lab::servers::vendors::ModelServer;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;

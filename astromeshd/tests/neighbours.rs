@@ -1,13 +1,13 @@
 //! What one client does changes nothing for the others, and vectors for one name come from one model.
 
-use crate::mock::{KEY, node};
-use crate::support::mock_server::{MockServer, ReceivedRequest, reply_json, text_response};
-use crate::support::model_servers::{ModelServer, model_requests};
+use crate::support::provider_node::{KEY, node};
 use crate::support::{QUICK, eventually, get, post, post_with, wait_for_members};
 use astromesh_core::http::{Answer, Body, Client};
 use astromeshd::Daemon;
 use hyper::{HeaderMap, Method, Response};
 use lab::ok_if;
+use lab::servers::scripted::{MockServer, ReceivedRequest, reply_json, text_response};
+use lab::servers::vendors::{ModelServer, model_requests};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;

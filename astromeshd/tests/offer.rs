@@ -1,6 +1,5 @@
 //! Tests which agents a node offers when agent files change and when agent servers fail.
 
-use crate::support::mock_server::{MockServer, reply, reply_json};
 use crate::support::{
     QUICK, eventually, folder_with_agent, get, member, node_that_ran, run, settings_in,
     wait_for_members, write_agent,
@@ -8,6 +7,7 @@ use crate::support::{
 use astromesh_core::api::{AgentList, SystemStatus};
 use astromeshd::Daemon;
 use lab::ok_if;
+use lab::servers::scripted::{MockServer, reply, reply_json};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;

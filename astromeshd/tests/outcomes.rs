@@ -2,7 +2,6 @@
 
 use crate::program;
 use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
-use crate::support::mock_server::{MockServer, reply_json};
 use crate::support::{
     eventually, get, node_that_ran, open, post, post_with, run, start_node, steady_member,
 };
@@ -14,6 +13,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame};
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Method, Response};
+use lab::servers::scripted::{MockServer, reply_json};
 use lab::{DaemonProcess, ok_if};
 use serde_json::json;
 use std::sync::Arc;

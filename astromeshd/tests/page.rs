@@ -1,14 +1,15 @@
 //! Tests the web page of a node: mesh status, agent runs and escaping of names.
 
-use crate::mock::{self, KEY, Mock, Step};
 use crate::support::agent_nodes::{Worker, gateway, http_agent};
 use crate::support::browser::Browser;
-use crate::support::mock_server::{MockServer, reply_json};
+use crate::support::provider_node::{self, KEY};
 use crate::support::{
     get, kill_and_wait, member, run, settings_with, start_node, steady_member, wait_for_members,
 };
 use astromeshd::Daemon;
 use hyper::Method;
+use lab::servers::raw::{self, Mock, Step};
+use lab::servers::scripted::{MockServer, reply_json};
 use maia::key::{Key, Keys, Scope};
 use serde_json::json;
 use std::fs;
@@ -189,20 +190,20 @@ async fn the_page_shows_mesh_changes_and_runs_agents() {
 async fn the_page_shows_each_word_when_the_model_has_written_it() {
     let mut browser = Browser::start().await;
     let server = Mock::with(&["large"]).await;
-    let event = |event: serde_json::Value| mock::part(&format!("data: {event}\n\n"));
+    let event = |event: serde_json::Value| raw::part(&format!("data: {event}\n\n"));
     let delta = |field: &str, text: &str| {
         event(json!({"model": "small", "choices": [{"index": 0, "delta": {field: text}}]}))
     };
     let begin = vec![
-        mock::stream(),
+        raw::stream(),
         delta("reasoning_content", "hm"),
         Step::Await,
         delta("content", "<b>one "),
         Step::Await,
     ];
-    let rest = [delta("content", "two"), mock::part("data: [DONE]\n\n")];
-    server.respond_with([begin.clone(), rest.into(), vec![mock::end()]].concat());
-    let node = mock::node(&[mock::openai("p", &server)], &[KEY]).await;
+    let rest = [delta("content", "two"), raw::part("data: [DONE]\n\n")];
+    server.respond_with([begin.clone(), rest.into(), vec![raw::end()]].concat());
+    let node = provider_node::node(&[provider_node::openai("p", &server)], &[KEY]).await;
     browser.open(node.url().as_str()).await;
     let ask = "document.forms.ask.query.value = 'hello'; document.forms.ask.agent.value = 'models/large'; document.forms.ask.requestSubmit()";
     browser
@@ -230,7 +231,7 @@ async fn the_page_shows_each_word_when_the_model_has_written_it() {
     browser.evaluate(ask).await;
     browser.eventually(&is("", "large is thinking")).await;
     let error = event(json!({"error": {"message": "mini is gone"}}));
-    server.respond_with([begin, vec![error, mock::end()]].concat());
+    server.respond_with([begin, vec![error, raw::end()]].concat());
     browser.evaluate(ask).await;
     browser.eventually(&is("", "large is thinking")).await;
     (0..4).for_each(|_| server.go_on());

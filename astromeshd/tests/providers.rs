@@ -1,10 +1,7 @@
 //! Tests how requests are forwarded to model providers and how their responses are returned. The providers are mocks.
 
-use crate::mock::{
-    KEY, Mock, Step, answer, answer_with, anthropic, end, node, node_with, openai, part, stream,
-};
 use crate::program;
-use crate::support::model_servers::{ModelServer, model_requests};
+use crate::support::provider_node::{KEY, anthropic, node, node_with, openai};
 use crate::support::{client, eventually, get, open, post, post_with, start_node};
 use astromesh_core::http::{Answer, Body, full};
 use astromesh_core::model_api::ModelApi;
@@ -13,6 +10,8 @@ use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method, Request, Response};
+use lab::servers::raw::{Mock, Step, answer, answer_with, end, part, stream};
+use lab::servers::vendors::{ModelServer, model_requests};
 use lab::{DaemonProcess, free_port};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
@@ -633,7 +632,11 @@ async fn a_provider_that_hangs_does_not_delay_the_model_list() {
 
     // A list waits only for the first answer of each provider, or its timeout.
     let spec = format!("providers: [{}]", both.join(", "));
-    let providers = astromesh_models::Providers::new(&crate::mock::settings("solo", &spec, &[KEY]));
+    let providers = astromesh_models::Providers::new(&crate::support::provider_node::settings(
+        "solo",
+        &spec,
+        &[KEY],
+    ));
     providers.refresh().await;
     eventually("both first requests have ended", || {
         let mut status = providers.status().into_iter();

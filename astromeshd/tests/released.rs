@@ -18,14 +18,14 @@
 //! | `spec.usage_file` | JSON: `since` in Unix seconds, and `rows`, each with a day, a client and a model |
 
 use crate::redis_server::RedisServer;
-use crate::support::mock_server::{MockServer, text_response};
-use crate::support::model_servers::model_requests;
 use crate::support::{client, eventually, get, post_with};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::{Answer, Client};
 use astromesh_core::identity::session_owner::hmac_digits;
 use astromeshd::Daemon;
 use hyper::{HeaderMap, Method};
+use lab::servers::scripted::{MockServer, text_response};
+use lab::servers::vendors::model_requests;
 use maia::key::Keys;
 use serde_json::{Value, json};
 use std::fs;

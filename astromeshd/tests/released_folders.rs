@@ -7,13 +7,13 @@
 //! | `background.json`, `token` | what the clients of the node have got |
 //! | `time` | when all this was recorded, in Unix seconds |
 
-use crate::support::mock_server::{MockServer, text_response};
 use crate::support::{get, post, post_with};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName};
 use jiff::Timestamp;
+use lab::servers::scripted::{MockServer, text_response};
 use lab::{PATIENCE, eventually};
 use maia::tokio::{Mesh, identity};
 use serde_json::{Value, json};

@@ -1,12 +1,12 @@
 //! Tests of what a running node reads again: secrets, certificates and settings.
 
-use crate::support::mock_server::{
-    MockServer, ReceivedRequest, call_response, reply_json, text_response,
-};
 use crate::support::{eventually, get, post, run, settings_with, write_agent};
 use astromesh_core::api::SystemStatus;
 use astromeshd::Daemon;
 use lab::ok_if;
+use lab::servers::scripted::{
+    MockServer, ReceivedRequest, call_response, reply_json, text_response,
+};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};

@@ -1,8 +1,7 @@
 //! Health is kept for each agent and each model on a node, and a replica that refuses requests does not attract them.
 
-use crate::mock::{KEY, Mock, Step, answer, node, openai, settings};
 use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
-use crate::support::mock_server::{MockServer, reply_json};
+use crate::support::provider_node::{KEY, node, openai, settings};
 use crate::support::{
     QUICK, eventually, get, node_that_ran, post, run, start_node, wait_for_members,
 };
@@ -10,6 +9,8 @@ use astromesh_core::api::{MeshStatus, SystemStatus};
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use hyper::Method;
+use lab::servers::raw::{Mock, Step, answer};
+use lab::servers::scripted::{MockServer, reply_json};
 use serde_json::json;
 use std::time::Duration;
 

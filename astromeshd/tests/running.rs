@@ -1,7 +1,6 @@
 //! Tests running an agent: the request, the response and the errors.
 
 use crate::support;
-use crate::support::mock_server::{MockServer, ReceivedRequest, reply};
 use crate::support::{
     eventually, folder_with_agent, get, node_that_ran, post, post_with, run, settings_in,
     start_node,
@@ -9,6 +8,7 @@ use crate::support::{
 use astromesh_core::api::{AgentList, RunAnswer, SystemStatus};
 use astromeshd::Daemon;
 use hyper::{HeaderMap, Method};
+use lab::servers::scripted::{MockServer, ReceivedRequest, reply};
 use maia::Url;
 use std::net::SocketAddr;
 use tempfile::TempDir;

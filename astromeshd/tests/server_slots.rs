@@ -1,14 +1,15 @@
 //! How many requests a model server gets at once if no setting says it: what it reports, or what the node has counted.
 
-use crate::mock::{node, settings};
 use crate::stalls::{solo, worker};
-use crate::support::engine::{CHAT, Kind, Server, ask, ask_all, chat};
+use crate::support::chats::{CHAT, ask, ask_all, chat};
+use crate::support::provider_node::{node, settings};
 use crate::support::{get, post_with, settle, steady_member};
 use astromesh_core::api::ServerList;
 use astromeshd::Daemon;
 use futures_util::future::join_all;
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
+use lab::servers::engine::{Kind, Server};
 use maia::key::{Key, Keys, Scope};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

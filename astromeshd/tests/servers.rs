@@ -1,12 +1,13 @@
 //! Tests of what nodes know about the servers of other nodes.
 
-use crate::mock::{KEY, Mock, Step, answer, openai};
+use crate::support::provider_node::{KEY, openai};
 use crate::support::{
     QUICK, eventually, folder_with_agent, get, post, settings_with, steady_member, wait_for_members,
 };
 use astromesh_core::api::{ServerList, SystemStatus};
 use astromeshd::Daemon;
 use lab::ok_if;
+use lab::servers::raw::{Mock, Step, answer};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tempfile::TempDir;

@@ -1,11 +1,11 @@
 //! Tests session history on a Redis server: every worker can continue a session, and errors name an unreachable server.
 
 use crate::redis_server;
-use crate::support::mock_server::{MockServer, text_response};
 use crate::support::{
     QUICK, folder_with_agent, kill_and_wait, node_that_ran, post, settings_with, wait_for_members,
 };
 use astromeshd::Daemon;
+use lab::servers::scripted::{MockServer, text_response};
 use redis_server::RedisServer;
 use serde_json::json;
 use std::time::Duration;

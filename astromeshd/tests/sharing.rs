@@ -1,7 +1,6 @@
 //! Several clients share the model servers: whose request is next, and who has used how much.
 
-use crate::mock::{self, Mock, Step, answer, chunks};
-use crate::support::mock_server::{MockServer, reply_json};
+use crate::support::provider_node;
 use crate::support::{
     QUICK, eventually, folder_with_agent, get, post, post_with, settings_with, wait_for_members,
 };
@@ -11,6 +10,8 @@ use astromesh_core::identity::client_name::MachineClient;
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use hyper::{Method, Request};
+use lab::servers::raw::{Mock, Step, answer, chunks};
+use lab::servers::scripted::{MockServer, reply_json};
 use maia::key::{Key, Keys, Scope};
 use maia::tokio::Tls;
 use serde_json::{Value, json};
@@ -76,7 +77,7 @@ async fn one_question_is_next_however_many_another_client_has_sent() {
         server.address
     );
     let key = tokens.0.expose();
-    let node = mock::settings("solo", &spec, &[("ASTROMESH_KEY", &key)]);
+    let node = provider_node::settings("solo", &spec, &[("ASTROMESH_KEY", &key)]);
     let node = Daemon::start(node).await.unwrap();
     let queued = async || {
         let usage = tokens.usage(&node).await;
@@ -204,7 +205,7 @@ async fn each_machine_is_a_client_also_if_two_have_one_name() {
     let member = async |name: &str, host: &str, seeds: &str, providers: &str| {
         let spec =
             format!("mesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}\nproviders: [{providers}]");
-        let mut settings = mock::settings(name, &spec, &[]);
+        let mut settings = provider_node::settings(name, &spec, &[]);
         settings.api.host = host.parse().unwrap();
         Daemon::start(settings).await.unwrap()
     };
@@ -248,7 +249,7 @@ async fn streams_are_counted_and_look_as_the_client_asked() {
         json!({"choices": [], "usage": usage}),
     ]));
     let provider = format!("{{name: p, base_url: 'http://{}/v1'}}", server.address);
-    let node = mock::node(&[provider], &[]).await;
+    let node = provider_node::node(&[provider], &[]).await;
     let options = r#","stream_options":{"include_usage":true}"#;
     for (more, events) in [("", 2), (options, 3)] {
         let body = format!(r#"{{"model":"m","stream":true,"messages":[]{more}}}"#);
@@ -273,7 +274,7 @@ async fn a_server_that_does_not_know_the_option_gets_it_once() {
         "{{name: p, base_url: '{}', models: [m]}}",
         server.url("/v1")
     );
-    let node = mock::node(&[provider], &[]).await;
+    let node = provider_node::node(&[provider], &[]).await;
     let options = r#","stream_options":{"include_usage":true}"#;
     for more in ["", "", options] {
         let body = format!(r#"{{"model":"m","stream":true,"messages":[]{more}}}"#);
@@ -312,7 +313,7 @@ async fn usage_outlives_a_restart_and_says_what_is_missing() {
         old.url("")
     );
     for starts in 1..=2 {
-        let node = Daemon::start(mock::settings("solo", &spec, &[]))
+        let node = Daemon::start(provider_node::settings("solo", &spec, &[]))
             .await
             .unwrap();
         assert_eq!(post(&node, CHAT, &question("hi")).await.status, 200);
@@ -347,7 +348,7 @@ async fn a_node_that_has_left_is_missing_from_the_usage_also_after_a_restart() {
             "mesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}\nusage_file: '{}'\n{more}",
             file.display()
         );
-        Daemon::start(mock::settings(name, &spec, &[])).await
+        Daemon::start(provider_node::settings(name, &spec, &[])).await
     };
     let provider = format!(
         "providers: [{{name: p, base_url: 'http://{}/v1'}}]",

@@ -2,7 +2,6 @@
 
 use crate::continuity::{ask, beginning, hear_two, in_order, provider, read, read_on, rest};
 use crate::mesh_key::{assert_never_suspected, client, node};
-use crate::mock::{Mock, Step, answer};
 use crate::support::{eventually, wait_for_members};
 use astromesh_core::api::{MeshStatus, ModelList, SleepAnswer, SleepRequest, SystemStatus};
 use astromesh_core::http::{Body, Client};
@@ -10,6 +9,7 @@ use astromesh_core::report::mesh_summary::{Severity, problems, tally};
 use astromeshd::Daemon;
 use hyper::Response;
 use lab::ok_if;
+use lab::servers::raw::{Mock, Step, answer};
 use maia::key::Key;
 use maia::view::Status;
 use serde_json::{Value, json};

@@ -1,6 +1,5 @@
 //! The metrics of slots, of the time that requests wait for them, and of the tokens that model servers had cached.
 
-use crate::support::mock_server::{MockServer, reply_json};
 use crate::support::{eventually, folder_with_agent, get, post, settings_in, settle};
 use astromesh_core::http::Body;
 use astromeshd::Daemon;
@@ -8,6 +7,7 @@ use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use hyper::{Method, Response};
+use lab::servers::scripted::{MockServer, reply_json};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::sleep;

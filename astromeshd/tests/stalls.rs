@@ -1,12 +1,13 @@
 //! A model server whose engine hangs while it passes its health checks is found, and a server that is silent for a harmless reason is not.
 
-use crate::mock::{node, settings};
-use crate::support::engine::{CHAT, Kind, SILENCE, Server, ask, ask_all, chat, is_whole};
+use crate::support::chats::{CHAT, ask, ask_all, chat, is_whole};
+use crate::support::provider_node::{node, settings};
 use crate::support::{STEADY, eventually, get, open, post, settle, steady_member};
 use astromesh_core::api::{ServerList, SystemStatus};
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use futures_util::future::join_all;
+use lab::servers::engine::{Kind, SILENCE, Server};
 use lab::{throughout, within};
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Tests how the TLS certificate of a provider is verified.
 
-use crate::mock::{Mock, answer};
 use crate::program;
 use crate::support::eventually;
+use lab::servers::raw::{Mock, answer};
 use lab::{DaemonProcess, free_port, spec};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::ServerConfig;

@@ -2,7 +2,6 @@
 
 use crate::support::child_process::ChildProcess;
 use crate::support::collector::{Span, collector, spans};
-use crate::support::mock_server::{MockServer, call_response, reply_json, text_response};
 use crate::support::{
     STEADY, eventually, folder_with_agent, get, post_with, settings_with, wait_for_members,
 };
@@ -13,6 +12,7 @@ use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Response};
+use lab::servers::scripted::{MockServer, call_response, reply_json, text_response};
 use maia::Url;
 use serde_json::json;
 use std::net::TcpStream;

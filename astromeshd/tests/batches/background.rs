@@ -1,7 +1,6 @@
 //! A background run follows the same rules as a run whose client waits.
 
 use super::{Mesh, id_in};
-use crate::support::mock_server::{MockServer, call_response, reply, reply_json};
 use crate::support::{
     PATIENCE, eventually, folder_with_agent, kill_and_wait, post_with, wait_for_members,
     write_agent,
@@ -9,6 +8,7 @@ use crate::support::{
 use astromesh_core::http::{Client, full};
 use astromeshd::Daemon;
 use hyper::{Method, Request};
+use lab::servers::scripted::{MockServer, call_response, reply, reply_json};
 use maia::tokio::Tls;
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! What a node has acknowledged is never lost, and what it has deleted stays deleted.
 
 use super::{Mesh, id_in};
-use crate::support::mock_server::{MockServer, reply_json, text_response};
 use crate::support::{
     PATIENCE, QUICK, STEADY, client, eventually, kill_and_wait, post_with, settings_with,
     wait_for_members,
@@ -10,6 +9,7 @@ use astromesh_core::api::HOPS_HEADER;
 use astromesh_core::http::{Client, empty, full};
 use astromeshd::Daemon;
 use hyper::{Method, Request};
+use lab::servers::scripted::{MockServer, reply_json, text_response};
 use maia::tokio::Tls;
 use maia::wire::{NODE_ID_HEADER, RECIPIENT_HEADER};
 use serde_json::{Value, json};

@@ -1,9 +1,9 @@
 //! The files of a batch: how they are read, how long they stay, and their limits.
 
 use super::{Mesh, form, requests, results_file};
-use crate::support::mock_server::{MockServer, reply_json, text_response};
 use crate::support::{eventually, kill_and_wait, post_with, wait_for_members};
 use hyper::Method;
+use lab::servers::scripted::{MockServer, reply_json, text_response};
 use serde_json::{Value, json};
 use std::fs;
 use tempfile::TempDir;

@@ -1,7 +1,6 @@
 //! Batches outlive their machines, and belong to a machine's key.
 
 use super::{Mesh, form, id_in, lines_of, requests, results_file};
-use crate::support::mock_server::{MockServer, text_response};
 use crate::support::{client, eventually, get, kill_and_wait, post, wait_for_members};
 use astromesh_core::api::{SystemStatus, UsageList};
 use astromesh_core::http::full;
@@ -10,6 +9,7 @@ use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Method, Request};
+use lab::servers::scripted::{MockServer, text_response};
 use serde_json::{Value, json};
 use std::fs;
 use tempfile::TempDir;

@@ -1,15 +1,15 @@
 //! Batches get their answers from ordinary model servers: untidy ones, slow ones, and those that a request breaks.
 
 use super::{Mesh, lines_of};
-use crate::support::mock_server::{
-    MockServer, ReceivedRequest, reply, reply_json, stream_response, text_response,
-};
-use crate::support::model_servers::ModelServer;
 use crate::support::{kill_and_wait, post_with};
 use astromesh_core::http::{Body, BoxError};
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use lab::servers::scripted::{
+    MockServer, ReceivedRequest, reply, reply_json, stream_response, text_response,
+};
+use lab::servers::vendors::ModelServer;
 use serde_json::{Value, json};
 use std::fs;
 use std::sync::Arc;

@@ -1,10 +1,11 @@
 //! An answer is complete or ends with an error, and the metrics say which. A request that one server refuses goes to the next server.
 
 use super::{ask, beginning, hear_two, in_order, provider, read, rest};
-use crate::mock::{Mock, Step, answer, end, node, node_with, part, stream};
+use crate::support::provider_node::{node, node_with};
 use crate::support::{eventually, get, member, open, post, wait_for_members};
 use astromeshd::Daemon;
 use futures_util::future::join_all;
+use lab::servers::raw::{Mock, Step, answer, end, part, stream};
 use serde_json::{Value, json};
 
 const CHAT: &str = "/v1/chat/completions";

@@ -1,6 +1,5 @@
 //! Gateways, nodes and simulated servers on the paused clock of a test. The daemons are the real ones, and talk over sockets.
 
-use crate::support::mock_server::{MockServer, ReceivedRequest, reply_json};
 use crate::support::{folder_with_agent, get, settings_with, wait_for_members};
 use astromesh_core::api::ServerList;
 use astromesh_core::http::{Answer, Body, Client, full};
@@ -10,6 +9,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use hyper::{Method, Request, Response};
 use lab::eventually;
+use lab::servers::scripted::{MockServer, ReceivedRequest, reply_json};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

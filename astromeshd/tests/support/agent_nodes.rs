@@ -1,8 +1,8 @@
 //! Nodes whose agents have servers of their own.
 
-use super::mock_server::MockServer;
 use super::{STEADY, eventually, settings_in, steady_member, write_agent};
 use astromeshd::Daemon;
+use lab::servers::scripted::MockServer;
 use tempfile::TempDir;
 
 /// A node, and the folder of its agents.

@@ -1,6 +1,6 @@
 //! A mock OpenTelemetry collector. Like the real one, it accepts spans only as protobuf.
 
-use super::mock_server::{MockServer, ReceivedRequest, reply};
+use lab::servers::scripted::{MockServer, ReceivedRequest, reply};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
 use opentelemetry_proto::tonic::trace::v1 as otlp;

@@ -4,12 +4,11 @@ pub(crate) mod agent_nodes;
 pub(crate) mod backend;
 #[cfg(unix)]
 pub(crate) mod browser;
+pub(crate) mod chats;
 pub(crate) mod child_process;
 pub(crate) mod collector;
 pub(crate) mod dns;
-pub(crate) mod engine;
-pub(crate) mod mock_server;
-pub(crate) mod model_servers;
+pub(crate) mod provider_node;
 
 use astromesh_core::api::RunAnswer;
 use astromesh_core::config::settings::{Environment, Flags, Settings};

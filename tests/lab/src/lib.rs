@@ -1,4 +1,4 @@
-//! Real daemons, each in a process of its own, for the tests of `astromeshd` and for `benches`.
+//! Real daemons in processes of their own, and stand-ins for model servers, for the tests of `astromeshd` and for `benches`.
 //!
 //! What goes wrong panics with a message. Only a machine that lacks something is reported as [`NotRun`].
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
@@ -8,6 +8,7 @@ mod generated_page;
 mod members;
 mod ollama;
 mod request_load;
+pub mod servers;
 mod sockets;
 pub mod untidy;
 mod virtual_network;

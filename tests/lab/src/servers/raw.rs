@@ -1,16 +1,12 @@
-//! A mock model provider with scripted responses. It can also delay, interrupt and corrupt them.
+//! A server that follows a script of bytes and pauses, so it can also delay, interrupt and corrupt a response.
 
-use crate::support::{adapt_to_test, keep_until_the_test_ends};
-use astromesh_core::config::settings::{Environment, Flags, Settings};
-use astromeshd::Daemon;
-use lab::untidy;
+use crate::untidy;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -18,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 
 /// One action of the provider. Each request runs a list of them.
 #[derive(Clone, Debug)]
-pub(crate) enum Step {
+pub enum Step {
     /// Sends these bytes.
     Say(Vec<u8>),
     /// Waits for this time.
@@ -33,13 +29,13 @@ pub(crate) enum Step {
 
 /// A received request.
 #[derive(Clone, Debug)]
-pub(crate) struct ReceivedRequest {
-    pub(crate) path: String,
-    pub(crate) headers: BTreeMap<String, String>,
-    pub(crate) body: Vec<u8>,
+pub struct ReceivedRequest {
+    pub path: String,
+    pub headers: BTreeMap<String, String>,
+    pub body: Vec<u8>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Shared {
     list: Mutex<Vec<Step>>,
     /// Steps for `/api/ps`.
@@ -51,21 +47,21 @@ struct Shared {
 }
 
 /// The provider. It ends with the test.
-#[derive(Clone)]
-pub(crate) struct Mock {
-    pub(crate) address: SocketAddr,
+#[derive(Clone, Debug)]
+pub struct Mock {
+    pub address: SocketAddr,
     shared: Arc<Shared>,
     signal: Arc<Semaphore>,
 }
 
 impl Mock {
     /// A provider that lists these models.
-    pub(crate) async fn with(models: &[&str]) -> Self {
-        Self::serving(Self::bound(models, lab::free_address()).await)
+    pub async fn with(models: &[&str]) -> Self {
+        Self::serving(Self::bound(models, crate::free_address()).await)
     }
 
     /// A provider at this address, which answers all requests.
-    pub(crate) async fn at(address: SocketAddr) -> Self {
+    pub async fn at(address: SocketAddr) -> Self {
         let (mock, listener) = Self::bound(&[], address).await;
         mock.respond_with(vec![answer(200, "{}")]);
         Self::serving((mock, listener))
@@ -82,8 +78,8 @@ impl Mock {
     }
 
     /// Like `with`, over TLS.
-    pub(crate) async fn with_tls(models: &[&str], tls: TlsAcceptor) -> Self {
-        let (mock, listener) = Self::bound(models, lab::free_address()).await;
+    pub async fn with_tls(models: &[&str], tls: TlsAcceptor) -> Self {
+        let (mock, listener) = Self::bound(models, crate::free_address()).await;
         let serving = mock.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -99,7 +95,7 @@ impl Mock {
     }
 
     async fn bound(models: &[&str], address: SocketAddr) -> (Self, TcpListener) {
-        let listener = lab::listen_at(address);
+        let listener = crate::listen_at(address);
         let mock = Self {
             address: listener.local_addr().unwrap(),
             shared: Arc::default(),
@@ -110,7 +106,7 @@ impl Mock {
     }
 
     /// Sets the models in the model list.
-    pub(crate) fn lists(&self, models: &[&str]) {
+    pub fn lists(&self, models: &[&str]) {
         let data: Vec<_> = models
             .iter()
             .map(|id| json!({"id": id, "object": "model"}))
@@ -122,44 +118,44 @@ impl Mock {
     }
 
     /// Sets the steps for a request for the model list.
-    pub(crate) fn respond_to_list_with(&self, steps: Vec<Step>) {
+    pub fn respond_to_list_with(&self, steps: Vec<Step>) {
         *self.shared.list.lock().unwrap() = steps;
     }
 
     /// Sets the steps for a request for the models in memory.
-    pub(crate) fn has_loaded(&self, steps: Vec<Step>) {
+    pub fn has_loaded(&self, steps: Vec<Step>) {
         *self.shared.loaded.lock().unwrap() = steps;
     }
 
     /// Sets the steps for all other requests.
-    pub(crate) fn respond_with(&self, steps: Vec<Step>) {
+    pub fn respond_with(&self, steps: Vec<Step>) {
         *self.shared.script.lock().unwrap() = steps;
     }
 
     /// Ends one [`Step::Await`].
-    pub(crate) fn go_on(&self) {
+    pub fn go_on(&self) {
         self.signal.add_permits(1);
     }
 
     /// The received requests, except those for lists of models.
-    pub(crate) fn requests(&self) -> Vec<ReceivedRequest> {
+    pub fn requests(&self) -> Vec<ReceivedRequest> {
         self.shared.requests.lock().unwrap().clone()
     }
 
     /// The only received request.
-    pub(crate) fn only(&self) -> ReceivedRequest {
+    pub fn only(&self) -> ReceivedRequest {
         let requests = self.requests();
         assert_eq!(requests.len(), 1, "{requests:?}");
         requests[0].clone()
     }
 
     /// The number of connections that clients closed during [`Step::Hang`].
-    pub(crate) fn closed(&self) -> usize {
+    pub fn closed(&self) -> usize {
         self.shared.closed.load(Ordering::SeqCst)
     }
 
     /// The number of requests for the model list.
-    pub(crate) fn listed(&self) -> usize {
+    pub fn listed(&self) -> usize {
         self.shared.listed.load(Ordering::SeqCst)
     }
 
@@ -239,12 +235,12 @@ fn parsed(bytes: &[u8]) -> Option<(ReceivedRequest, usize)> {
 }
 
 /// A complete JSON response.
-pub(crate) fn answer(status: u16, body: &str) -> Step {
+pub fn answer(status: u16, body: &str) -> Step {
     answer_with(status, "", body)
 }
 
 /// Like `answer`, with more header lines. Each line ends with CRLF.
-pub(crate) fn answer_with(status: u16, head: &str, body: &str) -> Step {
+pub fn answer_with(status: u16, head: &str, body: &str) -> Step {
     let length = body.len();
     Step::Say(
         format!("HTTP/1.1 {status} X\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n{head}\r\n{body}")
@@ -253,7 +249,7 @@ pub(crate) fn answer_with(status: u16, head: &str, body: &str) -> Step {
 }
 
 /// The head of an event stream.
-pub(crate) fn stream() -> Step {
+pub fn stream() -> Step {
     Step::Say(
         b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream; charset=utf-8\r\ntransfer-encoding: chunked\r\n\r\n"
             .to_vec(),
@@ -261,77 +257,19 @@ pub(crate) fn stream() -> Step {
 }
 
 /// A part of a stream.
-pub(crate) fn part(text: &str) -> Step {
+pub fn part(text: &str) -> Step {
     Step::Say(format!("{:x}\r\n{text}\r\n", text.len()).into_bytes())
 }
 
 /// The end of a stream.
-pub(crate) fn end() -> Step {
+pub fn end() -> Step {
     Step::Say(b"0\r\n\r\n".to_vec())
 }
 
 /// A complete event stream in the format of OpenAI.
-pub(crate) fn chunks(chunks: &[Value]) -> Vec<Step> {
+pub fn chunks(chunks: &[Value]) -> Vec<Step> {
     let events = chunks.iter().map(|chunk| format!("data: {chunk}\n\n"));
     let events = events.chain(["data: [DONE]\n\n".to_owned()]);
     let parts = events.map(|event| part(&event));
     [stream()].into_iter().chain(parts).chain([end()]).collect()
 }
-
-/// Settings from a file with `spec` and these environment variables, on a free port of 127.0.0.1.
-pub(crate) fn settings(name: &str, spec: &str, variables: &[(&str, &str)]) -> Settings {
-    let folder = TempDir::new().unwrap();
-    let path = folder.path().join("runtime.yaml");
-    let spec = spec.trim().replace('\n', "\n  ");
-    let text = format!(
-        "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {{name: test}}\nspec:\n  {spec}\n"
-    );
-    std::fs::write(&path, text).unwrap();
-    let flags = Flags {
-        config: Some(path),
-        ..Flags::default()
-    };
-    let named = Environment::empty().with("ASTROMESH_NODE_NAME", name);
-    let environment = variables
-        .iter()
-        .fold(named, |all, (name, value)| all.with(name, value));
-    let mut settings = Settings::load(&flags, &environment).unwrap();
-    adapt_to_test(&mut settings, name, &spec);
-    keep_until_the_test_ends(folder);
-    settings
-}
-
-/// A node with these providers in YAML and these environment variables.
-pub(crate) async fn node(providers: &[String], variables: &[(&str, &str)]) -> Daemon {
-    node_with("defaults: {echo: false}", providers, variables).await
-}
-
-/// Like `node`, with more settings in `spec`.
-pub(crate) async fn node_with(
-    spec: &str,
-    providers: &[String],
-    variables: &[(&str, &str)],
-) -> Daemon {
-    let spec = format!("{spec}\nproviders: [{}]", providers.join(", "));
-    Daemon::start(settings("solo", &spec, variables))
-        .await
-        .unwrap()
-}
-
-/// An OpenAI provider in YAML. The variable `KEY` contains its API key.
-pub(crate) fn openai(name: &str, mock: &Mock) -> String {
-    format!(
-        "{{name: {name}, base_url: 'http://{}/v1', api_key_env: KEY}}",
-        mock.address
-    )
-}
-
-/// An Anthropic provider in YAML, with the same key.
-pub(crate) fn anthropic(name: &str, mock: &Mock) -> String {
-    format!(
-        "{{name: {name}, type: anthropic, base_url: 'http://{}', api_key_env: KEY}}",
-        mock.address
-    )
-}
-
-pub(crate) const KEY: (&str, &str) = ("KEY", "sk-canary-7f3a");

@@ -1,7 +1,7 @@
 //! Stand-ins for the usual model servers. Each lists, takes and refuses requests as the real server does, and names the
 //! document or the repository that says so. What the model answers is up to the test.
 
-use super::mock_server::{MockServer, ReceivedRequest, reply_json, text_response};
+use super::scripted::{MockServer, ReceivedRequest, reply_json, text_response};
 use astromesh_core::http::Body;
 use hyper::{Method, Response};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The kind of a model server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ModelServer {
+pub enum ModelServer {
     Ollama,
     LlamaCpp,
     Vllm,
@@ -23,7 +23,7 @@ use ModelServer::*;
 
 impl ModelServer {
     /// Starts a server with these models, which answer `hello`.
-    pub(crate) async fn start(self, models: &[&str]) -> MockServer {
+    pub async fn start(self, models: &[&str]) -> MockServer {
         self.start_with(models, |request, _| match request.path.as_str() {
             "/v1/messages" => reply_json(
                 200,
@@ -44,7 +44,7 @@ impl ModelServer {
 
     /// Starts a server with these models. `script` gets the requests that the server accepts, and how many it has accepted
     /// before.
-    pub(crate) async fn start_with(
+    pub async fn start_with(
         self,
         models: &[&str],
         script: impl Fn(&ReceivedRequest, usize) -> Option<Response<Body>> + Send + Sync + 'static,
@@ -71,7 +71,7 @@ impl ModelServer {
     }
 
     /// The provider in YAML. Its API key, if it needs one, is in the variable `KEY`.
-    pub(crate) fn provider(self, name: &str, server: &MockServer) -> String {
+    pub fn provider(self, name: &str, server: &MockServer) -> String {
         let address = server.address;
         match self {
             Ollama => format!("{{name: {name}, type: ollama, base_url: 'http://{address}'}}"),
@@ -227,7 +227,7 @@ impl ModelServer {
 }
 
 /// The requests for answers of a model, without those for lists.
-pub(crate) fn model_requests(server: &MockServer) -> Vec<ReceivedRequest> {
+pub fn model_requests(server: &MockServer) -> Vec<ReceivedRequest> {
     let requests = server.requests().into_iter();
     requests
         .filter(|request| request.method == Method::POST)

@@ -9,12 +9,10 @@
 //! - `read` and `load` block the engine before the first token. llama.cpp finishes that step also if the client leaves.
 //! - `flood` sends more than the buffers of a connection hold, and blocks the engine while its client does not read.
 
-use super::mock_server::{MockServer, ReceivedRequest, reply_json};
-use super::open;
+use super::scripted::{MockServer, ReceivedRequest, reply_json};
 use astromesh_core::http::{Body, BoxError};
-use astromeshd::Daemon;
 use futures_util::{StreamExt, stream};
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use hyper::{Method, Response};
 use serde_json::{Value, json};
@@ -24,18 +22,17 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc, watch};
 use tokio::time::sleep;
 
-pub(crate) const CHAT: &str = "/v1/chat/completions";
-pub(crate) const TOKEN_GAP: Duration = Duration::from_millis(100);
+pub const TOKEN_GAP: Duration = Duration::from_millis(100);
 
 /// How long a server is silent for a harmless reason. A stall is found in a quarter of that.
-pub(crate) const SILENCE: Duration = Duration::from_secs(60);
+pub const SILENCE: Duration = Duration::from_secs(60);
 
 /// How long Ollama needs to load a model.
 const LOADING: Duration = Duration::from_secs(1);
 
 /// The program that a server pretends to be. Each has the models `m` and `other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Unknown,
     LlamaCpp,
     /// llama.cpp in router mode.
@@ -47,17 +44,19 @@ pub(crate) enum Kind {
     Ollama,
 }
 
-pub(crate) struct Server {
-    pub(crate) http: MockServer,
-    pub(crate) engine: Arc<Engine>,
+#[derive(Debug)]
+pub struct Server {
+    pub http: MockServer,
+    pub engine: Arc<Engine>,
 }
 
-pub(crate) struct Engine {
+#[derive(Debug)]
+pub struct Engine {
     kind: Kind,
     slot_count: usize,
     slots: Semaphore,
     /// How many things keep it from working.
-    pub(crate) obstacles: watch::Sender<u32>,
+    pub obstacles: watch::Sender<u32>,
     /// Whether its HTTP front stands still, and with it all responses.
     is_front_paused: watch::Sender<bool>,
     runner: watch::Sender<Runner>,
@@ -70,7 +69,7 @@ pub(crate) struct Engine {
 }
 
 /// The process in which Ollama runs a model.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Runner {
     /// The model and the options with which it was loaded.
     loaded: Option<(Value, Value)>,
@@ -97,27 +96,27 @@ impl Drop for RunnerUse<'_> {
 }
 
 impl Engine {
-    pub(crate) fn block(&self) {
+    pub fn block(&self) {
         self.obstacles.send_modify(|count| *count += 1);
     }
 
-    pub(crate) fn unblock(&self) {
+    pub fn unblock(&self) {
         self.obstacles.send_modify(|count| *count -= 1);
     }
 
-    pub(crate) fn pause_front(&self, is_paused: bool) {
+    pub fn pause_front(&self, is_paused: bool) {
         self.is_front_paused.send_replace(is_paused);
     }
 
-    pub(crate) fn loads(&self) -> usize {
+    pub fn loads(&self) -> usize {
         self.runner.borrow().loads
     }
 
-    pub(crate) fn most_running(&self) -> usize {
+    pub fn most_running(&self) -> usize {
         self.most_running.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn queued(&self) -> usize {
+    pub fn queued(&self) -> usize {
         self.queued.load(Ordering::Relaxed)
     }
 
@@ -299,7 +298,7 @@ impl Engine {
 }
 
 impl Server {
-    pub(crate) async fn start(kind: Kind, slots: usize) -> Self {
+    pub async fn start(kind: Kind, slots: usize) -> Self {
         let engine = Arc::new(Engine {
             kind,
             slot_count: slots,
@@ -317,7 +316,7 @@ impl Server {
     }
 
     /// The provider in YAML, with `more` settings.
-    pub(crate) fn provider(&self, name: &str, more: &str) -> String {
+    pub fn provider(&self, name: &str, more: &str) -> String {
         let (kind, url) = match self.engine.kind {
             Kind::Ollama => ("ollama", self.http.url("")),
             _ => ("openai", self.http.url("/v1")),
@@ -331,52 +330,11 @@ impl Server {
         posts.filter(|request| is_counted(&request.json())).count()
     }
 
-    pub(crate) fn probes(&self) -> usize {
+    pub fn probes(&self) -> usize {
         self.count(|request| request["max_tokens"] == 1 || request["options"]["num_predict"] == 1)
     }
 
-    pub(crate) fn streams(&self) -> usize {
+    pub fn streams(&self) -> usize {
         self.count(|request| request["stream"] == true)
     }
-}
-
-/// The body of a streamed chat.
-pub(crate) fn chat(model: &str, prompt: &str) -> Value {
-    let messages = json!([{"role": "user", "content": prompt}]);
-    json!({"model": model, "stream": true, "messages": messages})
-}
-
-/// Whether a stream has each of its tokens once, and its end.
-pub(crate) async fn is_whole(response: Response<Body>) -> bool {
-    let Ok(body) = response.into_body().collect().await else {
-        return false;
-    };
-    let body = String::from_utf8(body.to_bytes().to_vec()).unwrap();
-    let (mut text, mut has_end) = (String::new(), false);
-    for line in body.lines() {
-        let data = line.strip_prefix("data: ").unwrap_or(line);
-        let event: Value = serde_json::from_str(data).unwrap_or_default();
-        for delta in [&event["choices"][0]["delta"], &event["message"]] {
-            text += delta["content"].as_str().unwrap_or_default();
-        }
-        has_end |= data == "[DONE]" || event["done"] == true;
-    }
-    let tokens = text.split_whitespace().map(|it| it.parse::<u32>().unwrap());
-    has_end && (tokens.clone().eq(0..100) || tokens.eq(0..3))
-}
-
-/// Sends a chat after `delay`, and says whether its answer is whole.
-pub(crate) async fn ask(node: &Daemon, delay: Duration, body: Value) -> bool {
-    sleep(delay).await;
-    is_whole(open(node, CHAT, &body.to_string()).await).await
-}
-
-/// Sends chats with these prompts, 0.3 s apart. Returns how many answers are whole.
-pub(crate) async fn ask_all(node: &Daemon, prompts: &[&str]) -> usize {
-    let chats = (0..).zip(prompts).map(|(number, prompt)| {
-        let body = chat("m", &format!("{prompt} {number}"));
-        ask(node, 3 * TOKEN_GAP * number, body)
-    });
-    let answers = futures_util::future::join_all(chats).await.into_iter();
-    answers.filter(|is_whole| *is_whole).count()
 }

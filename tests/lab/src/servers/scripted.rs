@@ -1,5 +1,6 @@
 //! An HTTP server with scripted responses that records its requests, and responses of a model.
 
+use crate::untidy;
 use astromesh_core::http::Body;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Incoming};
@@ -7,7 +8,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use lab::untidy;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -16,24 +16,25 @@ use tokio::task::JoinSet;
 
 /// A received request.
 #[derive(Clone, Debug)]
-pub(crate) struct ReceivedRequest {
-    pub(crate) method: Method,
-    pub(crate) path: String,
-    pub(crate) headers: HeaderMap,
-    pub(crate) bytes: Bytes,
+pub struct ReceivedRequest {
+    pub method: Method,
+    pub path: String,
+    pub headers: HeaderMap,
+    pub bytes: Bytes,
     /// `bytes` as text.
-    pub(crate) body: String,
+    pub body: String,
 }
 
 impl ReceivedRequest {
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap()
     }
 }
 
 /// An HTTP server with scripted responses. Dropping it stops the server.
-pub(crate) struct MockServer {
-    pub(crate) address: SocketAddr,
+#[derive(Debug)]
+pub struct MockServer {
+    pub address: SocketAddr,
     requests: Arc<Mutex<Vec<ReceivedRequest>>>,
     _tasks: JoinSet<()>,
 }
@@ -48,21 +49,21 @@ struct Script {
 }
 
 impl MockServer {
-    pub(crate) async fn new(
+    pub async fn new(
         script: impl Fn(&ReceivedRequest, usize) -> Option<Response<Body>> + Send + Sync + 'static,
     ) -> Self {
-        Self::at(lab::free_address(), script).await
+        Self::at(crate::free_address(), script).await
     }
 
     /// A model server that lists its models.
-    pub(crate) async fn with_list(
+    pub async fn with_list(
         answers: impl Fn(&ReceivedRequest, usize) -> Option<Response<Body>> + Send + Sync + 'static,
     ) -> Self {
         let (answers, has_list) = (Box::new(answers), true);
-        Self::start(lab::free_address(), Script { answers, has_list }).await
+        Self::start(crate::free_address(), Script { answers, has_list }).await
     }
 
-    pub(crate) async fn at(
+    pub async fn at(
         address: SocketAddr,
         answers: impl Fn(&ReceivedRequest, usize) -> Option<Response<Body>> + Send + Sync + 'static,
     ) -> Self {
@@ -71,7 +72,7 @@ impl MockServer {
     }
 
     async fn start(address: SocketAddr, script: Script) -> Self {
-        let listener = lab::listen_at(address);
+        let listener = crate::listen_at(address);
         let address = listener.local_addr().unwrap();
         let requests = Arc::new(Mutex::new(Vec::new()));
         let (script, log) = (Arc::new(script), Arc::clone(&requests));
@@ -97,12 +98,12 @@ impl MockServer {
         }
     }
 
-    pub(crate) fn url(&self, path: &str) -> String {
+    pub fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.address)
     }
 
     /// All requests so far.
-    pub(crate) fn requests(&self) -> Vec<ReceivedRequest> {
+    pub fn requests(&self) -> Vec<ReceivedRequest> {
         self.requests.lock().unwrap().clone()
     }
 }
@@ -136,7 +137,7 @@ async fn answer(
     }
 }
 
-pub(crate) fn reply(status: u16, kind: &str, body: impl Into<String>) -> Option<Response<Body>> {
+pub fn reply(status: u16, kind: &str, body: impl Into<String>) -> Option<Response<Body>> {
     let body: String = body.into();
     let answer = Response::builder()
         .status(status)
@@ -146,17 +147,17 @@ pub(crate) fn reply(status: u16, kind: &str, body: impl Into<String>) -> Option<
     Some(answer.unwrap())
 }
 
-pub(crate) fn reply_json(status: u16, body: &Value) -> Option<Response<Body>> {
+pub fn reply_json(status: u16, body: &Value) -> Option<Response<Body>> {
     reply(status, "application/json", untidy::json(body))
 }
 
 /// A model response with `text`.
-pub(crate) fn text_response(text: &str) -> Option<Response<Body>> {
+pub fn text_response(text: &str) -> Option<Response<Body>> {
     completion(&json!({"role": "assistant", "content": text}))
 }
 
 /// A model response that calls these tools with these arguments.
-pub(crate) fn call_response(tools: &[(&str, Value)]) -> Option<Response<Body>> {
+pub fn call_response(tools: &[(&str, Value)]) -> Option<Response<Body>> {
     completion(&json!({"role": "assistant", "content": null, "tool_calls": calls_of(tools)}))
 }
 
@@ -182,7 +183,7 @@ fn completion(message: &Value) -> Option<Response<Body>> {
 }
 
 /// A streamed model response: `text` word by word, then the tool calls.
-pub(crate) fn stream_response(text: &str, tools: &[(&str, Value)]) -> Option<Response<Body>> {
+pub fn stream_response(text: &str, tools: &[(&str, Value)]) -> Option<Response<Body>> {
     let chunk = |delta: Value| {
         json!({
             "id": "c", "object": "chat.completion.chunk", "created": 1, "model": "mock-1",
