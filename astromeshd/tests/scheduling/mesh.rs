@@ -4,20 +4,14 @@ use crate::support::{folder_with_agent, get, settings_with, wait_for_members};
 use astromesh_core::api::ServerList;
 use astromesh_core::http::{Answer, Body, Client, full};
 use astromeshd::Daemon;
-use futures_util::stream;
-use http_body_util::StreamBody;
-use hyper::body::{Bytes, Frame};
-use hyper::{Method, Request, Response};
+use hyper::Request;
 use lab::eventually;
-use lab::servers::scripted::{MockServer, ReceivedRequest, reply_json};
+use lab::servers::engine::{self, Engine};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -55,14 +49,9 @@ pub(super) struct Arrival {
 pub(super) struct Mesh {
     pub(super) gateways: Vec<Daemon>,
     pub(super) nodes: Vec<Daemon>,
-    servers: Vec<(String, usize, MockServer)>,
-    arrivals: Arc<Mutex<Vec<Arrival>>>,
+    servers: Vec<(String, usize, engine::Server)>,
     /// Those of the gateways, and then those of the nodes.
     pub(super) folders: Vec<TempDir>,
-    /// The names of the servers that answer each request with 500.
-    pub(super) failing: Arc<Mutex<BTreeSet<String>>>,
-    /// When those servers got a request.
-    pub(super) failures: Arc<Mutex<Vec<Instant>>>,
     key: Option<Keys>,
 }
 
@@ -93,12 +82,9 @@ impl Mesh {
     ) -> Self {
         let mut mesh = Self {
             key,
-            failing: Arc::default(),
-            failures: Arc::default(),
             gateways: Vec::new(),
             nodes: Vec::new(),
             servers: Vec::new(),
-            arrivals: Arc::default(),
             folders: Vec::new(),
         };
         for number in 0..gateways {
@@ -129,8 +115,8 @@ impl Mesh {
             } else {
                 format!("{node}{number}")
             };
-            let mock = server.start(&name, self).await;
-            let url = mock.url("");
+            let mock = server.start().await;
+            let url = mock.http.url("");
             providers.push(match server {
                 Server::Slots(slots) => {
                     format!("{{name: {name}, base_url: '{url}/v1', parallel: {slots}}}")
@@ -236,8 +222,26 @@ impl Mesh {
         answer
     }
 
+    pub(super) fn engine(&self, server: &str) -> &Engine {
+        let found = self.servers.iter().find(|(name, ..)| name == server);
+        &found.unwrap().2.engine
+    }
+
+    /// The requests of all servers, the earliest first.
     pub(super) fn arrivals(&self) -> Vec<Arrival> {
-        self.arrivals.lock().unwrap().clone()
+        let mut arrivals = Vec::new();
+        for (name, _, server) in &self.servers {
+            for arrival in server.engine.arrivals() {
+                arrivals.push(Arrival {
+                    request: arrival.request,
+                    server: name.clone(),
+                    at: arrival.at,
+                    was_queued: arrival.was_queued,
+                });
+            }
+        }
+        arrivals.sort_by_key(|arrival| arrival.at);
+        arrivals
     }
 
     /// Waits until the request has reached a server.
@@ -300,64 +304,17 @@ impl Server {
         }
     }
 
-    async fn start(self, name: &str, mesh: &Mesh) -> MockServer {
-        let (name, arrivals) = (name.to_owned(), Arc::clone(&mesh.arrivals));
-        let (failing, failures) = (Arc::clone(&mesh.failing), Arc::clone(&mesh.failures));
-        let slots = Arc::new(Semaphore::new(self.slots()));
-        let is_loaded = AtomicBool::new(self != Self::Ollama { is_loaded: false });
-        MockServer::with_list(move |request, _| {
-            if request.method != Method::POST {
-                return self.list(&request.path, is_loaded.load(Ordering::Relaxed));
-            }
-            if failing.lock().unwrap().contains(&name) {
-                failures.lock().unwrap().push(Instant::now());
-                return reply_json(500, &json!({"error": {"message": "it is broken"}}));
-            }
-            is_loaded.store(true, Ordering::Relaxed);
-            let (body, slot) = (request.json(), Arc::clone(&slots).try_acquire_owned().ok());
-            arrivals.lock().unwrap().push(Arrival {
-                request: body["test"]["name"].as_str().unwrap().to_owned(),
-                server: name.clone(),
-                at: Instant::now(),
-                was_queued: slot.is_none(),
-            });
-            let takes = Duration::from_secs_f64(body["test"]["seconds"].as_f64().unwrap());
-            let (slots, answer) = (Arc::clone(&slots), answer(request));
-            let body = stream::once(async move {
-                let _slot = match slot {
-                    Some(slot) => slot,
-                    None => slots.acquire_owned().await.unwrap(),
-                };
-                sleep(takes).await;
-                Ok(Frame::data(answer))
-            });
-            let response = Response::builder().header("content-type", "application/json");
-            Some(response.body(Body::new(StreamBody::new(body))).unwrap())
-        })
-        .await
-    }
-
-    fn list(self, path: &str, is_loaded: bool) -> Option<Response<Body>> {
-        let (is_ollama, model) = (
-            matches!(self, Self::Ollama { .. }),
-            json!({"name": "m", "model": "m"}),
-        );
-        match path {
-            "/v1/models" => reply_json(200, &json!({"data": [{"id": "m", "owned_by": "me"}]})),
-            "/api/ps" if is_ollama && !is_loaded => reply_json(200, &json!({"models": []})),
-            "/api/ps" | "/api/tags" if is_ollama => reply_json(200, &json!({"models": [model]})),
-            _ => reply_json(404, &json!({})),
+    async fn start(self) -> engine::Server {
+        let kind = match self {
+            Self::Slots(_) | Self::Unknown(_) => engine::Kind::Unknown,
+            Self::Ollama { .. } => engine::Kind::Ollama,
+        };
+        let server = engine::Server::start(kind, self.slots()).await;
+        if self == (Self::Ollama { is_loaded: true }) {
+            server.engine.preload();
         }
+        server
     }
-}
-
-fn answer(request: &ReceivedRequest) -> Bytes {
-    let message = json!({"role": "assistant", "content": "ok"});
-    let answer = match request.path.as_str() {
-        "/run" => json!({"answer": "ok"}),
-        _ => json!({"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]}),
-    };
-    answer.to_string().into()
 }
 
 pub(super) fn request(kind: Kind, name: &str, seconds: f64) -> Request<Body> {

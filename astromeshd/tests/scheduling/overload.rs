@@ -168,9 +168,9 @@ async fn a_waiting_request_tests_a_server_that_has_failed() {
         };
         let jobs = script(to, kind, 100, 1.0);
         pause(2.5).await;
-        mesh.failing.lock().unwrap().insert(server.to_owned());
+        mesh.engine(server).fail(true);
         pause(3.0).await;
-        mesh.failing.lock().unwrap().clear();
+        mesh.engine(server).fail(false);
         let repaired = Instant::now();
         let answers = join_all(jobs).await.into_iter();
         let failed = answers
@@ -194,11 +194,11 @@ async fn a_server_that_recovers_loads_the_model_for_the_requests_that_wait() {
     for (gateways, limits) in [(1, ""), (0, ""), (0, "queued_requests: 0")] {
         let servers = [true, false].map(|is_loaded| Server::Ollama { is_loaded });
         let mesh = Mesh::start(gateways, limits, &[&servers]).await;
-        mesh.failing.lock().unwrap().insert("a1".to_owned());
+        mesh.engine("a1").fail(true);
         let to = mesh.gateways.first().unwrap_or(&mesh.nodes[0]);
         let jobs = script(to, Kind::Model, 60, 1.0);
         pause(2.0).await;
-        mesh.failing.lock().unwrap().clear();
+        mesh.engine("a1").fail(false);
         let repaired = Instant::now();
         join_all(jobs.into_iter().map(succeeded)).await;
         let ran = arrived_at(&mesh, "a1", repaired);
@@ -216,10 +216,10 @@ async fn a_server_that_keeps_failing_does_not_empty_the_queue() {
         let mesh = Mesh::start(1, limits, nodes).await;
         let jobs = script(&mesh.gateways[0], Kind::Model, 60, 1.0);
         pause(2.5).await;
-        mesh.failing.lock().unwrap().insert(server.to_owned());
+        mesh.engine(server).fail(true);
         join_all(jobs.into_iter().map(succeeded)).await;
         // A retry hides each failure from the client, so only the server sees how many there are.
-        let failures = mesh.failures.lock().unwrap();
+        let failures = mesh.engine(server).failures();
         let shortest = failures.windows(2).map(|it| it[1] - it[0]).min();
         assert!(
             shortest >= Some(Duration::from_secs(1)),

@@ -8,6 +8,9 @@
 //! - `think` takes five minutes, if it is no stream.
 //! - `read` and `load` block the engine before the first token. llama.cpp finishes that step also if the client leaves.
 //! - `flood` sends more than the buffers of a connection hold, and blocks the engine while its client does not read.
+//!
+//! A request with `"test": {"name": "a", "seconds": 2}` keeps a slot for that time instead, and is recorded as an [`Arrival`]. It may also be a
+//! run of an agent.
 
 use super::scripted::{MockServer, ReceivedRequest, reply_json};
 use astromesh_core::http::{Body, BoxError};
@@ -17,10 +20,10 @@ use hyper::body::{Bytes, Frame};
 use hyper::{Method, Response};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 pub const TOKEN_GAP: Duration = Duration::from_millis(100);
 
@@ -66,6 +69,20 @@ pub struct Engine {
     most_running: AtomicUsize,
     /// How many requests have found no free slot.
     queued: AtomicUsize,
+    arrivals: watch::Sender<Vec<Arrival>>,
+    /// Whether it answers each request for a model with 500.
+    is_failing: AtomicBool,
+    /// When it did so.
+    failures: watch::Sender<Vec<Instant>>,
+}
+
+/// A request with a name that has reached a server.
+#[derive(Clone, Debug)]
+pub struct Arrival {
+    pub request: String,
+    pub at: Instant,
+    /// Whether it had to wait for a slot inside the server.
+    pub was_queued: bool,
 }
 
 /// The process in which Ollama runs a model.
@@ -106,6 +123,24 @@ impl Engine {
 
     pub fn pause_front(&self, is_paused: bool) {
         self.is_front_paused.send_replace(is_paused);
+    }
+
+    pub fn fail(&self, is_failing: bool) {
+        self.is_failing.store(is_failing, Ordering::Relaxed);
+    }
+
+    /// Lets Ollama have the model `m` in memory, without a request.
+    pub fn preload(&self) {
+        let loaded = Some((json!("m"), Value::Null));
+        self.runner.send_modify(|runner| runner.loaded = loaded);
+    }
+
+    pub fn arrivals(&self) -> Vec<Arrival> {
+        self.arrivals.borrow().clone()
+    }
+
+    pub fn failures(&self) -> Vec<Instant> {
+        self.failures.borrow().clone()
     }
 
     pub fn loads(&self) -> usize {
@@ -155,16 +190,36 @@ impl Engine {
         is_native: bool,
         parts: mpsc::Sender<String>,
     ) -> Option<()> {
+        let arrived = Instant::now();
         let mut _runner = None;
         if self.kind == Kind::Ollama {
             _runner = Some(self.use_runner(&request).await);
         }
-        if self.slots.available_permits() == 0 {
+        let was_queued = self.slots.available_permits() == 0;
+        if was_queued {
             self.queued.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Some(name) = request["test"]["name"].as_str() {
+            let arrival = Arrival {
+                request: name.to_owned(),
+                at: arrived,
+                was_queued,
+            };
+            self.arrivals.send_modify(|arrivals| arrivals.push(arrival));
         }
         let _slot = self.slots.acquire().await.unwrap();
         let running = self.slot_count - self.slots.available_permits();
         self.most_running.fetch_max(running, Ordering::Relaxed);
+        if let Some(seconds) = request["test"]["seconds"].as_f64() {
+            sleep(Duration::from_secs_f64(seconds)).await;
+            let message = json!({"role": "assistant", "content": "ok"});
+            let answer = if request["query"].is_string() {
+                json!({"answer": "ok"})
+            } else {
+                json!({"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]})
+            };
+            return parts.send(answer.to_string()).await.ok();
+        }
         let prompt = request["messages"][0]["content"].as_str().unwrap();
         let is = |word| prompt.starts_with(word);
         if is("read") || is("load") {
@@ -265,7 +320,10 @@ impl Engine {
                 return reply_json(404, &json!({}));
             };
             sender.try_send(description.to_string()).unwrap();
-        } else if request.json()["messages"].is_null()
+        } else if self.is_failing.load(Ordering::Relaxed) {
+            self.failures.send_modify(|all| all.push(Instant::now()));
+            return reply_json(500, &json!({"error": {"message": "it is broken"}}));
+        } else if (request.json()["messages"].is_null() && request.json()["test"].is_null())
             || request.json()["_debug_render_only"] == true
         {
             return reply_json(404, &json!({}));
@@ -309,6 +367,9 @@ impl Server {
             scheduler: Mutex::default(),
             most_running: AtomicUsize::new(0),
             queued: AtomicUsize::new(0),
+            arrivals: watch::Sender::default(),
+            is_failing: AtomicBool::new(false),
+            failures: watch::Sender::default(),
         });
         let serving = Arc::clone(&engine);
         let http = MockServer::with_list(move |request, _| serving.respond(request)).await;
