@@ -287,7 +287,8 @@ impl PoolInner {
         self.idle.get_or_default().lock()
     }
 
-    /// In a box, name resolution and TLS are compiled once, and not in each package that sends requests.
+    /// With the box and `inline(never)`, name resolution and TLS are compiled once, and not in each package that sends requests.
+    #[inline(never)]
     fn connect<'a>(&'a self, server: &'a ServerKey) -> BoxFuture<'a, Result<Connection, BoxError>> {
         Box::pin(self.open(server))
     }
