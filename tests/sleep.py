@@ -18,7 +18,6 @@ import socket
 import sys
 import tempfile
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 sys.dont_write_bytecode = True  # the next import would write a folder here
@@ -32,50 +31,11 @@ NETWORK_HOOK = HERE.parent / "recipes/package/network-pre-down"
 PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
 ADDRESSES = {"shelf": "192.168.1.20", "desk": "192.168.1.30", "attic": "192.168.1.40"}
 PATIENCE = 90  # seconds
-WORDS = [str(number) for number in range(1, 201)]
+WORDS = [f"word{number}" for number in range(1, 201)]
 ROUNDS = 10
 # As many requests as a program sends in an hour that looks every minute.
 LOOKS = 60
 LISTS = ["/v1/models", "/v1/audio/models?model=big", "/v1/audio/voices?model=big", "/api/tags", "/api/ps", "/v1/mesh/servers", "/v1/system/status", "/healthz", "/readyz", "/metrics", "/"]
-
-
-class CountingModel(BaseHTTPRequestHandler):
-    """Stands in for llama.cpp. Counts to 200, a word every 30 ms, and continues what another server has begun."""
-
-    protocol_version = "HTTP/1.1"
-
-    def do_GET(self):
-        models = [{"id": name, "object": "model", "created": 1, "owned_by": "llamacpp"} for name in sys.argv[2:]]
-        body = json.dumps({"object": "list", "data": models}).encode() if self.path == "/v1/models" else b"{}"
-        self.send_response(200 if self.path == "/v1/models" else 404)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def do_POST(self):
-        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        last = request["messages"][-1]
-        begun = last["content"].split() if last["role"] == "assistant" else []
-        self.send_response(200)
-        self.send_header("content-type", "text/event-stream")
-        self.send_header("connection", "close")
-        self.end_headers()
-        with contextlib.suppress(OSError):
-            for word in WORDS[len(begun) :]:
-                self.send_event({"content": f"{word} "}, None)
-                time.sleep(0.03)
-            self.send_event({}, "stop")
-            self.wfile.write(b"data: [DONE]\n\n")
-
-    def send_event(self, delta, finish_reason):
-        choice = {"index": 0, "delta": delta, "finish_reason": finish_reason}
-        event = {"id": "1", "object": "chat.completion.chunk", "created": 1, "model": "m", "choices": [choice]}
-        self.wfile.write(f"data: {json.dumps(event)}\n\n".encode())
-        self.wfile.flush()
-
-    def log_message(self, *_):
-        pass
 
 
 def listen_as_network_card():
@@ -149,12 +109,12 @@ class Home:
         self.type(name, "./system-sleep post; echo done", "done")
 
     def ask(self, model):
-        body = json.dumps({"model": model, "stream": True, "messages": [{"role": "user", "content": "Count"}]})
+        body = json.dumps({"model": model, "stream": True, "messages": [{"role": "user", "content": f"{len(WORDS)} words"}]})
         return self.machines["shelf"].type(f"curl -siN localhost:8000/v1/chat/completions -d '{body}'; echo; echo END")
 
 
 def text_of(window):
-    return "".join(re.findall(r'"content":\s?"(\d+ )"', window.text)).split()
+    return "".join(re.findall(r'"content":\s?"(word\d+ )"', window.text)).split()
 
 
 def see(window, pattern, seconds=PATIENCE):
@@ -184,7 +144,7 @@ def close_laptop(home, name):
 
 
 def run(home):
-    serve = f"{sys.executable} {HERE / 'sleep.py'} serve"
+    serve = f"{sys.executable} {HERE / 'lab/model_server.py'} --kind llama.cpp --pause 0.03 8080"
     code = home.start("shelf", "./astromeshd --invite", r"--join (\S+)\s")[1]
     for name, models in {"desk": "both big", "attic": "both"}.items():
         home.plug_in(name)
@@ -198,7 +158,7 @@ def run(home):
     complete = 0
     for _ in range(ROUNDS):
         answer = home.ask("both")
-        see(answer, r'"content":\s?"10 ')
+        see(answer, r'"content":\s?"word10 ')
         busy = re.search(r"x-astromesh-inference-node: (\w+)", answer.text)[1]
         home.fall_asleep(busy)
         see(answer, "END")
@@ -242,7 +202,7 @@ def run(home):
     until("the packet arrives", lambda: home.packets("desk"))
     awake = time.monotonic()
     home.wake_up("desk")
-    see(answers[0], r'"content":\s?"1 ')
+    see(answers[0], r'"content":\s?"word1 ')
     print(f"the first word came {time.monotonic() - awake:.2f} s after the machine was awake", flush=True)
     for answer in answers:
         see(answer, "END")
@@ -258,10 +218,6 @@ def run(home):
 def main():
     if sys.argv[1:] == ["card"]:
         return listen_as_network_card()
-    if sys.argv[1:2] == ["serve"]:
-        server = ThreadingHTTPServer(("127.0.0.1", 8080), CountingModel)
-        print("ready", flush=True)
-        return server.serve_forever()
     if os.geteuid() != 0 or not all(map(shutil.which, ["ip", "iptables"])):
         print("not run: this needs root and the programs ip and iptables")
         sys.exit(3)

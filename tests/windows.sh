@@ -33,37 +33,8 @@ if [ ! -e "$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll" ]; then
         | "$gcc" -shared -o "$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll" -x c - -ladvapi32
 fi
 
-# It answers like a model server of OpenAI's kind.
 start_model() {
-    python3 - "$1" <<'PYTHON' &
-import http.server, json, sys
-
-
-class Model(http.server.BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-
-    def reply(self, answer):
-        body = json.dumps(answer).encode()
-        self.send_response(200)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def do_GET(self):
-        self.reply({"object": "list", "data": [{"id": "qwen3", "object": "model"}]})
-
-    def do_POST(self):
-        self.rfile.read(int(self.headers["content-length"]))
-        message = {"role": "assistant", "content": "hello from home"}
-        self.reply({"object": "chat.completion", "model": "qwen3", "choices": [{"index": 0, "finish_reason": "stop", "message": message}]})
-
-    def log_message(self, *_):
-        pass
-
-
-http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Model).serve_forever()
-PYTHON
+    python3 tests/lab/model_server.py --answer 'hello from home' "$1" qwen3 >/dev/null &
     children+=($!)
 }
 

@@ -1,6 +1,4 @@
-"""Stands in for an Ollama server: its API, with answers of the model servers for chats and for embeddings.
-
-The formats are those of https://docs.ollama.com/api. Ollama itself is not on PyPI.
+"""Stands in for an Ollama server, with the answers of the real model servers for chats and for embeddings.
 
 Usage: ollama_server.py PORT CHAT_PORT EMBEDDINGS_PORT
 """
@@ -8,17 +6,12 @@ Usage: ollama_server.py PORT CHAT_PORT EMBEDDINGS_PORT
 import json
 import sys
 import urllib.request
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
-MODEL = "smollm2:135m"
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lab"))
+import model_server
+
 PORT, CHAT, EMBEDDINGS = sys.argv[1:]
-LISTED = {"name": MODEL, "model": MODEL, "modified_at": "2026-01-01T00:00:00Z", "size": 1, "details": {}}
-LISTS = {
-    "/api/tags": {"models": [LISTED]},
-    "/api/ps": {"models": [LISTED]},
-    "/api/version": {"version": "0.13.0"},
-    "/v1/models": {"data": [{"id": MODEL, "object": "model", "created": 1, "owned_by": "library"}]},
-}
 
 
 def ask_model(port, path, body):
@@ -27,49 +20,18 @@ def ask_model(port, path, body):
     return json.load(urllib.request.urlopen(request))
 
 
-class Ollama(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
+class Ollama(model_server.Handler):
+    def post(self, body):
+        if self.path != "/api/embed":
+            return super().post(body)
+        answer = ask_model(EMBEDDINGS, "embeddings", {"model": "smollm2", "input": body["input"]})
+        return self.send({"model": body["model"], "embeddings": [item["embedding"] for item in answer["data"]]})
 
-    def reply(self, *objects, status=200):
-        """Sends one object, or several as a stream of lines."""
-        kind = "application/json" if len(objects) == 1 else "application/x-ndjson"
-        body = "".join(json.dumps(item) + "\n" for item in objects).encode()
-        self.send_response(status)
-        self.send_header("content-type", kind)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def do_GET(self):
-        found = LISTS.get(self.path)
-        self.reply(found or {"error": "not found"}, status=200 if found else 404)
-
-    def do_POST(self):
-        body = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        model = body.get("model")
-        if model != MODEL:
-            return self.reply({"error": f"model '{model}' not found"}, status=404)
-        if self.path == "/api/show":
-            return self.reply({"details": {"family": "llama"}, "model_info": {}, "capabilities": ["completion"]})
-        if self.path == "/api/embed":
-            answer = ask_model(EMBEDDINGS, "embeddings", {"model": "smollm2", "input": body["input"]})
-            return self.reply({"model": model, "embeddings": [item["embedding"] for item in answer["data"]]})
-        is_chat = self.path == "/api/chat"
-        messages = body["messages"] if is_chat else [{"role": "user", "content": body["prompt"]}]
+    def answer(self, messages):
         options = {"model": "smollm2", "messages": messages, "max_tokens": 8, "temperature": 0}
         text = ask_model(CHAT, "chat/completions", options)["choices"][0]["message"]["content"]
-
-        def part(text, done):
-            answer = {"message": {"role": "assistant", "content": text}} if is_chat else {"response": text}
-            return {"model": model, "created_at": LISTED["modified_at"], "done": done, **answer}
-
-        if body.get("stream", True):
-            half = len(text) // 2
-            return self.reply(part(text[:half], False), part(text[half:], False), part("", True))
-        return self.reply(part(text, True))
-
-    def log_message(self, *_):
-        pass
+        half = len(text) // 2
+        return [text[:half], text[half:]]
 
 
-ThreadingHTTPServer(("127.0.0.1", int(PORT)), Ollama).serve_forever()
+model_server.Server(("127.0.0.1", int(PORT)), Ollama, ["smollm2:135m"], "ollama").serve_forever()

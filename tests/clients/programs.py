@@ -14,11 +14,12 @@ import re
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 import urllib.request
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lab"))
+import model_server
 
 PACKAGES = ["openai-codex-cli-bin==0.169.0", "claude-agent-sdk==0.2.198"]
 ROOT = Path(__file__).resolve().parents[2]
@@ -60,29 +61,19 @@ def anthropic_events(prompt):
     ]
 
 
-class ModelServer(BaseHTTPRequestHandler):
+class ModelServer(model_server.Handler):
     """Has any model, and no list of them."""
 
     prompts = []
 
-    def reply(self, status, body=""):
-        self.send_response(status)
-        self.send_header("content-type", "text/event-stream")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body.encode())
-
     def do_GET(self):
-        self.reply(404)
+        self.send("", 404)
 
-    def do_POST(self):
-        prompt = self.rfile.read(int(self.headers["content-length"])).decode()
+    def post(self, body):
+        prompt = json.dumps(body, ensure_ascii=False, separators=(",", ":"))
         self.prompts.append(prompt)
         events = openai_events if self.path == "/v1/responses" else anthropic_events
-        self.reply(200, "".join(f"event: {event['type']}\ndata: {json.dumps(event)}\n\n" for event in events(prompt)))
-
-    def log_message(self, *_):
-        pass
+        self.send_events(events(prompt))
 
 
 def install():
@@ -138,12 +129,12 @@ def check_programs(home, token):
 
 
 def main():
-    server = ThreadingHTTPServer(("127.0.0.1", 0), ModelServer)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    server = model_server.Server(("127.0.0.1", 0), ModelServer, [])
+    server.start()
     key = ctl("new")
     for variables, token in [({}, "any text"), ({"ASTROMESH_KEY": key}, ctl("client", "ci", "--can", "models", key=key))]:
         with tempfile.TemporaryDirectory() as home:
-            variables["OPENAI_BASE_URL"] = f"http://127.0.0.1:{server.server_port}/v1"
+            variables["OPENAI_BASE_URL"] = f"{server.url}/v1"
             node = subprocess.Popen([BUILT / "astromeshd", "--log-level", "error"], cwd=home, env=variables)
             try:
                 wait_until_ready()

@@ -61,7 +61,7 @@ class Home:
         return found
 
     def serve_models(self, machine, kind, port, model, answer):
-        line = f"{sys.executable} {HERE / 'model_server.py'} {kind} {port} {model} {answer}"
+        line = f"{sys.executable} {HERE.parent / 'lab/model_server.py'} --kind {kind} --answer {answer} {port} {model}"
         return self.type(machine, line, "ready")[0]
 
     def invite(self, *flags):

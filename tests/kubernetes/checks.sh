@@ -222,7 +222,7 @@ roles:
     modelServer:
       image: pause:local
       command: [/usr/bin/python3, /scripts/model_server.py]
-      args: ["9000"]
+      args: [--host, 0.0.0.0, --pause, "0.25", "9000", qwen3]
       resources: {limits: {nvidia.com/gpu: 0}}
       volumeMounts: $(python_mounts)
 END

@@ -133,7 +133,7 @@ END
 start_neighbours() {
     start_pod apps client '{astromesh.io/client: "true"}' '[/bin/busybox, sleep, inf]'
     start_pod apps stranger '{}' '[/bin/busybox, sleep, inf]'
-    start_pod models vllm '{app: vllm}' '[/usr/bin/python3, /scripts/model_server.py, "8000"]'
+    start_pod models vllm '{app: vllm}' '[/usr/bin/python3, /scripts/model_server.py, --host, 0.0.0.0, --pause, "0.25", "8000", qwen3]'
     kubectl --namespace models get service vllm >/dev/null 2>&1 || kubectl --namespace models expose pod vllm --port 8000
 }
 

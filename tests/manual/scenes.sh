@@ -67,7 +67,7 @@ wait_for_nodes() {
 
 # ollama PORT MODEL
 ollama() {
-    python3 "$root/tests/first_minute/model_server.py" ollama "$1" "$2" 'The capital of Portugal is Lisbon.' &>/dev/null &
+    python3 "$root/tests/lab/model_server.py" --kind ollama --answer 'The capital of Portugal is Lisbon.' "$1" "$2" &>/dev/null &
     eventually curl -sf "http://127.0.0.1:$1/api/tags"
 }
 

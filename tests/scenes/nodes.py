@@ -1,12 +1,12 @@
 """Real nodes on free ports of this machine, a stand-in for their agents and model servers, and clients."""
 
-import http.server
 import json
 import math
 import os
 import random
 import socket
 import subprocess
+import sys
 import tempfile
 import threading
 import time
@@ -14,6 +14,9 @@ import urllib.request
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lab"))
+import model_server
 
 PROGRAMS = Path(os.environ.get("BIN", Path(__file__).resolve().parents[2] / "target/debug")).resolve()
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -37,48 +40,31 @@ def wait_until(what: str, holds: Callable[[], bool]) -> None:
     raise SystemExit(f"it never happened that {what}")
 
 
-class StandIn(http.server.ThreadingHTTPServer):
+class StandIn(model_server.Server):
     """Runs each agent at /agents/NAME, and is a model server at /MODEL,MODEL/v1. The agents in `broken` pass their health check and fail."""
 
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Exchange)
+        super().__init__(("127.0.0.1", 0), Exchange, [])
         self.broken: set[str] = set()
-        self.url = f"http://127.0.0.1:{self.server_port}"
-        threading.Thread(target=self.serve_forever, daemon=True).start()
-
-    def handle_error(self, *_: object) -> None:
-        """A node that is killed closes its connections."""
+        self.start()
 
 
-class Exchange(http.server.BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
+class Exchange(model_server.Handler):
     server: StandIn
 
     def do_GET(self) -> None:
         models = self.path.split("/")[1].split(",")
-        self.answer(200, {"object": "list", "data": [{"id": model, "object": "model"} for model in models]})
+        self.send({"object": "list", "data": [{"id": model, "object": "model"} for model in models]})
 
-    def do_POST(self) -> None:
-        self.rfile.read(int(self.headers.get("content-length", 0)))
+    def post(self, body: Any) -> None:
         name = self.path.rsplit("/", 1)[1]
         if name in self.server.broken:
-            return self.answer(500, {"detail": "DATABASE_URL is not set"})
+            return self.send({"detail": "DATABASE_URL is not set"}, 500)
         time.sleep(random.lognormvariate(0, 0.45) * len(name) / 5)
         if self.path.startswith("/agents/"):
-            return self.answer(200, {"answer": "done"})
+            return self.send({"answer": "done"})
         usage = {"prompt_tokens": 1800, "completion_tokens": 240, "prompt_tokens_details": {"cached_tokens": random.choice([0, 1500, 1700, 1750])}}
-        self.answer(200, {"choices": [{"message": {"role": "assistant", "content": "done"}, "finish_reason": "stop"}], "usage": usage})
-
-    def answer(self, status: int, body: object) -> None:
-        data = json.dumps(body).encode()
-        self.send_response(status)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(data)))
-        self.end_headers()
-        self.wfile.write(data)
-
-    def log_message(self, *_: object) -> None:
-        pass
+        self.send_chat(body, ["done"], usage=usage)
 
 
 class Mesh:
