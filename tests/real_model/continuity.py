@@ -108,21 +108,21 @@ def servers_with_models(node):
 
 
 def check(node, servers, how):
+    def ask_anew(*arguments):
+        servers.clear_caches()
+        return ask(node, *arguments)
+
     results, ends = [], []
-    # Also without a break and with the temperature 0, a server can prefer other words once it has the prompt in its cache. So each
-    # unbroken answer counts. With the first one in the loop these are three, and one of the two servers gets the prompt again.
-    unbroken = {"".join(ask(node, CHAT)[0]) for _ in range(2)}
     for api in [*BODIES, *OWN_BODIES] if isinstance(servers, OllamaServers) else BODIES:
-        words = ask(node, api)[0]
-        assert len(words) > max(PLACES), f"the whole answer has only {len(words)} words"
-        unbroken.add("".join(words))
+        unbroken = ask_anew(api)[0]
+        assert len(unbroken) > max(PLACES), f"the whole answer has only {len(unbroken)} words"
         for place in PLACES if api == CHAT or "all" in sys.argv else [30]:
-            answer = ask(node, api, place, lambda name: servers.break_off(name, how))
+            answer = ask_anew(api, place, lambda name: servers.break_off(name, how))
             result = compare(f"{api}, broken after {place} words", answer, unbroken)
             (ends if api in servers.ends else results).append(result)
             servers.restart(answer[-1])
-    unbroken.add("".join(ask(node, CHAT)[0]))
-    answer = ask(node, CHAT, 20, servers.stop)
+    unbroken = ask_anew(CHAT)[0]
+    answer = ask_anew(CHAT, 20, servers.stop)
     results.append(compare(f"{CHAT}, stopped as for a restart", answer, unbroken))
     went_on = results.count("equal") + results.count("other")
     print(f"{went_on} of {len(results)} answers went on, {results.count('equal')} as unbroken")
@@ -137,16 +137,15 @@ def check(node, servers, how):
 
 def compare(title, answer, unbroken):
     words, usage, ids, pause, error, _ = answer
-    text = "".join(words)
+    text, unbroken = "".join(words), "".join(unbroken)
     if error:
         result = f"ended: {error}"
     elif not usage or len(ids) > 1:
         result = f"broken: usage {usage}, ids {ids}, {words}"
-    elif text in unbroken:
+    elif text == unbroken:
         result = "equal"
     else:
-        same = max(len(os.path.commonprefix([text, each])) for each in unbroken)
-        result = f"other words from character {same} on"
+        result = f"other words from character {len(os.path.commonprefix([text, unbroken]))} on"
     print(f"{title}: {result}, a pause of {pause:.2f} s", flush=True)
     return result.split()[0].rstrip(":")
 

@@ -3,6 +3,7 @@
 import atexit
 import contextlib
 import http.client
+import json
 import os
 import pathlib
 import shutil
@@ -87,6 +88,9 @@ class LlamaServers:
         command = [sys.executable, ROOT / "examples/local_models/server.py", str(port), "chat"]
         return start(command, port, "/health")
 
+    def clear_caches(self):
+        """Lets the next answer begin as the first one did, if a cached prompt changes the words of this server."""
+
     def break_off(self, name, how):
         os.killpg(self.processes[int(name[-1])].pid, how)
 
@@ -119,6 +123,14 @@ class OllamaServers(LlamaServers):
 
     def start(self, port):
         return start_ollama(port, self.folder)
+
+    def clear_caches(self):
+        # Even with the temperature 0, Ollama writes other words if it has the prompt in its cache. The cache goes with the model.
+        for port in self.ports:
+            connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
+            connection.request("POST", "/api/generate", json.dumps({"model": "smollm2", "keep_alive": 0}))
+            connection.getresponse().read()
+            wait_for("the model is unloaded", lambda port=port: not json.loads(get(port, "/api/ps")[1])["models"])
 
 
 def start_ollama(port, folder):
