@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The parts that check what `maia` promises to the programs that embed it. Sourced by .ci/run.
 
-declare scratch released # from .ci/run and .ci/tools.sh
+declare released # from .ci/tools.sh
 
 part_msrv() {
     step 'maia with the oldest Rust that it supports' oldest_rust
@@ -10,10 +10,6 @@ part_msrv() {
 part_features() {
     step 'each combination of features' feature_combinations
     step 'the API documentation names the features' feature_marks
-}
-
-part_newest_dependencies() {
-    step 'maia with the newest dependencies' newest_dependencies
 }
 
 part_semver() {
@@ -65,14 +61,6 @@ feature_marks() {
             return 1
         fi
     done
-}
-
-# A new program has no lock file, so it gets the newest version of each dependency.
-newest_dependencies() {
-    local project=$scratch/embedder
-    cargo new --quiet --lib --vcs none "$project"
-    cargo add --quiet --manifest-path "$project/Cargo.toml" --path maia --features http2,sim,tls,tonic
-    RUSTFLAGS='-D warnings' cargo check --manifest-path "$project/Cargo.toml" --target-dir target/newest-dependencies
 }
 
 # Without `sim`, which any release may change. `minor` permits additions only, whatever the version numbers say.

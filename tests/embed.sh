@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Compiles the example programs in a new project, with the dependencies that maia/README.md names and the package of the library
-# as it is published. `cargo package -p astromesh-maia` makes that package.
+# as it is published. `cargo package -p astromesh-maia` makes that package. Like any new project, it has no lock file, so it
+# gets the newest version of each dependency.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -17,6 +18,7 @@ trap 'rm -r "$project"' EXIT
 } >"$project/Cargo.toml"
 mkdir -p "$project/src/bin"
 cp examples/{service,schedule,agent,own_rules,without_network}.rs "$project/src/bin"
-cp Cargo.lock "$project"
 
-CARGO_TARGET_DIR=$PWD/target/embed cargo check --manifest-path "$project/Cargo.toml"
+export CARGO_TARGET_DIR=$PWD/target/embed RUSTFLAGS='-D warnings'
+cargo check --manifest-path "$project/Cargo.toml"
+cargo check --manifest-path "$project/Cargo.toml" --features astromesh-maia/http2,astromesh-maia/sim,astromesh-maia/tonic
