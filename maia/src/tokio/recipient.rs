@@ -4,13 +4,19 @@ use super::send_error::SendErrorKind;
 use crate::choice::Choice;
 use crate::view::Member;
 
-/// The member that gets a request.
+/// The member that gets a request. It is in a box, because each step of a request and of its response moves it.
 #[derive(Debug)]
 pub(super) enum Recipient {
     /// The load balancer has chosen it, and learns the outcome.
-    Chosen(Choice),
+    Chosen(Box<Choice>),
     /// The caller has named it. The request says nothing about a service, because the member need not offer one.
-    Addressed(Member),
+    Addressed(Box<Member>),
+}
+
+impl From<Choice> for Recipient {
+    fn from(choice: Choice) -> Self {
+        Self::Chosen(Box::new(choice))
+    }
 }
 
 impl Recipient {

@@ -17,6 +17,7 @@ use hyper::http::response::Parts;
 use hyper::{Request, Response};
 use std::future::pending;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -63,9 +64,11 @@ impl Sender {
         deadline: Option<Deadline>,
     ) -> Result<(Parts, RawBody), SendError> {
         let is_sent = AtomicBool::new(false);
+        // Otherwise `select!` would copy this large future twice.
+        let sending = pin!(self.pool.send(member.url(), request, &is_sent));
         let (kind, cause) = tokio::select! {
             biased;
-            response = self.pool.send(member.url(), request, &is_sent) => match response {
+            response = sending => match response {
                 Ok((response, loan)) => {
                     let (head, body) = response.into_parts();
                     return Ok((head, (body, loan)));

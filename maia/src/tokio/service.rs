@@ -53,7 +53,7 @@ impl Mesh {
             // Only the first report counts.
             member.declined();
         }
-        let recipient = Recipient::Chosen(member);
+        let recipient = Recipient::from(member);
         let (head, body) = response.inspect_err(|error| recipient.report_error(error.kind()))?;
         let report = ResponseReport::new(recipient, Verdict::of(&head), None, None);
         Ok(sender.response(head, body, report, None))

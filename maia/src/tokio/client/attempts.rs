@@ -21,7 +21,7 @@ use hyper::{HeaderMap, Request, Response, StatusCode};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -107,8 +107,13 @@ impl Attempts<'_> {
 
     /// The next member that offers the service, if one is left.
     async fn choose(&self, members: &mut Choices<'_>) -> Result<Option<Recipient>, SendError> {
-        let choice = timeout_at(self.deadline.at, members.next()).await;
-        Ok(choice.map_err(|_| self.timed_out())?.map(Recipient::Chosen))
+        // The block makes its timer only if the choice has to wait, which is rare.
+        let deadline = async { sleep_until(self.deadline.at).await };
+        tokio::select! {
+            biased;
+            choice = members.next() => Ok(choice.map(Recipient::from)),
+            () = deadline => Err(self.timed_out()),
+        }
     }
 
     /// The member `id`, once it has answered at its address: another node may have invented it.
@@ -124,7 +129,7 @@ impl Attempts<'_> {
                 return Err(SendError::new(&member, SendErrorKind::Connect, cause));
             }
         }
-        Ok(Recipient::Addressed(member))
+        Ok(Recipient::Addressed(Box::new(member)))
     }
 
     fn timed_out(&self) -> SendError {
@@ -142,7 +147,7 @@ impl Attempts<'_> {
             } = match (recipient, &mut others) {
                 (Recipient::Chosen(choice), Some(members)) if self.policy.binds_late => {
                     // Other requests need none of the memory for this.
-                    Box::pin(self.attempt_with_slot(choice, body, members)).await
+                    Box::pin(self.attempt_with_slot(*choice, body, members)).await
                 }
                 (recipient, _) => self.attempt(recipient, body, HeaderMap::new()).await,
             };
@@ -179,8 +184,9 @@ impl Attempts<'_> {
             None => self.deadline,
         };
         let mut request = Request::from_parts(self.head.clone(), body);
-        let may_decline = headers.get(SLOT).is_some_and(|it| it == IF_FREE);
+        let mut may_decline = false;
         for (name, value) in &headers {
+            may_decline |= name == SLOT && value == IF_FREE;
             if let Err(full) = request.headers_mut().try_insert(name, value.clone()) {
                 let error = SendError::new(
                     member,

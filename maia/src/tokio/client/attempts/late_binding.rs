@@ -40,7 +40,7 @@ impl Attempts<'_> {
                 } else if choice.may_decline() {
                     headers.insert(SLOT, IF_FREE);
                 }
-                let attempt = self.attempt(Recipient::Chosen(choice), body, headers).await;
+                let attempt = self.attempt(Recipient::from(choice), body, headers).await;
                 if !attempt.is_declined {
                     return attempt;
                 }
