@@ -7,7 +7,7 @@ use astromesh_core::api::{ServerList, SystemStatus};
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use futures_util::future::join_all;
-use lab::servers::engine::{Kind, SILENCE, Server};
+use lab::servers::engine::{Kind, SILENCE, Server, TOKEN_GAP};
 use lab::{throughout, within};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -238,6 +238,23 @@ async fn a_prompt_may_block_the_engine_after_its_client_has_left() {
         let clients = async { tokio::join!(ask_all(&node, &prompts), stop) };
         assert_eq!(without_alarm(&node, clients).await, (streams, true));
     }
+}
+
+/// Without a GPU, llama.cpp needs two thirds of a gap for each token of such a prompt, and a sixth for a short one.
+#[tokio::test(start_paused = true)]
+async fn each_token_of_a_long_prompt_may_take_longer() {
+    let server = Server::start(Kind::LlamaCpp, 4).await;
+    let node = solo(&server, "").await;
+    let prompt = chat("m", &format!("read {}", "7".repeat(6_000)));
+    let prefill = async {
+        sleep(5 * SECOND).await;
+        server.engine.block();
+        sleep(6_000 * TOKEN_GAP * 2 / 3).await;
+        server.engine.unblock();
+    };
+    let long = ask(&node, 4 * SECOND, prompt);
+    let clients = async { tokio::join!(ask_all(&node, &["write"]), long, prefill) };
+    assert_eq!(without_alarm(&node, clients).await, (1, true, ()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -96,8 +96,8 @@ impl Silence<'_> {
             Strength::Weak => None,
         };
         let sent = blockers.iter().map(|request| request.sent);
-        let prefills_end =
-            sent.fold(self.since, Instant::max) + experience.longest_prefill(prompts().sum());
+        let prefills: Duration = prompts().map(|it| experience.longest_prefill(it)).sum();
+        let prefills_end = sent.fold(self.since, Instant::max) + prefills;
         Some(Suspicion {
             probed: probed.clone(),
             avoid_at: now + timeout,

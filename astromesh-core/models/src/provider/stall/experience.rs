@@ -31,6 +31,11 @@ const UNKNOWN_PREFILL: Duration = Duration::from_millis(250);
 /// A prompt may take so many times as long for each token as the slowest one so far, because long prompts are slower.
 const PREFILL_MARGIN: f64 = 4.0;
 
+/// Each token of a prompt attends to all earlier ones, and slow hardware shows that first. Once a prompt may take so many gaps, the time for
+/// each of its tokens grows with its length, up to a factor at which the prompt outlasts the usual timeouts.
+const LONG_PREFILL_GAPS: f64 = 1_024.0;
+const MAX_SLOWDOWN: f64 = 8.0;
+
 /// So many first turns of conversations show how fast a server reads. Others may have been in its cache, and shorter ones say nothing.
 const MIN_PREFILL_SAMPLES: u32 = 4;
 const MIN_SAMPLE_TOKENS: usize = 256;
@@ -101,8 +106,9 @@ impl Experience {
             return UNKNOWN_PREFILL.mul_f64(tokens as f64);
         };
         let measured = self.measured_prefill().map(|it| PREFILL_MARGIN * it);
-        let gaps = measured.map_or(SLOWEST_PREFILL, |it| it.min(SLOWEST_PREFILL));
-        gap.mul_f64(gaps * tokens as f64)
+        let gaps = measured.map_or(SLOWEST_PREFILL, |it| it.min(SLOWEST_PREFILL)) * tokens as f64;
+        let slowdown = (gaps / LONG_PREFILL_GAPS).clamp(1.0, MAX_SLOWDOWN);
+        gap.mul_f64(gaps * slowdown)
     }
 
     fn measured_prefill(&self) -> Option<f64> {
@@ -112,5 +118,28 @@ impl Experience {
 
     fn gap(&self) -> Duration {
         self.gap.unwrap_or(USUAL_GAP)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A server that writes a token every 25 ms, and has read short prompts in so many gaps for each token.
+    fn server(prefill: f64) -> Experience {
+        Experience {
+            gap: Some(Duration::from_millis(25)),
+            slowest_prefill: prefill,
+            prefill_samples: MIN_PREFILL_SAMPLES,
+            updated: None,
+        }
+    }
+
+    #[test]
+    fn only_slow_hardware_gets_more_time_for_each_token_of_a_long_prompt() {
+        let seconds = |prefill, tokens| server(prefill).longest_prefill(tokens).as_secs();
+        let lengths = [2_048, 8_192, 32_768];
+        assert_eq!(lengths.map(|it| seconds(0.16, it)), [25, 409, 3_276]);
+        assert_eq!(lengths.map(|it| seconds(0.005, it)), [1, 4, 16]);
     }
 }
