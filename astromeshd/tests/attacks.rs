@@ -407,6 +407,11 @@ async fn rejections_are_logged_at_most_once_in_ten_seconds() {
         let long = format!("/{}", "a".repeat(20_000));
         assert_eq!(post(url, &long, "").await, 431);
     }
+    // hyper sends the 431 itself, and the node counts it when the connection has ended.
+    eventually("the last long head is counted", async || {
+        nodes[0].requests().await.turned_away["headers"] >= 20
+    })
+    .await;
     let requests = nodes[0].requests().await;
     assert_eq!(
         (
