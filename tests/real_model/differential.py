@@ -41,6 +41,9 @@ TOOLS = [{"type": "function", "function": {"name": "write_file", "parameters": {
 # A node raises an alarm after 10 s at the earliest. A scene about alarms says nothing unless a stream is silent for longer.
 LONG_SILENCE = 13
 
+# An answer with more tokens flows.
+FLOWING_TOKENS = 20
+
 numbers = itertools.count()
 
 
@@ -190,7 +193,7 @@ class Clients:
 
 
 def flowing(answer):
-    wait_for("an answer flows", lambda: len(answer.times) > 20, seconds=120)
+    wait_for("an answer flows", lambda: len(answer.times) > FLOWING_TOKENS, seconds=120)
     return answer
 
 
@@ -248,7 +251,8 @@ def six_at_once(clients):
 
 
 def three_users_at_once(clients):
-    for user, tokens in [(1, tokens_for(6)), (2, tokens_for(4)), (3, 40)]:
+    # Each user begins when the answer before flows. On a slow machine, the tokens until then would be most of an answer.
+    for user, tokens in [(1, 2 * FLOWING_TOKENS + tokens_for(6)), (2, FLOWING_TOKENS + tokens_for(4)), (3, 40)]:
         flowing(clients.send(tokens, user=user))
 
 
