@@ -63,7 +63,7 @@ the_generated_file_is_shown() {
 }
 
 the_commands_work() {
-    expect_of_block 'mesh leave' $'\nLeader ' '* leader' 'joined at http://' 'worker ran it' 'has left the mesh' 'is in the mesh'
+    expect_of_block 'mesh leave' $'\nLeader ' '(the leader is ' 'joined at http://' 'worker ran it' 'has left the mesh' 'is in the mesh'
     within 15 state_lists 3
     expect_of_block 'docker logs' '[entrypoint] Made' 'Here      worker'
 }
