@@ -23,7 +23,7 @@ dev_full_part() {
     else
         not_run 'the tests with Prometheus, because it is not installed (apt-get install --no-install-recommends prometheus)'
     fi
-    close --volumes
+    close
     docker rmi "$PROMETHEUS_IMAGE" "$OTEL_COLLECTOR_IMAGE" >/dev/null 2>&1 || true
 }
 

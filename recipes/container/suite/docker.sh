@@ -48,12 +48,20 @@ open() {
     export ASTROMESH_CONTAINER=$project ASTROMESH_PUBLISH=127.0.0.1:
 }
 
-# close ARGUMENT...: runs `compose down` with these arguments. Other containers of the tests are removed first, because a network
-# in use cannot be removed.
+# Removes the project with its volumes. Other containers of the tests are removed first, because a network in use cannot be removed.
 close() {
     docker ps --all --quiet --filter "label=test=$mark" --filter "network=${project}_default" |
         xargs -r docker rm --force >/dev/null || true
-    compose down "$@" >/dev/null || printf '######  NOT REMOVED: %s; the clean-up at the end tries again\n' "$project"
+    compose down --volumes >/dev/null || printf '######  NOT REMOVED: %s; the clean-up at the end tries again\n' "$project"
+}
+
+# reserve_subnet_after COMMAND...: runs a command that removes the network of the project and keeps its volumes. After their next start,
+# the nodes call the addresses that they remember. An empty network takes the subnet, so that these calls stay on this machine.
+reserve_subnet_after() {
+    local subnet
+    subnet=$(docker network inspect --format '{{range .IPAM.Config}}{{.Subnet}}{{end}}' "${project}_default")
+    "$@"
+    docker network create --label "test=$mark" --subnet "$subnet" "$mark-${subnet%/*}"
 }
 
 compose() {

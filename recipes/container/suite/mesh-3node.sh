@@ -195,30 +195,28 @@ docker_stop_loses_no_request() {
 
 # Another network takes the subnet, as another project may. Data of earlier releases has the address of the host as its owner.
 the_host_keeps_its_data_in_another_subnet() {
-    local run runs=() host subnet each
-    read -r host subnet < <(docker network inspect --format '{{range .IPAM.Config}}{{.Gateway}} {{.Subnet}}{{end}}' "${project}_default")
+    local run runs=() host each
+    host=$(docker network inspect --format '{{range .IPAM.Config}}{{.Gateway}}{{end}}' "${project}_default")
     for each in earlier present; do
         run=$(curl -sf "$(url "$gateway")/v1/agents/echo/run" -d "{\"query\":\"$each\",\"background\":true}" | grep -o 'run_[0-9a-f]*' | head -n 1)
         runs+=("$run")
     done
-    compose down
+    reserve_subnet_after compose down
     for each in gateway worker inference; do
         docker run --rm -v "${project}_$each:/run/astromesh" "$image" sh -c "
             echo '[\"$host\"]' >\$(echo .astromesh/node-$each)/host.json
             sed -i 's/\"(host)\"/\"$host\"/' .astromesh/*/batches/${runs[0]#run_}/head.json 2>/dev/null && echo changed" || true
     done | grep changed
-    docker network create --label "test=$mark" --subnet "$subnet" "$mark-other"
     compose up -d
     within 15 state_lists 3
     for run in "${runs[@]}"; do
         within 30 curl -sf "$(url "$gateway")/v1/runs/$run"
         expect "$(docker exec "$worker" wget -qO- "http://gateway:8000/v1/runs/$run" 2>&1 || true)" 404
     done
-    docker network rm "$mark-other"
 }
 
 up_after_down_starts_clean() {
-    compose down
+    reserve_subnet_after compose down
     equal "$(docker ps --all --quiet --filter "label=com.docker.compose.project=$project")" '' 'containers left'
     compose up -d
     within 15 state_lists 3

@@ -29,7 +29,7 @@ page_part() {
         run_test "page $each" "$each"
     done
     run_test 'page every_command_block_is_tested' every_command_block_is_tested 'docker|curl'
-    close --volumes
+    close
     rm -rf "$page_folder"
 }
 
@@ -114,7 +114,7 @@ added_workers_are_replaced_one_at_a_time() {
 }
 
 down_removes_the_mesh() {
-    expect_of_block 'yml down'
+    reserve_subnet_after expect_of_block 'yml down'
     equal "$(docker ps --all --quiet --filter "label=com.docker.compose.project=$project")" '' 'containers left'
 }
 
@@ -153,7 +153,7 @@ a_client_needs_a_token_with_a_key() {
     expect_of_block 'up -d --scale worker=3' '6 nodes: 6 alive'
     equal "$(curl -s -o /dev/null -w '%{http_code}' "http://$published/v1/agents/echo/run" -d '{"query":"hello"}')" 401 \
         'status without a token'
-    expect_of_block 'yml down'
+    reserve_subnet_after expect_of_block 'yml down'
 }
 
 prometheus_gets_a_token() {
