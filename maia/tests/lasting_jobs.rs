@@ -5,6 +5,7 @@ mod lifecycle;
 
 use maia::tokio::{Jobs, Mesh, identity};
 use maia::{Command, Config, Metadata, Url};
+use serde_json::Value;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -62,6 +63,21 @@ impl Member {
             jobs,
             serving,
         }
+    }
+
+    /// Adds the job again after `TimedOut`, as a caller has to if the other members stall.
+    async fn add(&self, job: &str) -> String {
+        let add = async || match self.jobs.add(job).await {
+            Err(error) if error.kind() != ErrorKind::TimedOut => panic!("{error}"),
+            added => added,
+        };
+        eventually("it is stored", add).await
+    }
+
+    /// It starts no further job. Those that it has begun go on.
+    async fn drain(&self) {
+        self.mesh.node().tell(Command::Drain);
+        eventually("it is drained", || self.mesh.me().is_draining()).await;
     }
 
     /// Ends it without a word to the others.
@@ -129,34 +145,71 @@ async fn a_burst_of_jobs_also_goes_to_a_member_that_has_one() {
     }
 }
 
+/// The first line of a file of `member`.
+fn head(folders: &Folders, member: &str, file: &str) -> Value {
+    let text = std::fs::read_to_string(folders.0.join(member).join(file)).expect("a file");
+    serde_json::from_str(text.lines().next().expect("a line")).expect("JSON")
+}
+
+#[tokio::test]
+async fn jobs_are_spread_over_all_members() {
+    let (folders, log) = (Folders::new("spread"), Log::default());
+    let ana = Member::start("ana", &folders, None, &log).await;
+    let bob = Member::start("bob", &folders, Some(ana.mesh.me().url()), &log).await;
+    let eve = Member::start("eve", &folders, Some(ana.mesh.me().url()), &log).await;
+    all_know_each_other(&[&ana, &bob, &eve]).await;
+    // The log does not show the choice: a member that needs 5 s to copy a job loses it to the next one.
+    let mut chosen = Vec::new();
+    for number in 0..6 {
+        let id = ana.add(&format!("{number} 600000")).await;
+        chosen.push(head(&folders, "ana", &format!("{id}.job"))["keepers"][0].clone());
+    }
+    for name in ["ana", "bob", "eve"] {
+        let member = head(&folders, name, "member.json");
+        let own = chosen.iter().filter(|it| **it == member["keeper"]);
+        assert_eq!(
+            own.count(),
+            2,
+            "{name} is {member}, and the jobs are for {chosen:?}"
+        );
+    }
+}
+
+/// Adds ten jobs at `at`, and waits until `runner` has begun each of them. Only eve can finish the last five.
+async fn add_ten(at: &Member, runner: &str, log: &Log, ids: &mut Vec<(usize, String)>) {
+    for index in 0..10 {
+        let number = ids.len();
+        // Jobs that were running at a crash start again one after the other, so they have to be short.
+        let time = if index < 5 { "100" } else { "300 eve" };
+        let job = format!("{number} {time}");
+        ids.push((number, at.add(&job).await));
+        let start = (runner.to_owned(), job);
+        let has_begun = || log.lock().expect("no panic").contains(&start);
+        eventually(&format!("{runner} begins job {number}"), has_begun).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn each_job_is_done_although_members_die() {
-    let (folders, log) = (Folders::new("deaths"), Log::default());
+    let (folders, log, mut ids) = (Folders::new("deaths"), Log::default(), Vec::new());
+    // Only the newest member is not drained, so no other takes its jobs over, however slowly it copies them.
     let ana = Member::start("ana", &folders, None, &log).await;
     let seed = ana.mesh.me().url().clone();
+    add_ten(&ana, "ana", &log, &mut ids).await;
+    ana.drain().await;
+
     let bob = Member::start("bob", &folders, Some(&seed), &log).await;
+    all_know_each_other(&[&ana, &bob]).await;
+    add_ten(&ana, "bob", &log, &mut ids).await;
+    bob.drain().await;
+
     let eve = Member::start("eve", &folders, Some(&seed), &log).await;
     all_know_each_other(&[&ana, &bob, &eve]).await;
-
-    let mut adding = JoinSet::new();
-    for number in 0..30 {
-        let jobs = ana.jobs.clone();
-        // Jobs that were running at a crash start again one after the other, so they have to be short.
-        let time = if number < 15 { "100" } else { "300 eve" };
-        adding.spawn(async move { (number, jobs.add(format!("{number} {time}")).await) });
-    }
-    let added = adding.join_all().await;
-    let ids: Vec<_> = added
-        .into_iter()
-        .map(|(number, id)| (number, id.expect("it is stored")))
-        .collect();
+    add_ten(&ana, "eve", &log, &mut ids).await;
     let begun = || {
         let log = log.lock().expect("no panic");
         ["ana", "bob", "eve"].map(|name| log.iter().filter(|(member, _)| member == name).count())
     };
-    let all_work = || begun().iter().all(|count| *count >= 2);
-    eventually("each member gets jobs", all_work).await;
-    assert!(begun().iter().all(|count| *count <= 20), "{:?}", begun());
 
     // `add` promises two replicas, and this test kills two members.
     let has_job = |(_, id): &(_, String)| folders.0.join(format!("eve/{id}.job")).exists();
@@ -166,7 +219,7 @@ async fn each_job_is_done_although_members_die() {
     bob.kill().await;
     // After a stall of 5 s both may have claimed a job, which the last member of a mesh then holds back. So a member joins that runs none.
     let dan = Member::start("dan", &folders, Some(eve.mesh.me().url()), &log).await;
-    dan.mesh.node().tell(Command::Drain);
+    dan.drain().await;
     for (number, id) in &ids {
         assert_eq!(eve.result(id).await, format!("{number} done"));
     }
