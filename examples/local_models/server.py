@@ -21,6 +21,8 @@ if sys.argv[2] == "embeddings":
     parameters.pooling_type = xllamacpp.llama_pooling_type.LLAMA_POOLING_TYPE_MEAN
 if len(sys.argv) > 3:
     parameters.n_predict = int(sys.argv[3])
+# Unless a request names a temperature. A random sample of so small a model may have no text at all.
+parameters.sampling.temp = 0.0
 parameters.n_ctx, parameters.n_parallel = 2048, 1
 # More threads wait for each other in a loop, which is slow on a machine with other work.
 parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = 1
