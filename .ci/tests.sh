@@ -163,23 +163,33 @@ cargo_tests() {
 
 # Runs the tests that were ignored with a reason such as "needs root, ip and iptables", if this machine has all that it names.
 ignored_tests() {
-    local name needs passed names=()
+    local name needs names=() in_browser=()
     while read -r name needs; do
-        if machine_has "$needs"; then
-            names+=("$name")
-        else
+        if ! machine_has "$needs"; then
             not_run "the test $name: it needs $needs"
+        elif [[ $needs == *chromium* ]]; then
+            in_browser+=("$name")
+        else
+            names+=("$name")
         fi
     done < <(sed -n 's/^test \([^ ]*\) \.\.\. ignored, needs /\1 /p' "$scratch/tests.log")
     if ! grep -q ' ignored, needs ' "$scratch/tests.log"; then
         echo 'no test was ignored with a reason "needs ...": has the output of cargo test changed?' >&2
         return 1
     fi
-    ((${#names[@]} > 0)) || return 0
-    cargo test --workspace --tests -- --ignored --exact "${names[@]}" | tee "$scratch/ignored.log"
+    run_ignored "${names[@]}"
+    # Chromium aborts its requests when the machine gets or loses an address, as it does in the tests with networks of their own.
+    run_ignored "${in_browser[@]}"
+}
+
+# run_ignored NAME...: runs these tests, and fails unless each of them passes.
+run_ignored() {
+    local passed
+    (($# > 0)) || return 0
+    cargo test --workspace --tests -- --ignored --exact "$@" | tee "$scratch/ignored.log"
     passed=$(awk '/^test result: ok/ { sum += $4 } END { print sum + 0 }' "$scratch/ignored.log")
-    if ((passed != ${#names[@]})); then
-        echo "expected ${#names[@]} tests, but $passed ran" >&2
+    if ((passed != $#)); then
+        echo "expected $# tests, but $passed ran" >&2
         return 1
     fi
 }
