@@ -53,7 +53,7 @@ impl Browser {
         };
         let targets = browser.try_call("Target.getTargets", json!({})).await;
         let targets = targets.expect("this test needs chromium, which does not start");
-        let targets = targets["targetInfos"].as_array().unwrap();
+        let targets = targets["result"]["targetInfos"].as_array().unwrap();
         let page = targets
             .iter()
             .find(|target| target["type"] == "page")
@@ -75,10 +75,17 @@ impl Browser {
         self.call("Runtime.evaluate", script).await["result"]["value"].take()
     }
 
+    /// Whether a JavaScript expression is true. It is not while the browser changes to another page.
+    async fn is_true(&mut self, expression: &str) -> bool {
+        let script = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
+        let reply = self.try_call("Runtime.evaluate", script).await;
+        reply.expect("the browser is running")["result"]["result"]["value"] == true
+    }
+
     /// Waits until a JavaScript expression is true.
     pub(crate) async fn eventually(&mut self, expression: &str) {
         let is_true = async {
-            while self.evaluate(expression).await != true {
+            while !self.is_true(expression).await {
                 sleep(Duration::from_millis(20)).await;
             }
         };
@@ -94,11 +101,13 @@ impl Browser {
 
     /// Calls a method of the protocol.
     pub(crate) async fn call(&mut self, method: &str, parameters: Value) -> Value {
-        let result = timeout(PATIENCE, self.try_call(method, parameters)).await;
-        result.expect(method).expect("the browser is running")
+        let reply = timeout(PATIENCE, self.try_call(method, parameters)).await;
+        let mut reply = reply.expect(method).expect("the browser is running");
+        assert!(reply["error"].is_null(), "{method}: {reply}");
+        reply["result"].take()
     }
 
-    /// `None` if the browser has ended.
+    /// The whole reply, which may be an error. `None` if the browser has ended.
     async fn try_call(&mut self, method: &str, parameters: Value) -> Option<Value> {
         self.last_id += 1;
         let mut call = json!({"id": self.last_id, "method": method, "params": parameters});
@@ -113,10 +122,9 @@ impl Browser {
             let mut message = Vec::new();
             self.messages.read_until(0, &mut message).await.unwrap();
             message.pop()?;
-            let mut message: Value = serde_json::from_slice(&message).unwrap();
+            let message: Value = serde_json::from_slice(&message).unwrap();
             if message["id"] == self.last_id {
-                assert!(message["error"].is_null(), "{method}: {message}");
-                return Some(message["result"].take());
+                return Some(message);
             }
             let details = &message["params"];
             let is_error = match message["method"].as_str().unwrap_or_default() {
