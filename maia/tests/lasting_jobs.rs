@@ -74,7 +74,7 @@ impl Member {
         eventually("it is stored", add).await
     }
 
-    /// It starts no further job. Those that it has begun go on.
+    /// The member starts no further job, and its running jobs go on.
     async fn drain(&self) {
         self.mesh.node().tell(Command::Drain);
         eventually("it is drained", || self.mesh.me().is_draining()).await;

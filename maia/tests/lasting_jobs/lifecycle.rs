@@ -1,13 +1,11 @@
 //! Jobs of members that leave, are drained or join later.
 
 use super::{Folders, Log, Member, TIMEOUT, all_know_each_other};
-use maia::Command;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use wait::eventually;
 
 async fn two_members(folders: &Folders, log: &Log) -> (Member, Member) {
     let ana = Member::start("ana", folders, None, log).await;
@@ -79,8 +77,7 @@ async fn a_job_is_not_unknown_while_a_member_does_not_answer() {
 async fn a_drained_member_starts_no_job() {
     let (folders, log) = (Folders::new("drained"), Log::default());
     let (ana, _bob) = two_members(&folders, &log).await;
-    ana.mesh.node().tell(Command::Drain);
-    eventually("it is drained", || ana.mesh.me().is_draining()).await;
+    ana.drain().await;
     for _ in 0..6 {
         let id = ana.jobs.add("1 0").await.expect("it is stored");
         assert_eq!(ana.result(&id).await, "1 done");
