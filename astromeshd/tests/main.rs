@@ -17,6 +17,8 @@ mod agent_protocol;
 mod agent_runs;
 mod batches;
 mod bounds;
+#[cfg(unix)]
+mod browser_waits;
 mod canary;
 mod channels;
 #[cfg(unix)]

@@ -10,6 +10,14 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::time::{sleep, timeout};
 
+/// What Chromium answers to an evaluation while it replaces the page. They share their code with other errors.
+const NAVIGATION_ERRORS: [&str; 4] = [
+    "Inspected target navigated or closed",
+    "Execution context was destroyed.",
+    "Cannot find default execution context",
+    "Not attached to an active page",
+];
+
 /// A browser with one page. Dropping it ends the browser.
 pub(crate) struct Browser {
     process: Child,
@@ -79,7 +87,12 @@ impl Browser {
     async fn is_true(&mut self, expression: &str) -> bool {
         let script = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
         let reply = self.try_call("Runtime.evaluate", script).await;
-        reply.expect("the browser is running")["result"]["result"]["value"] == true
+        let reply = reply.expect("the browser is running");
+        if let Some(error) = reply["error"]["message"].as_str() {
+            assert!(NAVIGATION_ERRORS.contains(&error), "{expression}: {error}");
+            return false;
+        }
+        reply["result"]["result"]["value"] == true
     }
 
     /// Waits until a JavaScript expression is true.
