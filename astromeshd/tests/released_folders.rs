@@ -33,7 +33,7 @@ fn recordings() -> Vec<PathBuf> {
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
     let recordings = entries(&releases).flat_map(|release| entries(&release.join("folders")));
     let recordings: Vec<_> = recordings.collect();
-    assert!(recordings.len() >= 3);
+    assert!(recordings.len() >= 4);
     recordings
 }
 
