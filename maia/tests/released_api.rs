@@ -7,6 +7,7 @@ mod balancing;
 mod jobs;
 mod keys;
 mod mesh;
+mod paths;
 mod rules;
 mod runtime;
 mod service;
@@ -19,10 +20,11 @@ use maia::election::{Bully, LeaderCandidate};
 use maia::key::{ClientToken, Key, KeyId, Keys, Scope};
 use maia::selector::{
     BoundedAffinity, Candidate, Candidates, Health, LatencyBaseline, LeastConnections, LoadTracker,
-    MemberLoad, Outcome, RequestGuard, RequestInfo, RoutingTable, Selector, Trust,
+    MemberLoad, Outcome, QueueKey, RequestGuard, RequestInfo, RoutingTable, Selector, Trust,
 };
 use maia::tokio::{
-    Connection, Connector, Events, Exchanged, HttpTransport, Jobs, Mesh, SystemClock, Tls,
+    ClientName, Connection, Connector, Events, Exchanged, HttpTransport, Jobs, LimitedService,
+    Mesh, SystemClock, Tls,
 };
 use maia::view::{Capability, Counters, Member, SeedView, View};
 use maia::wire::{Endpoint, Peer};
@@ -76,7 +78,7 @@ macro_rules! require {
 require! {
     [Shared] Events, RequestGuard;
     [Shared + Default] LatencyBaseline, LoadTracker, MemberLoad, RoutingTable;
-    [Shared + Clone] Command, Connector<HttpConnector>, Handle, HttpTransport, Jobs, Key, Keys, Member, Mesh, Request, Response, Rng, Tls;
+    [Shared + Clone] Command, Connector<HttpConnector>, Handle, HttpTransport, Jobs, Key, Keys, LimitedService<()>, Member, Mesh, Request, Response, Rng, Tls;
     [Shared + Clone + Default] Candidates, View;
     [Shared + Clone + Eq] ClientToken, Config, Event, Identity, Invalid, Limits, MemberEvent, SeedView;
     [Shared + Clone + Ord + Default] Metadata;
@@ -84,7 +86,7 @@ require! {
     [Shared + Copy] Candidate<'static>, SystemClock;
     [Shared + Copy + Default] RequestInfo<'static>;
     [Shared + Copy + Default + Selector] BoundedAffinity, LeastConnections;
-    [Shared + Copy + Eq] Bully, Endpoint, Exchanged, LeaderCandidate<'static>, Outcome, Peer, Reason;
+    [Shared + Copy + Eq] Bully, ClientName, Endpoint, Exchanged, LeaderCandidate<'static>, Outcome, Peer, QueueKey<'static>, Reason;
     [Shared + Copy + Eq + Default] Counters, Health;
     [Shared + Copy + Ord + Default] Instant, UnixTime;
     [Shared + Copy + Ord + Default + Serialize + DeserializeOwned] Load, Status;

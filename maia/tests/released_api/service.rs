@@ -6,12 +6,12 @@ use http::response::Parts;
 use maia::election::{Bully, Election, QuorumProblem};
 use maia::failure_detector::HeartbeatIntervals;
 use maia::tokio::{
-    AffinityKey, GracefulServer, HttpTransport, Idempotent, RetryBudget, SendError, SendErrorKind,
-    ServeError, Verdict,
+    AffinityKey, ClientName, GracefulServer, HttpTransport, Idempotent, RetryBudget, SendError,
+    SendErrorKind, ServeError, Verdict,
 };
 use maia::view::{Member, View};
 use maia::{
-    Client, Command, Config, DriverBuilder, FormerMember, Invalid, Jobs, Mesh, MeshBuilder,
+    Client, Command, Config, DriverBuilder, Event, FormerMember, Invalid, Jobs, Mesh, MeshBuilder,
     Metadata, Name, NodeId, Url,
 };
 use std::io;
@@ -24,6 +24,7 @@ const _: fn(Client, Duration) -> Client = Client::attempt_timeout;
 const _: fn(Client, usize) -> Client = Client::replay_limit;
 const _: fn(Client, u32) -> Client = Client::retries;
 const _: fn(Client) -> Client = |client| client.idempotent().classify(Verdict::of);
+const _: fn(Client) -> Client = Client::late_binding;
 const _: fn(&Client) -> Client = Client::to_leader;
 const _: fn(&Client, &NodeId) -> Client = Client::to_member;
 const _: fn(&Parts) -> Verdict = Verdict::of;
@@ -34,6 +35,8 @@ const _: [Verdict; 4] = [
     Verdict::NotRun,
 ];
 const _: fn(&SendError) -> (SendErrorKind, bool) = |error| (error.kind(), error.may_have_run());
+const _: fn(&SendError) -> Option<&Name> = SendError::member_name;
+const _: fn(&SendError) -> Option<&Url> = SendError::member_url;
 const _: [SendErrorKind; 7] = [
     SendErrorKind::Connect,
     SendErrorKind::InvalidRequest,
@@ -46,6 +49,7 @@ const _: [SendErrorKind; 7] = [
 const _: Idempotent = Idempotent;
 const _: fn(String) -> AffinityKey = AffinityKey::new;
 const _: fn(&AffinityKey) -> &str = AffinityKey::as_str;
+const _: fn(&str) -> ClientName = ClientName::new;
 const _: fn(&RetryBudget) = RetryBudget::add_request;
 const _: fn(&RetryBudget) -> bool = RetryBudget::try_retry;
 const _: fn(HttpTransport, Duration) -> HttpTransport = HttpTransport::with_exchange_timeout;
@@ -66,6 +70,8 @@ const _: fn(DriverBuilder, Duration) -> DriverBuilder = DriverBuilder::lease_dur
 const _: fn(&Config, Duration) -> Result<(), Invalid> = Config::check_lease_duration;
 const _: fn(&Bully, &Member) -> u64 = Election::priority;
 const _: fn(&View) -> &[QuorumProblem] = View::quorum_problems;
+const _: fn(&View, &Url) -> bool = View::is_forgotten;
+const _: fn(u64) -> Event = |term| Event::LeaderTaskReturned { term };
 const _: fn(Vec<Member>) -> View = View::from_iter;
 const _: fn() -> [Command; 3] = || {
     [
@@ -92,5 +98,6 @@ async fn futures(mesh: Mesh, server: GracefulServer) -> super::Result {
     let server = server.response_timeout(Duration::ZERO).signal(async {});
     let shutdown = spawnable(server.into_future()).await?;
     let _: bool = shutdown.has_finished_responses;
+    let _: bool = shutdown.has_handed_over;
     Ok(())
 }

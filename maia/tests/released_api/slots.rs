@@ -1,16 +1,19 @@
 //! The released items for slots, late binding and cache-aware routing. This file does not compile if a signature changes.
 
 use super::spawnable;
+use http_body_util::Full;
+use hyper::body::{Body, Bytes};
 use maia::selector::{
     Candidate, Candidates, ConcurrencyLimit, Conversation, HeldSlots, LeastConnections, LowestCost,
-    MAX_SLOTS, Permit, Prompt, PromptCache, QueueFull, Quote, ReplicaRequest, RequestInfo,
-    Reservation, SLOTS_KEY, Selection, Selector, WaitingList,
+    MAX_SLOTS, Permit, Prompt, PromptCache, QueueFull, QueueKey, Quote, ReplicaRequest,
+    RequestInfo, Reservation, SLOTS_KEY, Selection, Selector, WaitingList,
 };
-use maia::tokio::SystemClock;
+use maia::tokio::{LimitedBody, LimitedService, Mesh, SystemClock};
 use maia::view::Member;
-use maia::{Choice, Choices, Handle, NodeId};
+use maia::{Choice, Choices, Client, Handle, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
+use tower_service::Service;
 
 type Limit = Arc<ConcurrencyLimit>;
 type Quotes = Vec<(NodeId, Quote)>;
@@ -30,16 +33,23 @@ const _: [fn(&ConcurrencyLimit) -> usize; 4] = [
 ];
 const _: fn(&Permit, &Limit) -> bool = Permit::is_of;
 const _: fn(&Permit) -> (usize, bool) = |permit| (permit.running(), permit.has_waited());
+const _: fn(&mut Permit, &str) = Permit::transfer;
+const _: fn(&Mesh, u32, usize, Client) -> LimitedService<Client> = Mesh::limit;
+const _: fn(&LimitedService<Client>) -> &Limit = LimitedService::concurrency_limit;
 const _: fn(QueueFull) -> Duration = |full| full.retry_after;
 const _: fn(&Candidate<'_>) -> Option<u32> = |candidate| candidate.slots;
 
 // Late binding.
 const _: fn(SystemClock) -> WaitingList<u64> = WaitingList::new;
+const _: fn(usize, SystemClock) -> WaitingList<u64> = WaitingList::with_limit;
+const _: fn(&WaitingList<u64>) -> Vec<(String, usize)> = WaitingList::queues;
 const _: [fn(&WaitingList<u64>) -> usize; 2] = [WaitingList::waiting, WaitingList::reservations];
 const _: fn(&Reservation<u64>) -> &Member = Reservation::member;
 const _: fn(&HeldSlots<Permit>, u64) -> Option<Permit> = HeldSlots::take;
 const _: fn(&Selection<LeastConnections>) -> bool = Selection::may_decline;
 const _: fn(&mut Selection<LeastConnections>, &NodeId) = Selection::declined;
+const _: fn(Selection<LeastConnections>) -> Selection<LeastConnections> =
+    Selection::expecting_members;
 const _: fn(&Choice) -> bool = Choice::may_decline;
 const _: fn(&Choice) = Choice::declined;
 const _: fn(&ReplicaRequest) = ReplicaRequest::responded;
@@ -58,6 +68,8 @@ const _: fn(&mut PromptCache, &[u64]) = PromptCache::remove;
 const _: fn(&mut PromptCache) = PromptCache::clear;
 const _: fn(&Prompt, Quotes) -> LowestCost = LowestCost::new;
 const _: fn(LowestCost, bool) -> LowestCost = LowestCost::in_conversation;
+const _: fn(&mut LowestCost, NodeId, usize) = LowestCost::set_backlog;
+const _: fn(&mut LowestCost, NodeId, u64) = LowestCost::set_speed;
 const _: Quote = Quote {
     cached_bytes: 0,
     age_bytes: 0,
@@ -72,6 +84,7 @@ async fn futures(
     mut selection: Selection<LeastConnections>,
 ) -> Result<(), QueueFull> {
     let _: Permit = spawnable(limit.acquire("ana")).await?;
+    let _: Permit = spawnable(limit.acquire_after("ana", Duration::ZERO)).await?;
     let permit = spawnable(limit.reserve("ana", Duration::ZERO)).await?;
     let (_, expiry): (u64, _) = HeldSlots::default().hold(permit, &SystemClock::start());
     let _: Option<Permit> = spawnable(expiry).await;
@@ -82,5 +95,23 @@ async fn futures(
     let request = RequestInfo::default();
     let waiting = selection.wait(&list, "ana", Candidates::default, &request, |_| true, keep);
     let _: Option<(NodeId, u64)> = spawnable(waiting).await;
+    let keep = |reservation: Reservation<u64>| {
+        tokio::spawn(reservation.keep_for_clients(|_: &str, _: Duration| async { Some(1) }));
+    };
+    let key = QueueKey {
+        queue: "reports",
+        client: "ana",
+    };
+    let waiting = selection.wait_as(&list, key, Candidates::default, &request, |_| true, keep);
+    let _: Option<(NodeId, u64)> = spawnable(waiting).await?;
     Ok(())
+}
+
+#[expect(dead_code, reason = "it only has to compile")]
+async fn limited_response(
+    mut service: LimitedService<Client>,
+) -> super::Result<impl Body<Data = Bytes>> {
+    let request = http::Request::new(Full::<Bytes>::default());
+    let response: http::Response<LimitedBody<_>> = spawnable(service.call(request)).await?;
+    Ok(response.into_body())
 }
