@@ -5,6 +5,7 @@
 
 mod daemon_process;
 mod generated_page;
+mod link;
 mod members;
 mod ollama;
 mod request_load;
@@ -16,6 +17,7 @@ mod virtual_time;
 
 pub use daemon_process::{DaemonProcess, memory_bytes, program, spec, wrap};
 pub use generated_page::check_generated_page;
+pub use link::Link;
 pub use members::{all_alive, final_leader, is_one_mesh, member, one_leader, wait_for_members};
 pub use ollama::{Ollama, OllamaLibrary};
 pub use request_load::{FinishedRequest, RequestLoad, RequestResults};

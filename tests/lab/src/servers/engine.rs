@@ -10,9 +10,10 @@
 //! - `flood` sends more than the buffers of a connection hold, and blocks the engine while its client does not read.
 //!
 //! A request with `"test": {"name": "a", "seconds": 2}` keeps a slot for that time instead, and is recorded as an [`Arrival`]. It may also be a
-//! run of an agent.
+//! run of an agent. With `"tokens": 20` in place of the seconds, it takes the time for so many tokens. That one may be a stream, which is
+//! a tool call if it has `tools`, and its head comes with its first part.
 
-use super::scripted::{MockServer, ReceivedRequest, reply_json};
+use super::scripted::{LateHead, MockServer, ReceivedRequest, reply_json};
 use astromesh_core::http::{Body, BoxError};
 use futures_util::{StreamExt, stream};
 use http_body_util::StreamBody;
@@ -58,6 +59,7 @@ pub struct Engine {
     kind: Kind,
     slot_count: usize,
     slots: Semaphore,
+    token_gap: watch::Sender<Duration>,
     /// How many things keep it from working.
     pub obstacles: watch::Sender<u32>,
     /// Whether its HTTP front stands still, and with it all responses.
@@ -121,6 +123,11 @@ impl Engine {
         self.obstacles.send_modify(|count| *count -= 1);
     }
 
+    /// Makes the engine faster or slower than [`TOKEN_GAP`].
+    pub fn set_token_gap(&self, gap: Duration) {
+        self.token_gap.send_replace(gap);
+    }
+
     pub fn pause_front(&self, is_paused: bool) {
         self.is_front_paused.send_replace(is_paused);
     }
@@ -156,7 +163,8 @@ impl Engine {
     }
 
     async fn next_token(&self) {
-        sleep(TOKEN_GAP).await;
+        let gap = *self.token_gap.borrow();
+        sleep(gap).await;
         drop(self.obstacles.subscribe().wait_for(|it| *it == 0).await);
     }
 
@@ -210,7 +218,14 @@ impl Engine {
         let _slot = self.slots.acquire().await.unwrap();
         let running = self.slot_count - self.slots.available_permits();
         self.most_running.fetch_max(running, Ordering::Relaxed);
-        if let Some(seconds) = request["test"]["seconds"].as_f64() {
+        let tokens = request["test"]["tokens"].as_u64();
+        let mut seconds = request["test"]["seconds"].as_f64();
+        if let Some(tokens) = tokens
+            && request["stream"] != true
+        {
+            seconds = Some(tokens as f64 * self.token_gap.borrow().as_secs_f64());
+        }
+        if let Some(seconds) = seconds {
             sleep(Duration::from_secs_f64(seconds)).await;
             let message = json!({"role": "assistant", "content": "ok"});
             let answer = if request["query"].is_string() {
@@ -247,10 +262,11 @@ impl Engine {
         };
         // The text that another server has begun is the second message.
         let before = request["messages"][1]["content"].as_str();
-        let tokens = if is("greet") { 3 } else { 100 };
+        let calls_tool = tokens.is_some() && request["tools"].is_array();
+        let tokens = tokens.unwrap_or(if is("greet") { 3 } else { 100 }) as usize;
         for token in before.map_or(0, |text| text.split_whitespace().count())..tokens {
             self.next_token().await;
-            if token == 20 && is("call") {
+            if token == 20 && is("call") || token == 0 && calls_tool {
                 let call = json!({"tool_calls": [{"index": 0, "function": {"name": "f"}}]});
                 parts.send(event(call, None)).await.ok()?;
             }
@@ -315,6 +331,7 @@ impl Engine {
     fn respond(self: &Arc<Self>, request: &ReceivedRequest) -> Option<Response<Body>> {
         let (sender, mut parts) = mpsc::channel(1);
         let mut kind = "application/json";
+        let mut response = Response::builder();
         if request.method == Method::GET {
             let Some(description) = self.describe(&request.path) else {
                 return reply_json(404, &json!({}));
@@ -330,6 +347,9 @@ impl Engine {
         } else {
             let is_native = request.path == "/api/chat";
             let (engine, request) = (Arc::clone(self), request.json());
+            if request["test"]["tokens"].is_u64() {
+                response = response.extension(LateHead);
+            }
             if request["stream"] == true && is_native {
                 kind = "application/x-ndjson";
             } else if request["stream"] == true {
@@ -350,7 +370,7 @@ impl Engine {
                 Ok::<_, BoxError>(Frame::data(Bytes::from(part)))
             }
         });
-        let response = Response::builder().header("content-type", kind);
+        let response = response.header("content-type", kind);
         response.body(Body::new(StreamBody::new(frames))).ok()
     }
 }
@@ -361,6 +381,7 @@ impl Server {
             kind,
             slot_count: slots,
             slots: Semaphore::new(slots),
+            token_gap: watch::Sender::new(TOKEN_GAP),
             obstacles: watch::Sender::new(0),
             is_front_paused: watch::Sender::new(false),
             runner: watch::Sender::default(),

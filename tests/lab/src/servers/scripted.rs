@@ -2,7 +2,8 @@
 
 use crate::untidy;
 use astromesh_core::http::Body;
-use http_body_util::BodyExt;
+use futures_util::{StreamExt, stream};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -38,6 +39,10 @@ pub struct MockServer {
     requests: Arc<Mutex<Vec<ReceivedRequest>>>,
     _tasks: JoinSet<()>,
 }
+
+/// An extension of a response whose head is sent only with the first part of its body.
+#[derive(Clone, Copy, Debug)]
+pub struct LateHead;
 
 /// Returns the response to a request, given the number of earlier requests. With `None`, the server never responds.
 type Answers = dyn Fn(&ReceivedRequest, usize) -> Option<Response<Body>> + Send + Sync;
@@ -132,6 +137,11 @@ async fn answer(
         log.len() - 1
     };
     match (script.answers)(&request, before) {
+        Some(answer) if answer.extensions().get::<LateHead>().is_some() => {
+            let (head, mut body) = answer.into_parts();
+            let frames = stream::iter(body.frame().await).chain(BodyStream::new(body));
+            Response::from_parts(head, Body::new(StreamBody::new(frames)))
+        }
         Some(answer) => answer,
         None => std::future::pending().await,
     }
