@@ -77,8 +77,8 @@ pub struct Member {
     /// Whether the member has answered this node at its [`url`](Self::url). If not, another node may have invented it:
     /// call [`Handle::verify`](crate::driver::Handle::verify) before you send it confidential data.
     pub verified: bool,
-    /// Whether requests to the member fail, from this node and from the members that probed it. It gets no requests
-    /// until one succeeds.
+    /// Whether requests to the member fail, from this node and from the members that probed it. Until one succeeds, it is
+    /// chosen only if no other member is left.
     pub is_unreachable: bool,
     /// Whether the member is this node.
     pub is_local: bool,

@@ -240,8 +240,8 @@ impl Node {
         }
     }
 
-    /// All probes of a member have failed. If it is silent, it becomes suspect. If requests to it fail, it gets no
-    /// more.
+    /// All probes of a member have failed. If it is silent, it becomes suspect. If requests to it fail, it is
+    /// chosen last.
     fn probes_failed(&mut self, id: &NodeId) {
         let is_unreachable = self.table.update(id, |member| {
             if member.probe == ProbeState::Indirect {

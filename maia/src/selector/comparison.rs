@@ -134,6 +134,11 @@ impl Comparison {
         self.series.own.missed >= PERSISTENT_MISSES
     }
 
+    /// Whether the replica has missed several requests, in a row or not.
+    pub(super) fn has_several_misses(&self) -> bool {
+        self.misses >= PERSISTENT_MISSES
+    }
+
     /// Whether the others miss at least half as often, and accept at most twice as often. Then the requests are the likely cause.
     fn is_like_the_others(&self, all: Tally) -> bool {
         let (own, others) = (self.window.own, self.window.others(all));

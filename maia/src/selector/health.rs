@@ -103,12 +103,18 @@ impl LatencyBaseline {
     /// The latency as a multiple of the usual one, at least 1. A faster answer does not count as less: otherwise
     /// members that answered while the estimate was still settling would look slow.
     fn ratio(&self, latency: Duration) -> f32 {
+        self.ratio_with(latency, Duration::ZERO)
+    }
+
+    /// The same for a request that would have taken the time `rest` in addition at any member.
+    fn ratio_with(&self, latency: Duration, rest: Duration) -> f32 {
+        let rest = rest.as_secs_f32();
         let latency = latency.as_secs_f32();
         let usual = *locked(&self.0);
         if usual == 0.0 || latency < usual + JITTER.as_secs_f32() {
             1.0
         } else {
-            (latency / usual).min(FAILURE)
+            ((latency + rest) / (usual + rest)).min(FAILURE)
         }
     }
 
@@ -123,9 +129,9 @@ impl LatencyBaseline {
     }
 
     /// Adds a latency to the estimate. Returns its ratio to what was usual until now.
-    fn add(&self, latency: Duration) -> f32 {
+    fn add(&self, latency: Duration, rest: Duration) -> f32 {
         const STEP: f32 = 1.05;
-        let ratio = self.ratio(latency);
+        let ratio = self.ratio_with(latency, rest);
         let latency = latency.as_secs_f32().max(1e-6);
         let mut estimate = locked(&self.0);
         let usual = *estimate;
@@ -146,6 +152,8 @@ pub(super) struct HealthMonitor {
     pub(super) health: Health,
     /// The average latency, as a multiple of the baseline.
     average: f32,
+    /// The average latency of its complete answers, in seconds.
+    latency: f32,
     pub(super) answers: u32,
     /// Failures since the last success.
     failures: u32,
@@ -233,7 +241,7 @@ impl HealthMonitor {
     pub(super) fn answered(&mut self, outcome: Outcome, baseline: &LatencyBaseline) {
         let is_probe = self.is_probed();
         let (ratio, is_success) = match outcome {
-            Outcome::Success(latency) => (baseline.add(latency), true),
+            Outcome::Success(latency) => (baseline.add(latency, Duration::ZERO), true),
             Outcome::Abandoned(latency) if baseline.ratio(latency) > 1.0 => {
                 self.failures += u32::from(baseline.ratio(latency) > TOO_SLOW);
                 if is_probe || self.must_be_ejected() {
@@ -250,6 +258,24 @@ impl HealthMonitor {
             }
         };
         self.add_answer(ratio, is_success);
+    }
+
+    /// An answer began after `latency`, and was complete after the `rest` of the time.
+    pub(super) fn completed(
+        &mut self,
+        latency: Duration,
+        rest: Duration,
+        baseline: &LatencyBaseline,
+    ) {
+        self.latency +=
+            (latency.as_secs_f32() - self.latency) / (self.answers as f32 + 1.0).min(WINDOW);
+        self.add_answer(baseline.add(latency, rest), true);
+    }
+
+    /// How much later than usual the answers of the member begin.
+    pub(super) fn extra_latency(&self, baseline: &LatencyBaseline) -> Duration {
+        let seconds = self.latency - *locked(&baseline.0);
+        Duration::try_from_secs_f32(seconds).unwrap_or_default()
     }
 
     /// A request has succeeded whose latency says nothing about the member.

@@ -6,6 +6,7 @@ use crate::selector::load::MemberLoad;
 use crate::selector::replicas::{Ending, Placement, Replicas, Sent};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// A request whose outcome counts for one member and one kind of request. [`Selection::begin`] makes it.
 ///
@@ -51,6 +52,14 @@ impl ReplicaRequest {
     pub fn answered(&self, outcome: Outcome) {
         if self.end(Ending::Outcome(outcome, None)) {
             self.load.replica_answered(outcome, None);
+        }
+    }
+
+    /// Like [`Outcome::Success`] with this `latency`, for a request that took the `rest` of its time for something else, such as a long
+    /// stream. The member counts as slow only if its latency makes the whole request take much longer.
+    pub fn completed(&self, latency: Duration, rest: Duration) {
+        if self.end(Ending::Completed { latency, rest }) {
+            self.load.replica_answered(Outcome::Success(latency), None);
         }
     }
 

@@ -13,6 +13,7 @@ use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// The replicas for one kind of request, with their health. A [`RoutingTable`] has one for each agent and each service, and
 /// [`LoadTracker::replicas`] has others.
@@ -74,6 +75,8 @@ pub(super) struct Standing {
     pub(super) turn: Turn,
     /// Whether it has missed several requests in a row.
     pub(super) is_persistent: bool,
+    /// How much later than usual it answers. `None` if it is not only slow, but misses requests.
+    pub(super) extra_latency: Option<Duration>,
 }
 
 /// How a request came to its replica.
@@ -99,6 +102,8 @@ pub(super) struct Sent {
 /// How a request ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ending<'a> {
+    /// With a complete answer, which began after `latency` and took the `rest` of the time.
+    Completed { latency: Duration, rest: Duration },
     /// With this outcome, and the reason if it is a failure.
     Outcome(Outcome, Option<&'a str>),
     /// The replica refused it for this reason.
@@ -132,7 +137,12 @@ impl Replicas {
         let replicas = state.replicas.iter();
         replicas
             .filter(|(_, replica)| replica.is_impaired())
-            .map(|(id, replica)| (id.clone(), replica.standing(state.all, sent)))
+            .map(|(id, replica)| {
+                (
+                    id.clone(),
+                    replica.standing(state.all, sent, &self.baseline),
+                )
+            })
             .collect()
     }
 
@@ -249,9 +259,14 @@ impl Replica {
             || self.missed_keys.is_ejected_for_any()
     }
 
-    fn standing(&self, all: Tally, sent: u64) -> Standing {
+    fn standing(&self, all: Tally, sent: u64, usual: &LatencyBaseline) -> Standing {
         let comparison = self.comparison.as_deref();
+        let mut extra_latency = None;
+        if !comparison.is_some_and(Comparison::has_several_misses) {
+            extra_latency = Some(self.monitor.extra_latency(usual));
+        }
         Standing {
+            extra_latency,
             health: self.monitor.health,
             turn: comparison.map_or(Turn::Free, |it| it.turn(all, sent)),
             is_persistent: comparison.is_some_and(Comparison::is_persistent),
@@ -266,13 +281,9 @@ impl Replica {
             self.monitor.log.get_or_insert_default().add(reason);
         }
         match ending {
-            Ending::Outcome(outcome @ Outcome::Success(_), _) => {
-                match key {
-                    // The requests of one key are no sample of all requests: a long conversation is slow on every member.
-                    Some(_) => self.monitor.succeeded_without_latency(),
-                    None => self.monitor.answered(outcome, usual),
-                }
-                self.succeeded(key, all);
+            Ending::Completed { latency, rest } => self.succeeded(key, latency, rest, all, usual),
+            Ending::Outcome(Outcome::Success(latency), _) => {
+                self.succeeded(key, latency, Duration::ZERO, all, usual);
             }
             Ending::Outcome(Outcome::Ignored, _) => {}
             // The caller may only have skipped this member.
@@ -301,9 +312,21 @@ impl Replica {
         };
     }
 
-    fn succeeded(&mut self, key: Option<u64>, all: &mut Tally) {
-        if let Some(key) = key {
-            self.missed_keys.remove(key);
+    fn succeeded(
+        &mut self,
+        key: Option<u64>,
+        latency: Duration,
+        rest: Duration,
+        all: &mut Tally,
+        usual: &LatencyBaseline,
+    ) {
+        match key {
+            // The requests of one key are no sample of all requests: a long conversation is slow on every member.
+            Some(key) => {
+                self.monitor.succeeded_without_latency();
+                self.missed_keys.remove(key);
+            }
+            None => self.monitor.completed(latency, rest, usual),
         }
         self.comparison.take_if(|it| it.add_success(*all));
         all.accepted += 1;

@@ -92,7 +92,7 @@ pub struct Candidate<'a> {
 pub enum Trust {
     /// Alive and confirmed.
     Alive,
-    /// Suspect: no heartbeat for longer than `failure_timeout`.
+    /// Suspect: no heartbeat for longer than `failure_timeout`, or [unreachable](Member::is_unreachable) for gossip.
     Suspect,
     /// Not confirmed: it has not answered yet, and no confirmed member has reported it.
     Unverified,
@@ -186,7 +186,7 @@ impl RoutingTable {
     ) -> Groups {
         let mut places: BTreeMap<&Label, Vec<u32>> = BTreeMap::new();
         let members = (0..).zip(&view.members);
-        for (place, member) in members.filter(|(_, member)| member.takes_requests()) {
+        for (place, member) in members.filter(|(_, member)| is_candidate(member)) {
             for label in labels(member) {
                 places.entry(label).or_default().push(place);
             }
@@ -214,6 +214,11 @@ impl RoutingTable {
         let routes = self.routes.read();
         routes.unwrap_or_else(PoisonError::into_inner).clone()
     }
+}
+
+/// A member that is unreachable for gossip may only be slow, so it is the last candidate.
+fn is_candidate(member: &Member) -> bool {
+    matches!(member.status, Status::Alive | Status::Suspect) && !member.is_draining()
 }
 
 /// How old a load report can be when it arrives: it comes by gossip, over other members.
@@ -266,7 +271,7 @@ impl<'a> Candidate<'a> {
     fn new(member: &'a Member, load: &'a Arc<MemberLoad>) -> Self {
         let trust = match (member.confirmed || member.is_local, member.status) {
             (false, _) => Trust::Unverified,
-            (true, Status::Alive) => Trust::Alive,
+            (true, Status::Alive) if !member.is_unreachable => Trust::Alive,
             (true, _) => Trust::Suspect,
         };
         Self {
@@ -307,6 +312,19 @@ impl<'a> Candidate<'a> {
     /// Its replica counts as ejected for this request.
     pub(super) fn eject(&mut self) {
         self.standing.health = Health::Ejected;
+        self.standing.extra_latency = None;
+    }
+
+    /// How long a request waits for the best members before it takes a slot of this one, which is not among them. `None` if its replica
+    /// fails. The health of the whole member does not matter: by granting a slot, it shows that it is reachable.
+    pub(super) fn handicap(&self) -> Option<Duration> {
+        if self.trust == Trust::Unverified || self.load.health() == Health::Ejected {
+            return None;
+        }
+        match self.standing.health {
+            Health::Healthy => Some(Duration::ZERO),
+            _ => self.standing.extra_latency,
+        }
     }
 
     /// Whether its replica has missed several requests in a row.
@@ -316,7 +334,7 @@ impl<'a> Candidate<'a> {
 
     /// A lower value is better.
     #[inline]
-    fn fitness(&self, ignores_ejection: bool) -> (u8, Trust, u8) {
+    fn fitness(&self, ignores_ejection: bool) -> (bool, u8, Trust, u8) {
         let health = match self.health() {
             _ if self.load.is_delayed() => 2,
             Health::Healthy | Health::HalfOpen => 0,
@@ -324,7 +342,7 @@ impl<'a> Candidate<'a> {
             Health::Ejected => 1,
             Health::Probing | Health::Unreachable => 2,
         };
-        (self.preference, self.trust, health)
+        (self.is_unreachable, self.preference, self.trust, health)
     }
 
     /// The requests that a further one would wait for, or share the member with.
@@ -384,7 +402,8 @@ impl Candidates {
 
     /// The best candidates, of those that `is_allowed` accepts, for a [`Selector`](crate::selector::Selector): alive
     /// and healthy members. If there are none, these are alive members that are ejected, and then members that are
-    /// unreachable or [delayed](MemberLoad::is_delayed); after them suspect and unverified members in the same order.
+    /// unreachable or [delayed](MemberLoad::is_delayed); after them suspect and unverified members in the same order. Members that are
+    /// [unreachable for gossip](Member::is_unreachable) come last.
     ///
     /// If more than half of the alive members are unhealthy, none is excluded for being slow.
     pub fn available(&self, is_allowed: impl Fn(&Candidate<'_>) -> bool) -> Vec<Candidate<'_>> {

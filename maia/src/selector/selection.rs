@@ -9,6 +9,7 @@ use crate::selector::replicas::Placement;
 use crate::selector::waiting_list::{Offer, QueueKey, Reservation, WaitingList};
 use crate::selector::{Candidate, Candidates, Capacity, RequestInfo, Selector, Turn};
 use crate::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::time::Duration;
 
@@ -110,11 +111,16 @@ impl<S: Selector> Selection<S> {
         request: &RequestInfo<'_>,
         suits: impl Fn(&mut Candidate<'a>) -> bool,
     ) -> Option<Candidate<'a>> {
-        let suitable = self.suitable(candidates, request, suits);
+        let suits = self.untried(candidates, request, suits);
+        let suitable = candidates.suitable(&suits);
         let granted = match &self.binding {
-            Binding::Granted(id) => suitable.iter().copied().find(|member| member.id() == id),
+            Binding::Granted(id) => {
+                let mut member = candidates.iter().find(|member| member.id() == id);
+                member.take_if(|member| suits(member))
+            }
             _ => None,
         };
+        drop(suits);
         let mut chosen =
             granted.or_else(|| self.selector.select(request, &suitable, &mut self.rng))?;
         let is_alternative = |other: &Candidate<'_>| {
@@ -166,7 +172,7 @@ impl<S: Selector> Selection<S> {
     /// A chosen member has declined the request, so it can be chosen again. That is no failure: [cancel](ReplicaRequest::cancel) the
     /// outcome. Then [wait](Selection::wait) for a slot.
     pub fn declined(&mut self, member: &NodeId) {
-        self.tried.retain(|tried| tried != member);
+        self.allow_again(member);
         self.binding = Binding::Declined(member.clone());
     }
 
@@ -177,7 +183,7 @@ impl<S: Selector> Selection<S> {
     /// current members, and `suits` is that of [`Selection::next`]. `start` spawns [`Reservation::keep`].
     ///
     /// The request waits for all available members with [slots](Candidate::slots), each after the [delay](Selector::spill_delay) of the
-    /// selector. One that would have to [warm up](Candidate::warm_up) counts only if it is less busy even with that. Meanwhile the request
+    /// selector. It also waits for those that are only slow, after as much more time as they need more. One that would have to [warm up](Candidate::warm_up) counts only if it is less busy even with that. Meanwhile the request
     /// counts as load of the member that has declined it. There is no time limit: drop the future to give up.
     pub async fn wait<G>(
         &mut self,
@@ -249,22 +255,22 @@ impl<S: Selector> Selection<S> {
         Some(hash.finish())
     }
 
-    /// The best members that have not been tried.
-    fn suitable<'a>(
+    /// Narrows `suits` to the members that have not been tried.
+    fn untried<'a>(
         &self,
-        candidates: &'a Candidates,
+        candidates: &Candidates,
         request: &RequestInfo<'_>,
         suits: impl Fn(&mut Candidate<'a>) -> bool,
-    ) -> Vec<Candidate<'a>> {
+    ) -> impl Fn(&mut Candidate<'a>) -> bool {
         let replicas = candidates.replicas();
         let key = replicas.is_any_impaired().then(|| self.key(request));
         let ejected = (key.flatten()).map_or_else(Vec::new, |key| replicas.ejected_for(key));
-        candidates.suitable(|member| {
+        move |member| {
             if ejected.contains(member.id()) {
                 member.eject();
             }
             !self.has_tried(member.id()) && suits(member)
-        })
+        }
     }
 
     fn has_declined(&self, member: &Candidate<'_>) -> bool {
@@ -279,7 +285,9 @@ impl<S: Selector> Selection<S> {
         suits: impl Fn(&mut Candidate<'_>) -> bool,
         refusals: &[NodeId],
     ) -> Vec<Offer> {
-        let mut members = self.suitable(candidates, request, |member| suits(member));
+        let suits = self.untried(candidates, request, |member| suits(member));
+        let mut members = candidates.suitable(&suits);
+        let handicaps = add_second_best(&mut members, candidates, &suits);
         members.retain(|member| member.slots.is_some() && !refusals.contains(member.id()));
         let capacity = Capacity::common_to(&members);
         let chosen = members.iter().copied().find(|it| self.has_declined(it));
@@ -309,14 +317,43 @@ impl<S: Selector> Selection<S> {
             }
         };
         let offer = |member: &Candidate<'_>| {
-            let (after, member) = (delay(member)?, member.member.clone());
+            let handicap = handicaps.get(member.id()).copied().unwrap_or_default();
+            let after = delay(member)?.saturating_add(handicap);
+            let member = member.member.clone();
             Some(Offer { member, after })
         };
         members.iter().filter_map(offer).collect()
+    }
+
+    /// Lets a member be chosen again, for example because its attempt was given up for another member that could not run the request either.
+    pub fn allow_again(&mut self, member: &NodeId) {
+        self.tried.retain(|tried| tried != member);
     }
 
     /// Whether this member has been chosen.
     pub fn has_tried(&self, id: &NodeId) -> bool {
         self.tried.contains(id)
     }
+}
+
+/// Adds the members that only a guess, such as their latency, keeps from being among the `best`. Returns the
+/// [handicap](Candidate::handicap) of each.
+fn add_second_best<'a>(
+    best: &mut Vec<Candidate<'a>>,
+    candidates: &'a Candidates,
+    suits: impl Fn(&mut Candidate<'a>) -> bool,
+) -> BTreeMap<&'a NodeId, Duration> {
+    let preference = best.first().map(|member| member.preference);
+    let known: BTreeSet<_> = best.iter().map(|it| it.member.id()).collect();
+    let mut handicaps = BTreeMap::new();
+    for mut other in candidates.iter().filter(|it| !known.contains(it.id())) {
+        if !suits(&mut other) || Some(other.preference) != preference {
+            continue;
+        }
+        if let Some(handicap) = other.handicap() {
+            handicaps.insert(other.member.id(), handicap);
+            best.push(other);
+        }
+    }
+    handicaps
 }
