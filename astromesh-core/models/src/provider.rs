@@ -2,6 +2,7 @@
 //!
 //! The provider's key is sent to the provider only, and is removed from what it says.
 
+mod busy_watch;
 mod capacity;
 pub(crate) mod client;
 mod description;
@@ -27,6 +28,7 @@ use crate::fit::history::{Cause, NewPause, ServerHistory};
 use crate::fit::names::NameMatch;
 use crate::fit::verdict::{self, Ending, ErrorWords};
 use crate::fit::{REPLACING, ServerFit};
+use crate::provider::busy_watch::BusyWatch;
 use crate::provider::client::ProviderClient;
 use crate::provider::header_allowlist::{request_headers, response_headers};
 use crate::provider::model_list::KnownModels;
@@ -53,7 +55,6 @@ use maia::selector::PromptCache;
 use parking_lot::Mutex;
 use secrecy::ExposeSecret;
 use std::borrow::Cow;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -92,7 +93,7 @@ pub(crate) struct Provider {
     /// Whether the server has a private address, once its name has been resolved.
     pub(crate) is_private: OnceLock<bool>,
     /// Whether the server has answered a health check during a request. A later check without an answer is then a failure.
-    answers_while_busy: AtomicBool,
+    busy: BusyWatch,
     counters: Arc<NamedCounters>,
     logs: ModelLogs,
 }
@@ -118,7 +119,7 @@ impl Provider {
             loaded_changed: Notify::new(),
             refreshing: tokio::sync::Mutex::default(),
             is_private: OnceLock::new(),
-            answers_while_busy: AtomicBool::new(false),
+            busy: BusyWatch::default(),
             counters: Arc::default(),
             logs: ModelLogs::default(),
         };

@@ -9,7 +9,6 @@ use crate::provider::model_list::ListError;
 use astromesh_core::api::PauseScope;
 use astromesh_core::http::allowed_hosts::is_public;
 use hyper::Uri;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, timeout};
@@ -36,7 +35,7 @@ impl Provider {
     }
 
     async fn check_list(&self, client: &ProviderClient, is_busy: bool) -> bool {
-        let Ok(_guard) = self.refreshing.try_lock() else {
+        let Ok(guard) = self.refreshing.try_lock() else {
             return false;
         };
         if !self.is_private().await {
@@ -51,8 +50,7 @@ impl Provider {
         if !is_busy && !is_closed && !self.must_check(Instant::now()) {
             return false;
         }
-        let answers = || self.counters.snapshot().get("answered").copied();
-        let before = answers();
+        let asked = Instant::now();
         let mut list = timeout(CHECK_TIMEOUT, self.list(client)).await;
         if is_closed && let Ok(Ok(_)) = list {
             // A server that is being stopped still answers on connections that were open.
@@ -64,16 +62,12 @@ impl Provider {
         if matches!(list, Err(_) | Ok(Err(ListError::Unreachable(_)))) {
             list = timeout(limit, self.list(client)).await;
         }
-        if is_busy {
-            // Some servers do one thing at a time, and say nothing while they work on a request.
-            if list.is_err() && !self.answers_while_busy() {
-                return false;
-            }
-            // It may have said this between two requests.
-            let is_still_busy = answers() == before;
-            if is_still_busy && !matches!(list, Err(_) | Ok(Err(ListError::Unreachable(_)))) {
-                self.answers_while_busy.store(true, Ordering::Relaxed);
-            }
+        // Some servers do one thing at a time, and say nothing while they work on a request. That may have begun during the check.
+        if list.is_err()
+            && !self.answers_while_busy()
+            && (is_busy || self.busy.busy_since().is_some())
+        {
+            return false;
         }
         let list = list.unwrap_or_else(|_| Err(overdue(limit)));
         let unreachable = match &list {
@@ -90,6 +84,8 @@ impl Provider {
                 log::info!("provider {} answers again", self.name());
             }
             self.update_state(client).await;
+            drop(guard);
+            self.busy.record_answer(asked).await;
             return is_back;
         };
         let was_unreachable = self.history.is_unreachable();
@@ -104,7 +100,7 @@ impl Provider {
 
     /// Whether the server answers health checks also while it works on requests: it is known for that, or has done so.
     pub(super) fn answers_while_busy(&self) -> bool {
-        self.answers_while_busy.load(Ordering::Relaxed) || self.product().answers_while_busy
+        self.busy.answers_while_busy() || self.product().answers_while_busy
     }
 
     /// Whether the server says at once what it has.

@@ -83,7 +83,8 @@ pub(crate) struct OpenRequest {
     /// `None` if the server has read the prompt, or nothing depends on that.
     prefill: Option<Prefill>,
     try_id: u64,
-    start: Instant,
+    /// Keeps the server busy for its health checks.
+    start: Arc<Instant>,
     is_over: bool,
 }
 
@@ -129,7 +130,7 @@ impl OpenRequest {
             // The server has ended the request itself.
             self.progress = None;
         }
-        let is_busy = || self.provider.history.has_answered_since(self.start);
+        let is_busy = || self.provider.history.has_answered_since(*self.start);
         if let Some(pause) = &verdict.pause
             && !(verdict.now == Now::Late && is_busy())
         {
@@ -146,7 +147,7 @@ impl Drop for OpenRequest {
         }
         if !self.is_over {
             let history = &self.provider.history;
-            history.client_left(self.try_id, self.start, Instant::now());
+            history.client_left(self.try_id, *self.start, Instant::now());
         }
     }
 }
@@ -279,7 +280,7 @@ impl Provider {
             rest,
             has_other_server: Arc::clone(has_other_server),
             try_id,
-            start: now,
+            start: self.busy.begin(now),
             is_over: false,
         };
         let mut remembered = None;
