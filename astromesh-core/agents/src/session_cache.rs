@@ -166,21 +166,24 @@ impl SessionCache {
 
     /// Asks other nodes for turns of a session, if they can have turns that this one lacks.
     pub(crate) async fn update(&self, key: &SessionKey) {
-        let copies = self.copies.get();
-        if let Some(copies) = copies.filter(|copies| !self.is_current(key, copies)) {
-            let found = copies.ask(key, &self.turns(key)).await;
-            found.into_iter().for_each(|turns| self.merge(key, turns));
+        let Some(copies) = self.copies.get() else {
+            return;
+        };
+        let age = self.age_of_own_turn(key, copies);
+        if age.is_some_and(|age| age < CURRENT_FOR) {
+            return;
         }
+        let found = copies.ask(key, &self.turns(key), age.is_some()).await;
+        found.into_iter().for_each(|turns| self.merge(key, turns));
     }
 
-    /// Whether no other node can have run a later turn.
-    fn is_current(&self, key: &SessionKey, copies: &SessionCopies) -> bool {
-        let session = self.sessions.get(key).unwrap_or_default();
-        session.last_run.is_some_and(|(id, ended)| {
-            let age = ended.elapsed();
-            let is_last = session.turns.ids().last() == Some(id);
-            is_last && age < CURRENT_FOR && copies.is_mesh_unchanged_for(age)
-        })
+    /// How long ago this node ran the last turn that it knows. `None` if another one did, or the members have changed since.
+    fn age_of_own_turn(&self, key: &SessionKey, copies: &SessionCopies) -> Option<Duration> {
+        let session = self.sessions.get(key)?;
+        let (id, ended) = session.last_run?;
+        let age = ended.elapsed();
+        let is_last = session.turns.ids().last() == Some(id);
+        (is_last && copies.is_mesh_unchanged_for(age)).then_some(age)
     }
 
     /// Answers another node that asks for turns of a session, or sends some. `None` if this node has no copies.
@@ -374,7 +377,10 @@ impl SessionCache {
         removed: Option<&TurnId>,
     ) {
         let id = self.push(key, client, turn.clone(), removed);
-        self.copy_last(key).await;
+        if let Some(copies) = self.copies.get() {
+            let found = copies.copy_to_near(key, &self.turns(key)).await;
+            found.into_iter().for_each(|turns| self.merge(key, turns));
+        }
         if self.has_copies() && self.push_again(key, id, client, turn) {
             self.copy_last(key).await;
         }

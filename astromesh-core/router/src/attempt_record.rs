@@ -2,15 +2,17 @@
 
 use crate::forward::CutOff;
 use crate::outcome::Outcome;
+use crate::retry_log::id_text;
 use crate::stream_end::StreamEnd;
 use crate::{Router, headers};
-use astromesh_core::api::BROKEN_HEADER;
+use astromesh_core::api::{BROKEN_HEADER, REQUEST_ID_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
 use astromesh_mesh::Phase;
 use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
 use astromesh_telemetry::traces::Span;
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
+use hyper::header::{HeaderMap, HeaderValue};
 use maia::NodeId;
 use maia::selector::{self, MemberLoad, ReplicaRequest};
 use std::mem::{replace, take};
@@ -18,11 +20,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// An attempt in progress. If it is dropped without an outcome, its client has left.
 pub(crate) struct AttemptRecord {
     router: Arc<Router>,
-    node: NodeId,
+    pub(crate) node: NodeId,
     /// `None` if the node was not chosen among others, or the outcome says nothing about its health.
     replica: Option<ReplicaRequest>,
     /// What operators see of the replica on this node that has begun to answer.
@@ -31,7 +34,12 @@ pub(crate) struct AttemptRecord {
     pub(crate) span: Span,
     /// The time until the response began, without the time in queues.
     latency: Option<Duration>,
+    /// When the attempt began, and later when its response did.
+    since: Instant,
+    /// The total lag of this thread when the attempt began.
+    lag_before: Duration,
     has_ended: bool,
+    request_id: Option<HeaderValue>,
 }
 
 impl AttemptRecord {
@@ -39,6 +47,7 @@ impl AttemptRecord {
         router: &Arc<Router>,
         node: &NodeId,
         replica: Option<ReplicaRequest>,
+        headers: &HeaderMap,
     ) -> Self {
         Self {
             router: Arc::clone(router),
@@ -47,7 +56,10 @@ impl AttemptRecord {
             run: None,
             span: Span::default(),
             latency: None,
+            since: Instant::now(),
+            lag_before: router.lag.total(),
             has_ended: false,
+            request_id: headers.get(REQUEST_ID_HEADER).cloned(),
         }
     }
 
@@ -61,6 +73,7 @@ impl AttemptRecord {
     /// The node has run the request, and its response began after the time `waited`.
     pub(crate) fn responded(&mut self, response: &Response, waited: Duration) {
         self.latency = Some(waited.saturating_sub(headers::queue_time(response.headers())));
+        self.since = Instant::now();
         if response.headers().contains_key(BROKEN_HEADER) {
             // The request itself may be the reason.
             self.exempt_replica();
@@ -106,12 +119,25 @@ impl AttemptRecord {
         let Some(replica) = self.replica.take() else {
             return;
         };
+        if outcome.is_failure() || *outcome == Outcome::Abandoned && self.latency.is_none() {
+            log::debug!(
+                "request {} may eject {}: {outcome}",
+                id_text(self.request_id.as_ref()),
+                self.router.name_of(&self.node).unwrap_or_default()
+            );
+        }
         match outcome {
             // An answer that the client does not read to its end was in order until then.
-            Outcome::Success | Outcome::Abandoned => match self.latency {
-                Some(latency) => replica.answered(selector::Outcome::Success(latency)),
-                None => drop(replica),
-            },
+            Outcome::Success | Outcome::Abandoned => {
+                let elapsed = self.since.elapsed();
+                let own_lag = self.router.lag.total().saturating_sub(self.lag_before);
+                match self.latency {
+                    Some(latency) => replica.completed(latency, elapsed + own_lag),
+                    // Clients leave an overloaded node, whichever replica has their requests.
+                    None if own_lag > elapsed / 2 => replica.cancel(),
+                    None => replica.answered(selector::Outcome::Abandoned(elapsed)),
+                }
+            }
             // An error event has no status that says who is at fault.
             Outcome::Refused(_) | Outcome::ErrorEvent => replica.refused(&outcome.to_string()),
             Outcome::Unavailable { .. }
@@ -129,7 +155,9 @@ impl AttemptRecord {
                 replica.cancel();
             }
             // A connection may outlive its attempt, so `record_connect_error` judges it.
+            // The health check has judged a silent node.
             Outcome::NotSent(_)
+            | Outcome::Silent
             | Outcome::SlowConnection
             | Outcome::RequestTooLong
             | Outcome::RequestBrokeOff => replica.cancel(),

@@ -44,6 +44,8 @@ pub enum Outcome {
     BrokeOff(String),
     /// The node got the request, and closed the connection without a response.
     ConnectionLost,
+    /// The node got the request, and answered no health check since. Another node takes the request over.
+    Silent,
     /// The request or its response did not arrive in time, as the text says.
     Timeout(&'static str),
     /// There was no connection, for this reason.
@@ -80,7 +82,7 @@ impl Outcome {
             Self::ServerError(_) => "server_error",
             Self::ErrorEvent => "error_event",
             Self::BrokeOff(_) => "broke_off",
-            Self::ConnectionLost => "broken",
+            Self::ConnectionLost | Self::Silent => "broken",
             Self::Timeout(_) => "timeout",
             Self::NotSent(_) => "not_sent",
             Self::SlowConnection => "slow_connection",
@@ -99,6 +101,7 @@ impl Outcome {
                 | Self::ErrorEvent
                 | Self::BrokeOff(_)
                 | Self::ConnectionLost
+                | Self::Silent
                 | Self::Timeout(_)
                 | Self::NotSent(_)
         )
@@ -143,6 +146,7 @@ impl fmt::Display for Outcome {
             Self::ErrorEvent => f.write_str("its stream ended with an error"),
             Self::BrokeOff(reason) | Self::NotSent(reason) => f.write_str(&excerpt(reason)),
             Self::ConnectionLost => f.write_str("it closed the connection during a request"),
+            Self::Silent => f.write_str("it no longer responds"),
             Self::Timeout(reason) => f.write_str(reason),
             Self::SlowConnection => f.write_str("no connection yet"),
             Self::RequestTooLong => f.write_str("the request is too long"),

@@ -1,66 +1,157 @@
-//! Asks nodes how much of a prompt their servers have cached, and how busy they are.
+//! Asks nodes how much of a prompt their servers have cached, and how busy they are. Quotes are optional, so a request never waits long for
+//! them, and their number does not grow with the load.
 
 use crate::Router;
-use crate::ask::json_post;
+use crate::ask::timed_post;
+use crate::retry_log::log_decision;
 use astromesh_core::api::{PromptQuote, QuoteRequest};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::body::Bytes;
+use hyper::{HeaderMap, Request};
 use maia::NodeId;
 use maia::selector::Candidate;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 /// Where a gateway asks for a quote.
 pub const QUOTE_PATH: &str = "/v1/mesh/quote";
 
-/// How long a request waits for quotes.
+/// What becomes of a quote, in the metrics.
+pub(crate) const QUOTE_RESULTS: [&str; 3] = ["received", "late", "skipped"];
+
+/// How long a request waits for the quotes of near nodes, beside the round trips.
 const WAIT: Duration = Duration::from_millis(100);
 
-/// How long it waits if those that have come do not show where its conversation is.
+/// How long it waits for all nodes, if the quotes that have come do not show where its conversation is.
 const LONG_WAIT: Duration = Duration::from_millis(500);
 
-/// A late quote is still received, so that the next one finds an open connection.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// A late quote is still received. Ending it would close its connection, and the next one would need a handshake.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// So many quotes are open at one node. Further requests wait for their turn, for as long as they would wait for the answer.
+const MAX_OPEN: usize = 4;
+
+/// From so many nodes on, those without an open quote are evicted.
+const MAX_NODES: usize = 4_096;
 
 const MAX_QUOTE_BYTES: usize = 1_024;
 
+/// Limits the open quotes at each node.
+#[derive(Debug, Default)]
+pub(crate) struct QuoteLimits(Mutex<BTreeMap<NodeId, Arc<Semaphore>>>);
+
+impl QuoteLimits {
+    fn of(&self, node: &NodeId) -> Arc<Semaphore> {
+        let mut nodes = self.0.lock();
+        if nodes.len() >= MAX_NODES {
+            nodes.retain(|_, limit| Arc::strong_count(limit) > 1);
+        }
+        let limit = nodes.entry(node.clone());
+        Arc::clone(limit.or_insert_with(|| Arc::new(Semaphore::new(MAX_OPEN))))
+    }
+}
+
 impl Router {
-    /// Asks all other nodes among `nodes` at once, and records their loads. Returns the quotes that arrive within 100 ms. If
-    /// none of them `is_enough`, it waits up to 500 ms for one that is: a busy node may be late, and reading a conversation again takes longer.
+    /// Asks the other nodes among `nodes` about the request with these `headers`, and records their loads. Returns the quotes that arrive
+    /// in time. While none of them `is_enough`, it waits longer, and for distant nodes too: reading a conversation again takes more time.
+    /// `question` is called only if this node has time for quotes.
     pub async fn quotes(
         self: &Arc<Self>,
         nodes: &[Candidate<'_>],
-        request: &QuoteRequest,
+        headers: &HeaderMap,
+        question: impl FnOnce() -> QuoteRequest,
         is_enough: impl Fn(&PromptQuote) -> bool,
     ) -> Vec<(NodeId, PromptQuote)> {
-        let (request, mut asking) = (json_post(QUOTE_PATH, request), JoinSet::new());
-        for node in nodes.iter().filter(|node| !node.is_local) {
-            let (router, request) = (Arc::clone(self), request.clone());
-            let (member, load) = (node.member.clone(), Arc::clone(node.load));
-            asking.spawn(async move {
-                let answer = router.ask(&member, request, MAX_QUOTE_BYTES, REQUEST_TIMEOUT);
-                let answer: PromptQuote = answer.await?;
-                load.report(answer.load);
-                Some((member.id().clone(), answer))
-            });
+        let metrics = &self.context.metrics;
+        let others = nodes.iter().filter(|node| !node.is_local).count();
+        if self.lag.is_strained() {
+            log_decision(
+                headers,
+                format_args!("gets no quotes: this node is overloaded"),
+            );
+            metrics.quotes("skipped").inc_by(others as u64);
+            return Vec::new();
         }
-        let (mut quotes, start) = (Vec::with_capacity(nodes.len()), Instant::now());
+        let quotes = self
+            .collect_quotes(nodes, timed_post(QUOTE_PATH, &question()), is_enough)
+            .await;
+        metrics.quotes("received").inc_by(quotes.len() as u64);
+        if let late @ 1.. = others - quotes.len() {
+            log_decision(
+                headers,
+                format_args!("goes on without {late} of {others} quotes"),
+            );
+            metrics.quotes("late").inc_by(late as u64);
+        }
+        quotes
+    }
+
+    async fn collect_quotes(
+        self: &Arc<Self>,
+        nodes: &[Candidate<'_>],
+        request: Request<Bytes>,
+        is_enough: impl Fn(&PromptQuote) -> bool,
+    ) -> Vec<(NodeId, PromptQuote)> {
+        let start = Instant::now();
+        let are_distant = self.are_distant(nodes.iter().map(|node| node.member));
+        let mut asking = FuturesUnordered::new();
+        let mut awaited = 0;
+        let mut wait = WAIT;
+        let mut long_wait = LONG_WAIT;
+        for (node, is_distant) in nodes.iter().zip(are_distant) {
+            if node.is_local {
+                continue;
+            }
+            let link = self.link(node);
+            long_wait = long_wait.max(link.extend(LONG_WAIT));
+            if !is_distant {
+                awaited += 1;
+                wait = wait.max(link.extend(WAIT));
+            }
+            let quote = self.quote(node, &request);
+            asking.push(async move { (node.id(), is_distant, quote.await) });
+        }
+        let mut quotes = Vec::with_capacity(nodes.len());
         // The request may need no match.
-        let mut deadline = start
-            + if is_enough(&PromptQuote::default()) {
-                WAIT
-            } else {
-                LONG_WAIT
+        let mut has_enough = is_enough(&PromptQuote::default());
+        while !has_enough || awaited > 0 {
+            let deadline = start + if has_enough { wait } else { long_wait };
+            let Ok(Some((node, is_distant, quote))) = timeout_at(deadline, asking.next()).await
+            else {
+                break;
             };
-        while let Ok(Some(answer)) = timeout_at(deadline, asking.join_next()).await {
-            if let Ok(Some((node, quote))) = answer {
-                if is_enough(&quote) {
-                    deadline = start + WAIT;
-                }
-                quotes.push((node, quote));
+            awaited -= usize::from(!is_distant);
+            if let Some(quote) = quote {
+                has_enough |= is_enough(&quote);
+                quotes.push((node.clone(), quote));
             }
         }
-        asking.detach_all();
         quotes
+    }
+
+    async fn quote(
+        self: &Arc<Self>,
+        node: &Candidate<'_>,
+        request: &Request<Bytes>,
+    ) -> Option<PromptQuote> {
+        let permit = self.quote_limits.of(node.id()).acquire_owned().await.ok()?;
+        let router = Arc::clone(self);
+        let request = request.clone();
+        let member = node.member.clone();
+        let load = Arc::clone(node.load);
+        let asking = tokio::spawn(async move {
+            let _permit = permit;
+            let quote: PromptQuote = router
+                .ask(&member, request, MAX_QUOTE_BYTES, REQUEST_TIMEOUT)
+                .await?;
+            load.report(quote.load);
+            Some(quote)
+        });
+        asking.await.ok()?
     }
 }

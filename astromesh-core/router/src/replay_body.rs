@@ -33,6 +33,11 @@ impl ReplayRequest {
         self.body.start().map(Body::new)
     }
 
+    /// Whether [`start`](Self::start) would return the body.
+    pub(crate) fn can_start(&self) -> bool {
+        self.body.can_start()
+    }
+
     /// Returns whether the body turned out to be longer than allowed.
     pub(crate) fn is_too_long(&self) -> bool {
         self.body.is_too_long()

@@ -1,11 +1,12 @@
-//! Says in the log why requests are retried. When a server fails under load, that could be hundreds of lines a second.
+//! Says in the log what is decided about requests, and why they are retried. When a server fails under load, that could be hundreds of lines a second.
 
 use crate::Router;
 use astromesh_core::api::REQUEST_ID_HEADER;
 use astromesh_core::text::excerpt;
-use hyper::HeaderMap;
+use hyper::header::{HeaderMap, HeaderValue};
 use log::Level;
 use parking_lot::Mutex;
+use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -28,6 +29,19 @@ impl RetryLog {
     }
 }
 
+/// Logs a decision about the request with these headers, at the level `debug`. The text continues after the id of the request.
+pub fn log_decision(headers: &HeaderMap, decision: fmt::Arguments<'_>) {
+    log::debug!(
+        "request {} {decision}",
+        id_text(headers.get(REQUEST_ID_HEADER))
+    );
+}
+
+/// The id of a request for the log. Clients can choose it.
+pub(crate) fn id_text(id: Option<&HeaderValue>) -> String {
+    excerpt(id.and_then(|id| id.to_str().ok()).unwrap_or_default())
+}
+
 impl Router {
     /// Logs that the request with these headers is retried. `target` is what it asks for, and `cause` names the node or the server that
     /// had it before, with the reason. A retry that `is_routine`, because a node only lacks the target, is logged at the level `debug`.
@@ -41,12 +55,10 @@ impl Router {
             ),
             _ => (Level::Debug, ""),
         };
-        let id = headers.get(REQUEST_ID_HEADER);
-        let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default();
         log::log!(
             level,
             "request {} for {} is retried after {cause}{note}",
-            excerpt(id),
+            id_text(headers.get(REQUEST_ID_HEADER)),
             excerpt(target)
         );
     }

@@ -92,8 +92,8 @@ impl Connections {
                 return true;
             };
             connection.task.abort();
-            if limit == "idle_timeout" {
-                // This is how most connections end.
+            if matches!(limit, "idle_timeout" | "first_byte_timeout") {
+                // This is how most connections end. Browsers and connection pools open some that they never need.
                 server.rejections.counters.count(limit);
             } else {
                 server.rejections.over_limit(connection.client, limit);
@@ -257,6 +257,10 @@ impl Activity {
     fn exceeded(&self, limits: &HttpLimits) -> Option<&'static str> {
         let state = self.state();
         let (name, limit) = match state.phase {
+            // A member has proved its key, and its link may be slow.
+            ConnectionPhase::New | ConnectionPhase::Header if state.key.is_some() => {
+                ("idle_timeout", limits.idle_timeout)
+            }
             ConnectionPhase::New => ("first_byte_timeout", limits.first_byte_timeout),
             ConnectionPhase::Header => ("headers_timeout", limits.headers_timeout),
             ConnectionPhase::Idle => ("idle_timeout", limits.idle_timeout),

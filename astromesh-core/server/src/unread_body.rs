@@ -3,7 +3,7 @@
 //! The next request on a connection begins after the body. So a short rest is read and dropped, and otherwise the response says that
 //! the connection closes.
 
-use astromesh_core::http::{Body, BoxError};
+use astromesh_core::http::{ACKNOWLEDGEMENT_TIMEOUT, Body, BoxError};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
@@ -47,6 +47,15 @@ pub(crate) fn watch(body: Incoming) -> (Body, Unread) {
 }
 
 impl Unread {
+    /// Discards the rest in the background. If it arrived at a closed connection, the reset could overtake the response.
+    pub(crate) fn linger(self) {
+        let rest = std::mem::replace(&mut *self.0.lock(), UnreadRest::Unneeded);
+        if let UnreadRest::Dropped(mut body) = rest {
+            let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
+            tokio::spawn(timeout(ACKNOWLEDGEMENT_TIMEOUT, discard));
+        }
+    }
+
     /// Whether the next request can follow. Call this when there is a response. `waits` says that the client sends the body only if it
     /// is read.
     pub(crate) async fn skip(self, waits: bool) -> bool {

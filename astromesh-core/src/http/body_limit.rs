@@ -9,8 +9,8 @@
 //! long queue leaves room for the requests of others.
 
 use crate::counters::NamedCounters;
-use crate::http::BoxError;
 use crate::http::response::{Response, error_response, retry_after};
+use crate::http::{ACKNOWLEDGEMENT_TIMEOUT, BoxError};
 use crate::identity::client_name::ClientName;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
@@ -26,9 +26,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// The `Retry-After` of a rejected upload.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The patience with a node that has the whole body. If it pauses for longer, the network loses large packets, and the sender should
-/// ask another node soon.
-pub const PATIENCE_WITH_NODES: Duration = Duration::from_secs(3);
+/// If no byte follows the header of another node within this time, the network may lose large packets, and that node should try the next one.
+const FIRST_BYTE_OF_NODE: Duration = Duration::from_secs(3);
 
 /// Bytes a second. An upload that is at least this fast has no time limit beyond `body_timeout` for its pauses.
 const SLOWEST: usize = 16 * 1_024;
@@ -69,6 +68,36 @@ pub struct Uploader {
     pub client: ClientName,
     /// How long a large body waits for memory before that.
     pub max_wait: Duration,
+}
+
+/// How long an upload may take.
+#[derive(Clone, Copy, Debug)]
+pub enum UploadTimeout {
+    /// The pauses of a client may take this time together.
+    Client(Duration),
+    /// Another node has the whole body, so only the link can be slow. The upload may take any time while it advances.
+    Node,
+}
+
+impl UploadTimeout {
+    /// The longest pause after so many bytes have been `read`.
+    fn pause(self, read: usize) -> Duration {
+        match self {
+            Self::Client(pauses) => pauses,
+            Self::Node if read == 0 => FIRST_BYTE_OF_NODE,
+            Self::Node => ACKNOWLEDGEMENT_TIMEOUT,
+        }
+    }
+
+    /// When the next bytes are due, if so many have been `read` since `start`.
+    fn deadline(self, start: Instant, read: usize) -> Instant {
+        match self {
+            Self::Client(pauses) => {
+                start + pauses + Duration::from_secs_f64(read as f64 / SLOWEST as f64)
+            }
+            Self::Node => Instant::now() + self.pause(read),
+        }
+    }
 }
 
 /// The limit for the length of a body.
@@ -147,7 +176,8 @@ struct Complete {
 enum Refused {
     TooLong,
     Broken,
-    Late,
+    /// After a pause of this length.
+    Late(Duration),
     NoRoom,
 }
 
@@ -213,7 +243,9 @@ impl Bodies {
         B: hyper::body::Body<Data = Bytes> + Unpin,
         B::Error: Into<BoxError>,
     {
-        let read = self.try_read(body, longest, patience, None).await;
+        let read = self
+            .try_read(body, longest, UploadTimeout::Client(patience), None)
+            .await;
         read.map_err(|refusal| refusal.told_by(|status, detail| error_response(status, detail)))
     }
 
@@ -225,22 +257,22 @@ impl Bodies {
         &self,
         body: B,
         longest: Longest,
-        patience: Duration,
+        limit: UploadTimeout,
         uploader: Option<Uploader>,
     ) -> Result<Bytes, Refusal>
     where
         B: hyper::body::Body<Data = Bytes> + Unpin,
         B::Error: Into<BoxError>,
     {
-        let body = self.collect(body, longest.bytes, patience, uploader);
+        let body = self.collect(body, longest.bytes, limit, uploader);
         let (counted, refusal) = match body.await {
             Ok(bytes) => return Ok(bytes),
             Err(Refused::TooLong) => {
                 let refusal = Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, longest.exceeded());
                 (longest.limit, refusal)
             }
-            Err(Refused::Late) => {
-                let detail = format!("the upload paused for more than {patience:?}");
+            Err(Refused::Late(pause)) => {
+                let detail = format!("the upload paused for more than {pause:?}");
                 (
                     "body_timeout",
                     Refusal::new(StatusCode::REQUEST_TIMEOUT, detail),
@@ -270,7 +302,7 @@ impl Bodies {
         &self,
         mut body: B,
         longest: usize,
-        patience: Duration,
+        limit: UploadTimeout,
         mut uploader: Option<Uploader>,
     ) -> Result<Bytes, Refused>
     where
@@ -293,9 +325,8 @@ impl Bodies {
                 Box::pin(self.wait_for_room(&upload, claim, &uploader)).await?;
                 start = Instant::now();
             }
-            let pace = Duration::from_secs_f64(read as f64 / SLOWEST as f64);
-            let frame = timeout_at(start + patience + pace, body.frame()).await;
-            let Some(frame) = frame.map_err(|_| Refused::Late)? else {
+            let frame = timeout_at(limit.deadline(start, read), body.frame()).await;
+            let Some(frame) = frame.map_err(|_| Refused::Late(limit.pause(read)))? else {
                 return upload.finish();
             };
             let frame = frame.map_err(|error| {
@@ -639,7 +670,9 @@ mod tests {
         let (patience, max_wait) = (Duration::from_secs(1), Duration::from_secs(30));
         let client = client.into();
         let uploader = Some(Uploader { client, max_wait });
-        let read = bodies.try_read(body, longest, patience, uploader).await;
+        let read = bodies
+            .try_read(body, longest, UploadTimeout::Client(patience), uploader)
+            .await;
         let seconds = start.elapsed().as_secs();
         let _kept = read.map_err(|_| seconds)?;
         sleep(answer).await;

@@ -126,6 +126,19 @@ impl ConnectError {
         self.reason().contains("invalid peer certificate")
     }
 
+    /// Whether this side has stopped waiting for the handshake, or the server may have: it closes the connection then.
+    pub fn may_be_timeout(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        match self {
+            Self::TimedOut { .. } => true,
+            Self::Unreachable { source, .. } => {
+                self.is_unverified()
+                    || matches!(source.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+            }
+            _ => false,
+        }
+    }
+
     /// Whether this machine has run out of ports, file descriptors or memory. The server may be healthy.
     pub fn is_shortage(&self) -> bool {
         /// `ENFILE` and `EMFILE`: too many open files in the system or in this process.

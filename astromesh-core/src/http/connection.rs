@@ -6,6 +6,7 @@
 
 use super::body::{Body, BoxError};
 use super::connect::ConnectError;
+use super::node_link::NodeLink;
 use httparse::{ParserConfig, Status};
 use hyper::body::{Body as _, Bytes};
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, TRANSFER_ENCODING};
@@ -16,6 +17,7 @@ use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -63,7 +65,10 @@ pub enum HttpError {
 /// A connection. It sends and reads only while it is polled. Programs use it through a `Pool`.
 pub struct ClientConnection<S> {
     stream: S,
-    opened: Instant,
+    /// `None` if it may be used at any age.
+    opened: Option<Instant>,
+    /// Is told of each progress, if the server is a node.
+    link: Option<Arc<NodeLink>>,
     /// Whether a request has begun, and the header of its response has not come.
     awaits_header: bool,
     upload: UnsentRequest,
@@ -87,6 +92,8 @@ struct UnsentRequest {
     body: Option<Body>,
     /// The length of the rest of the body. `None` if it is sent in chunks.
     length: Option<u64>,
+    /// Whether the system's buffer was full. It has room again only when the server has acknowledged data.
+    is_blocked: bool,
 }
 
 /// The part of the response body that has not been read.
@@ -109,7 +116,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
     pub fn new(stream: S) -> Self {
         Self {
             stream,
-            opened: Instant::now(),
+            opened: Some(Instant::now()),
+            link: None,
             awaits_header: false,
             upload: UnsentRequest::default(),
             received: Bytes::new(),
@@ -119,13 +127,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
         }
     }
 
+    /// Reports its progress to `link` from now on.
+    pub(super) fn report_to(&mut self, link: Option<Arc<NodeLink>>) {
+        self.link = link;
+    }
+
+    /// A new connection would lead to the same server, so this one may be used at any age.
+    pub(super) fn lift_age_limit(&mut self) {
+        self.opened = None;
+    }
+
     /// Whether the next request can be sent: the last response is complete, and the server has kept the connection
     /// open.
     pub fn is_idle(&mut self) -> bool {
         let mut context = Context::from_waker(Waker::noop());
         self.keeps_open
             && !self.is_awaited()
-            && self.opened.elapsed() < MAX_AGE
+            && self.opened.is_none_or(|opened| opened.elapsed() < MAX_AGE)
             && self.upload.is_complete()
             && self.received.is_empty()
             && self.poll_receive(&mut context).is_pending()
@@ -222,8 +240,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
                 ready!(stream.as_mut().poll_flush(context)).map_err(HttpError::Broken)?;
                 return body.map(Ok);
             }
-            let sent = ready!(stream.as_mut().poll_write(context, next));
-            match sent.map_err(HttpError::Broken)? {
+            let sent = stream.as_mut().poll_write(context, next);
+            if upload.is_blocked
+                && matches!(sent, Poll::Ready(Ok(1..)))
+                && let Some(link) = &self.link
+            {
+                link.record_progress();
+            }
+            upload.is_blocked = sent.is_pending();
+            match ready!(sent).map_err(HttpError::Broken)? {
                 0 => return Poll::Ready(Err(HttpError::closed())),
                 sent if is_buffered => upload.buffer_sent(sent),
                 sent => skip(&mut upload.part, sent),
@@ -233,11 +258,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
 
     /// Reads more into `received`. Returns `false` at the end of the stream.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, HttpError>> {
-        if matches!(self.rest, BodyRest::Length(left) if left > READ_BYTES as u64)
-            && self.received.is_empty()
-        {
-            return self.poll_receive_much(context);
+        let is_long = matches!(self.rest, BodyRest::Length(left) if left > READ_BYTES as u64);
+        let has_data = if is_long && self.received.is_empty() {
+            ready!(self.poll_receive_much(context))?
+        } else {
+            ready!(self.poll_receive_little(context))?
+        };
+        if has_data && let Some(link) = &self.link {
+            link.record_progress();
         }
+        Poll::Ready(Ok(has_data))
+    }
+
+    fn poll_receive_little(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, HttpError>> {
         // On the stack, so that a short part takes no more memory than it needs.
         let mut room = [const { MaybeUninit::uninit() }; READ_BYTES];
         let mut room = ReadBuf::uninit(&mut room);
@@ -379,6 +412,7 @@ impl UnsentRequest {
         let mut upload = Self {
             buffer: Vec::with_capacity(HEADER_BYTES),
             sent: 0,
+            is_blocked: false,
             part: Bytes::new(),
             length: body.size_hint().exact(),
             body: Some(body),

@@ -2,10 +2,11 @@
 //!
 //! [`HttpError`] tells whether the request was sent. If it was not, another server can safely get it.
 
-use super::body::{Body, BoxError};
+use super::body::{Body, BoxError, empty, read_bounded};
 use super::connect::{self, ConnectError, HttpConnection, Reach, ServerConnector};
 use super::connection::{self, HttpError};
 use super::local_address::{CHECK_INTERVAL, LocalAddress, is_lost};
+use super::node_link::{MeasuresRoundTrip, NodeLink};
 use super::tls::{self, Authorities};
 use futures_util::future::BoxFuture;
 use hyper::body::{Bytes, Frame, SizeHint};
@@ -13,8 +14,8 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
 use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use maia::Url;
 use maia::tokio::Tls;
+use maia::{Host, Url};
 use parking_lot::{Mutex, MutexGuard};
 use socket2::SockRef;
 use std::collections::BTreeMap;
@@ -34,6 +35,12 @@ use tower_service::Service;
 /// While a connection opens, the pool looks for an idle one so often. A busy server has one soon, even if a packet was lost.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// From so many links on, those without a connection are evicted.
+const MAX_LINKS: usize = 4_096;
+
+/// The longest response to a health check that is read.
+const MAX_HEALTH_BYTES: usize = 4_096;
+
 /// The settings of a pool.
 #[derive(Clone, Debug)]
 pub struct PoolSettings {
@@ -51,6 +58,8 @@ pub struct PoolSettings {
     pub authorities: Option<Authorities>,
     /// The keys of the mesh, for calling nodes that have a key with TLS. `None` by default.
     pub key: Option<Tls>,
+    /// Whether the servers are nodes, for each of which it keeps a [`NodeLink`]. Off by default.
+    pub has_nodes: bool,
 }
 
 impl PoolSettings {
@@ -63,6 +72,22 @@ impl PoolSettings {
             with_tls: false,
             authorities: None,
             key: None,
+            has_nodes: false,
+        }
+    }
+
+    /// Returns the settings for other nodes, which close a connection that is idle for their `idle_timeout`.
+    ///
+    /// Idle connections are kept as long as those of gossip: 50 s with a `key`. Without one, a node may be of release 0.40, on Uvicorn.
+    pub fn for_nodes(reach: Reach, key: Option<Tls>, idle_timeout: Duration) -> Self {
+        let mut settings = Self::new(reach);
+        if key.is_some() {
+            settings.idle_timeout = Duration::from_secs(50).min(idle_timeout * 2 / 3);
+        }
+        Self {
+            key,
+            has_nodes: true,
+            ..settings
         }
     }
 }
@@ -76,6 +101,8 @@ struct PoolInner {
     connect_timeout: Duration,
     idle_timeout: Duration,
     connector: ServerConnector,
+    has_nodes: bool,
+    links: Mutex<BTreeMap<Url, Arc<NodeLink>>>,
     /// Each thread that serves requests has connections of its own: the runtime of another one would have to wake it.
     idle: ThreadLocal<Mutex<Idle>>,
 }
@@ -109,6 +136,7 @@ impl Pool {
             with_tls,
             authorities,
             key,
+            has_nodes,
         } = settings;
         let https = authorities.map_or_else(|| tls::settings(with_tls), |named| named.0);
         Self(Arc::new(PoolInner {
@@ -116,6 +144,8 @@ impl Pool {
             reach,
             connect_timeout,
             idle_timeout,
+            has_nodes,
+            links: Mutex::default(),
             idle: ThreadLocal::new(),
         }))
     }
@@ -161,7 +191,40 @@ impl Pool {
         if let Some(address) = head.extensions.get::<LocalAddress>() {
             address.set(connection.local_address());
         }
-        connection.send(head, body).await
+        let start = head
+            .extensions
+            .get::<MeasuresRoundTrip>()
+            .map(|_| Instant::now());
+        let response = connection.send(head, body).await?;
+        if let Some(start) = start {
+            self.link(url).record_round_trip(start.elapsed());
+        }
+        Ok(response)
+    }
+
+    /// Returns what is known of the link to the node at `url`.
+    pub fn link(&self, url: &Url) -> Arc<NodeLink> {
+        let mut links = self.0.links.lock();
+        if let Some(link) = links.get(url) {
+            return Arc::clone(link);
+        }
+        if links.len() >= MAX_LINKS {
+            links.retain(|_, link| Arc::strong_count(link) > 1);
+        }
+        Arc::clone(links.entry(url.clone()).or_default())
+    }
+
+    /// Asks the node at `url` for `/healthz`. Any status counts as an answer.
+    ///
+    /// # Errors
+    /// If there is no response.
+    pub async fn check_health(&self, url: &Url) -> Result<(), HttpError> {
+        let response = self
+            .send_parts(url, &health_request(), empty(), false)
+            .await?;
+        // Only then does the connection stay open.
+        drop(read_bounded(response.into_body(), MAX_HEALTH_BYTES).await);
+        Ok(())
     }
 
     /// Returns an idle connection to the server at `url`, if there is one.
@@ -193,24 +256,73 @@ impl Pool {
             return Err(ConnectError::forbidden(address(&server)));
         }
         let connected = {
-            let mut connecting = self.0.connect(&server);
+            let mut connecting = self.handshake(&server);
             loop {
                 if let Ok(connected) = timeout(IDLE_CHECK_INTERVAL, &mut connecting).await {
                     break connected;
                 }
                 let idle = (!must_be_new).then(|| self.0.take_idle(&server));
                 if let Some(connection) = idle.flatten() {
-                    break Ok(connection);
+                    break Ok(self.pooled(server.clone(), connection));
                 }
             }
         };
         match connected {
-            Ok(connection) => Ok(self.pooled(server, connection)),
+            Ok(connection) => Ok(connection),
             Err(error) => {
                 let limit = self.0.connect_timeout;
                 Err(ConnectError::new(address(&server), limit, &*error))
             }
         }
+    }
+
+    /// With the box and `inline(never)`, name resolution and TLS are compiled once, and not in each package that sends requests.
+    #[inline(never)]
+    fn handshake<'a>(
+        &'a self,
+        server: &'a ServerKey,
+    ) -> BoxFuture<'a, Result<PooledConnection, BoxError>> {
+        if !self.0.has_nodes {
+            return Box::pin(self.clone().open(server.clone(), None));
+        }
+        let opened = async move {
+            let link = self.link(&server.0);
+            let permit = link.begin_handshake().await;
+            let opening = self.clone().open(server.clone(), Some(link));
+            // If the caller no longer waits, the connection goes to the pool: both nodes have paid for a part of its handshake.
+            let task = tokio::spawn(async move {
+                let _permit = permit;
+                opening.await
+            });
+            task.await?
+        };
+        Box::pin(async move {
+            let opened = timeout(self.0.connect_timeout, opened).await;
+            opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+        })
+    }
+
+    async fn open(
+        self,
+        server: ServerKey,
+        link: Option<Arc<NodeLink>>,
+    ) -> Result<PooledConnection, BoxError> {
+        let uri: Uri = format!("{}/", address(&server)).parse()?;
+        let stream = self.0.connector.clone().call(uri).await?;
+        let local = connect::tcp(&stream).local_addr();
+        let mut connection = Box::new(AbandonableConnection {
+            local: local.ok().map(|local| local.ip()),
+            http: connection::ClientConnection::new(TokioIo::new(stream)),
+            is_new: true,
+        });
+        connection.report_to(link);
+        if matches!(self.0.reach, Reach::Peers { .. }) && matches!(server.0.host(), Host::Ip(_)) {
+            connection.lift_age_limit();
+        }
+        if !connection.is_idle() {
+            return Err(io::Error::from(io::ErrorKind::ConnectionReset).into());
+        }
+        Ok(self.pooled(server, connection))
     }
 
     fn pooled(&self, server: ServerKey, connection: Connection) -> PooledConnection {
@@ -238,6 +350,7 @@ impl PooledConnection {
             .connection
             .take()
             .expect("it is there until it is used");
+        connection.is_new = false;
         connection.begin(head, body, host(&self.server));
         match connection.response().await {
             Ok(response) => {
@@ -287,26 +400,6 @@ impl PoolInner {
         self.idle.get_or_default().lock()
     }
 
-    /// With the box and `inline(never)`, name resolution and TLS are compiled once, and not in each package that sends requests.
-    #[inline(never)]
-    fn connect<'a>(&'a self, server: &'a ServerKey) -> BoxFuture<'a, Result<Connection, BoxError>> {
-        Box::pin(self.open(server))
-    }
-
-    async fn open(&self, server: &ServerKey) -> Result<Connection, BoxError> {
-        let uri: Uri = format!("{}/", address(server)).parse()?;
-        let stream = self.connector.clone().call(uri).await?;
-        let local = connect::tcp(&stream).local_addr();
-        let mut connection = Box::new(AbandonableConnection {
-            local: local.ok().map(|local| local.ip()),
-            http: connection::ClientConnection::new(TokioIo::new(stream)),
-        });
-        if !connection.is_idle() {
-            return Err(io::Error::from(io::ErrorKind::ConnectionReset).into());
-        }
-        Ok(connection)
-    }
-
     /// Takes the idle connection that was used last.
     fn take_idle(&self, server: &ServerKey) -> Option<Connection> {
         loop {
@@ -328,12 +421,32 @@ impl PoolInner {
         if !connection.is_idle() {
             return;
         }
+        if self.has_nodes && std::mem::take(&mut connection.is_new) {
+            let connection = Pool(Arc::clone(self)).pooled(server, connection);
+            runtime.spawn(timeout(self.connect_timeout, keep_open(connection)));
+            return;
+        }
         let mut idle = self.idle();
         let connections = idle.connections.entry(server).or_default();
         connections.push((Instant::now(), connection));
         if !std::mem::replace(&mut idle.is_watched, true) {
             runtime.spawn(close_idle(Arc::downgrade(self), self.idle_timeout));
         }
+    }
+}
+
+fn health_request() -> Parts {
+    let (mut head, ()) = Request::new(()).into_parts();
+    head.uri = Uri::from_static("/healthz");
+    head.extensions.insert(MeasuresRoundTrip);
+    head
+}
+
+/// Sends a first request on a connection that nobody needs yet. Otherwise its node would close it after `limits.first_byte_timeout`,
+/// perhaps just when a request is on its way.
+async fn keep_open(connection: PooledConnection) {
+    if let Ok(response) = connection.send(&health_request(), empty()).await {
+        drop(read_bounded(response.into_body(), MAX_HEALTH_BYTES).await);
     }
 }
 
@@ -368,6 +481,8 @@ struct AbandonableConnection {
     http: connection::ClientConnection<TokioIo<HttpConnection>>,
     /// The address of this machine.
     local: Option<IpAddr>,
+    /// Whether it has had no request yet.
+    is_new: bool,
 }
 
 impl Drop for AbandonableConnection {

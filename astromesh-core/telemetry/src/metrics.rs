@@ -50,6 +50,9 @@ pub struct Metrics {
     queue_times: Histograms<SingleLabel<&'static str>>,
     attempts: Family<SingleLabel<&'static str>, Counter>,
     retries: Family<SingleLabel<&'static str>, Counter>,
+    quotes: Family<SingleLabel<&'static str>, Counter>,
+    /// Requests that were routed by least connections, because no node gave a quote in time.
+    pub quote_fallbacks: Counter,
     /// Nodes that were ejected because they failed or were too slow.
     pub ejections: Counter,
     /// Tokens and latency of models.
@@ -79,6 +82,8 @@ impl Default for Metrics {
             queue_times: histograms(),
             attempts: Family::default(),
             retries: Family::default(),
+            quotes: Family::default(),
+            quote_fallbacks: Counter::default(),
             ejections: Counter::default(),
             models: ModelMetrics::default(),
             mesh_events: Family::default(),
@@ -138,6 +143,11 @@ impl Metrics {
     /// The retries after attempts whose outcome has this name. The series exists from the first call on.
     pub fn retries(&self, cause: &'static str) -> Counter {
         self.retries.get_or_create(&[("cause", cause)]).clone()
+    }
+
+    /// The quotes with this result. The series exists from the first call on.
+    pub fn quotes(&self, result: &'static str) -> Counter {
+        self.quotes.get_or_create(&[("result", result)]).clone()
     }
 
     /// Removes the series of nodes that no longer exist.
@@ -209,6 +219,16 @@ impl Metrics {
             "retries",
             "Attempts at another node after a failed attempt, by the outcome of that attempt",
             self.retries.clone(),
+        );
+        registry.register(
+            "quotes",
+            "Quotes that this node needed from other nodes for cache-aware routing, by result: received, late or skipped",
+            self.quotes.clone(),
+        );
+        registry.register(
+            "quote_fallbacks",
+            "Requests that were routed by least connections and session affinity, because no other node gave a quote in time",
+            self.quote_fallbacks.clone(),
         );
         registry.register(
             "ejections",

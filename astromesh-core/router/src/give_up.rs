@@ -1,0 +1,180 @@
+//! When this node gives up a request that another node has.
+//!
+//! The system of that node may keep the connection open, for example if the process hangs, and nobody closes it if the machine has no power.
+//! But silence is only a guess: the link may be slow. So it ends a request only if another node can take that over. Otherwise the client
+//! loses nothing by waiting.
+
+use crate::Router;
+use crate::target::{Job, Target};
+use astromesh_core::http::local_address::is_lost;
+use astromesh_core::http::response::Response;
+use astromesh_core::http::{Body, BoxError};
+use hyper::body::{Body as _, Bytes, Frame};
+use maia::selector::{Candidate, Health, Trust};
+use maia::view::Status;
+use maia::{NodeId, Url};
+use std::future::poll_fn;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// How long a request must have been silent before a failed health check can move it. The check begins after a second of these.
+const SILENCE: Duration = Duration::from_millis(2_900);
+
+/// What is known of a node during the silence of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Liveness {
+    Alive,
+    /// It answers no health check either.
+    Silent,
+    /// No answer can come: it is dead, or one of the two machines has lost its address.
+    Gone,
+}
+
+/// A node, and where it was when it got the request.
+pub(crate) struct AskedNode {
+    pub(crate) id: NodeId,
+    url: Url,
+    /// The address of this machine that the request uses.
+    pub(crate) local: Option<IpAddr>,
+    /// Whether another node may run the request as well. Otherwise a health check would change nothing.
+    pub(crate) may_repeat: bool,
+    /// If the node has another address now: whether the old one no longer answers.
+    has_moved: OnceLock<Arc<AtomicBool>>,
+}
+
+/// Lets the reader of a stream give up its silent node. Only the reader knows whether the stream can go on elsewhere.
+#[derive(Clone, Debug, Default)]
+pub struct StreamWatch(Option<Arc<WatchedStream>>);
+
+#[derive(Debug)]
+struct WatchedStream {
+    node: NodeId,
+    is_silent: AtomicBool,
+    is_given_up: AtomicBool,
+}
+
+impl AskedNode {
+    pub(crate) fn new(id: &NodeId, url: &Url) -> Self {
+        Self {
+            id: id.clone(),
+            url: url.clone(),
+            local: None,
+            may_repeat: false,
+            has_moved: OnceLock::new(),
+        }
+    }
+
+    /// Judges the node after this `silence` of the request, and has its health checked.
+    pub(crate) fn liveness(&self, router: &Arc<Router>, silence: Duration) -> Liveness {
+        if self.local.is_some_and(is_lost) {
+            return Liveness::Gone;
+        }
+        if let Some(member) = router.member(&self.id)
+            && (member.status == Status::Dead || self.has_moved(router, member.url()))
+        {
+            return Liveness::Gone;
+        }
+        if !self.may_repeat {
+            return Liveness::Alive;
+        }
+        router.suspects.lock().insert(self.id.clone());
+        if silence >= SILENCE
+            && router.context.loads.member(&self.id).health() == Health::Unreachable
+        {
+            return Liveness::Silent;
+        }
+        Liveness::Alive
+    }
+
+    /// Whether the node has another address now, and nobody answers at the one that got the request.
+    fn has_moved(&self, router: &Arc<Router>, now: &Url) -> bool {
+        if *now == self.url {
+            return false;
+        }
+        let has_moved = self.has_moved.get_or_init(|| {
+            let (router, url, has_moved) = (Arc::clone(router), self.url.clone(), Arc::default());
+            let result = Arc::clone(&has_moved);
+            tokio::spawn(async move {
+                let is_there = router.responds(&url).await;
+                AtomicBool::store(&result, is_there == Some(false), Ordering::Relaxed);
+            });
+            has_moved
+        });
+        has_moved.load(Ordering::Relaxed)
+    }
+}
+
+impl StreamWatch {
+    pub(crate) fn new(node: &NodeId) -> Self {
+        Self(Some(Arc::new(WatchedStream {
+            node: node.clone(),
+            is_silent: AtomicBool::new(false),
+            is_given_up: AtomicBool::new(false),
+        })))
+    }
+
+    /// The watch for a response of the router. It does nothing unless that is a stream from another node.
+    pub fn of(response: &Response) -> Self {
+        response.extensions().get().cloned().unwrap_or_default()
+    }
+
+    /// Returns the next frame of the response's `body`. While its node is silent, `can_move` is asked each second with the id of that
+    /// node. If it returns true, the body ends with an error.
+    pub async fn next_frame(
+        &self,
+        body: &mut Body,
+        mut can_move: impl FnMut(&NodeId) -> bool,
+    ) -> Option<Result<Frame<Bytes>, BoxError>> {
+        poll_fn(|context| {
+            let frame = Pin::new(&mut *body).poll_frame(context);
+            if let Some(stream) = &self.0
+                && frame.is_pending()
+                && stream.is_silent.swap(false, Ordering::Relaxed)
+                && can_move(&stream.node)
+            {
+                stream.is_given_up.store(true, Ordering::Relaxed);
+                return Pin::new(&mut *body).poll_frame(context);
+            }
+            frame
+        })
+        .await
+    }
+
+    pub(crate) fn report_silence(&self) {
+        if let Some(stream) = &self.0 {
+            stream.is_silent.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|it| it.is_given_up.load(Ordering::Relaxed))
+    }
+}
+
+impl Router {
+    /// Whether a reachable node that `is_other` accepts is ready for the request. Static peers say that only when they get it.
+    pub(crate) fn has_other_node(
+        &self,
+        job: &Job<'_>,
+        target: &impl Target,
+        is_other: impl Fn(&NodeId) -> bool,
+    ) -> bool {
+        target.refresh();
+        self.candidates(job, target).iter().any(|mut node| {
+            is_other(node.id())
+                && can_take_over(&node)
+                && target.suits(&mut node)
+                && (node.preference == 0 || self.context.mesh.is_none())
+        })
+    }
+}
+
+/// Whether a request would be better off at this node than at a silent one.
+pub fn can_take_over(node: &Candidate<'_>) -> bool {
+    node.trust == Trust::Alive && node.load.health() != Health::Unreachable
+}

@@ -1,0 +1,163 @@
+//! Load shedding by the lag of the event loop: how long a task that is ready waits for its thread.
+//!
+//! A node that lags asks for no quotes, and does not count that time against other nodes. If the lag lasts, it refuses new requests until it
+//! has caught up. As in CoDel (RFC 8289), a burst may cause a queue, and only a standing queue is overload.
+
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
+use std::time::Duration;
+use thread_local::ThreadLocal;
+use tokio::time::{Instant, sleep_until};
+
+/// The time between two samples.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// Timers are so late on an idle machine too.
+const TIMER_SLACK: Duration = Duration::from_millis(16);
+
+/// A thread with a longer lag is behind. A processor quota alone pauses a process for up to 100 ms.
+const MAX_LAG: Duration = Duration::from_millis(250);
+
+/// A thread is overloaded when it has been behind for so long without a break, and until it has kept up for as long.
+const WINDOW: Duration = Duration::from_secs(2);
+
+/// One sample counts as so much of the window at most. A process that was paused once has no more work than before.
+const MAX_SAMPLE: Duration = Duration::from_millis(700);
+
+/// Samples end so long after the last question, because each one wakes an idle node.
+const IDLE_AFTER: Duration = Duration::from_secs(3);
+
+/// Measures the lag of each thread that asks for it.
+#[derive(Debug, Default)]
+pub(crate) struct LagMonitor(ThreadLocal<Arc<Mutex<Lag>>>);
+
+#[derive(Debug, Default)]
+struct Lag {
+    /// When the next sample is due. `None` while none are taken.
+    due: Option<Instant>,
+    /// The time since the last question.
+    unused_for: Duration,
+    last: Duration,
+    total: Duration,
+    behind_for: Duration,
+    overloaded_until: Option<Instant>,
+}
+
+impl LagMonitor {
+    /// The sum of the lags of this thread. The difference between two calls is the part of that time for which this node is to blame.
+    pub(crate) fn total(&self) -> Duration {
+        let lag = self.of_this_thread();
+        lag.total + lag.overdue(Instant::now())
+    }
+
+    /// Whether this thread should leave out optional work.
+    pub(crate) fn is_strained(&self) -> bool {
+        let lag = self.of_this_thread();
+        lag.overloaded_until.is_some() || lag.is_behind(Instant::now())
+    }
+
+    /// Whether this thread should refuse a new request.
+    pub(crate) fn must_shed(&self) -> bool {
+        let lag = self.of_this_thread();
+        lag.overloaded_until.is_some() && lag.is_behind(Instant::now())
+    }
+
+    fn of_this_thread(&self) -> MutexGuard<'_, Lag> {
+        let shared = self.0.get_or_default();
+        let mut lag = shared.lock();
+        lag.unused_for = Duration::ZERO;
+        if lag.due.is_none() {
+            lag.due = Some(Instant::now() + INTERVAL);
+            tokio::spawn(take_samples(Arc::clone(shared)));
+        }
+        lag
+    }
+}
+
+async fn take_samples(lag: Arc<Mutex<Lag>>) {
+    loop {
+        let Some(due) = lag.lock().due else {
+            return;
+        };
+        sleep_until(due).await;
+        lag.lock().add_sample(Instant::now());
+    }
+}
+
+impl Lag {
+    /// The lag of the next sample so far.
+    fn overdue(&self, now: Instant) -> Duration {
+        match self.due {
+            Some(due) => now.saturating_duration_since(due + TIMER_SLACK),
+            None => Duration::ZERO,
+        }
+    }
+
+    fn is_behind(&self, now: Instant) -> bool {
+        self.last.max(self.overdue(now)) > MAX_LAG
+    }
+
+    fn add_sample(&mut self, now: Instant) {
+        self.last = self.overdue(now);
+        self.total += self.last;
+        self.due = Some(now + INTERVAL);
+        if self.last > MAX_LAG {
+            self.behind_for += self.last.min(MAX_SAMPLE);
+            if self.behind_for >= WINDOW || self.overloaded_until.is_some() {
+                self.overloaded_until = Some(now + WINDOW);
+            }
+            return;
+        }
+        self.behind_for = Duration::ZERO;
+        self.overloaded_until.take_if(|until| *until <= now);
+        self.unused_for += INTERVAL;
+        if self.unused_for >= IDLE_AFTER && self.overloaded_until.is_none() {
+            self.due = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::task::yield_now;
+    use tokio::time::{advance, sleep};
+
+    /// The thread does something else for this time.
+    async fn block(millis: u64) {
+        advance(Duration::from_millis(millis)).await;
+        yield_now().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_lasting_lag_is_overload() {
+        let monitor = LagMonitor::default();
+        for (lags, must_shed) in [
+            (&[100; 50][..], false),
+            (&[10_000], false),
+            (&[600, 600, 600, 30, 600, 600], false),
+            (&[600; 4], true),
+        ] {
+            assert!(!monitor.is_strained());
+            for lag in lags {
+                block(*lag).await;
+            }
+            assert_eq!(monitor.must_shed(), must_shed, "{lags:?}");
+            sleep(2 * INTERVAL).await;
+            assert!(!monitor.must_shed(), "it has caught up");
+            block(300).await;
+            assert_eq!(monitor.must_shed(), must_shed, "{lags:?}");
+            sleep(2 * IDLE_AFTER).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_is_no_lag_and_a_pause_is() {
+        let monitor = LagMonitor::default();
+        monitor.total();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(monitor.total(), Duration::ZERO);
+        block(5_100).await;
+        assert_eq!(monitor.total().as_secs(), 5);
+    }
+}
