@@ -62,6 +62,7 @@ mod own_mesh;
 #[cfg(unix)]
 mod page;
 mod peers;
+mod plain_proxy;
 #[cfg(unix)]
 mod process;
 mod providers;
@@ -84,6 +85,7 @@ mod shared_sessions;
 mod sharing;
 mod sleep;
 mod slot_metrics;
+mod slow_agents;
 mod slow_connections;
 mod slow_networks;
 mod smuggling;

@@ -4,6 +4,7 @@ mod addresses;
 mod clocks;
 mod cuts;
 mod fifty;
+mod overload;
 mod requests;
 mod scarce;
 mod streams;
@@ -105,6 +106,12 @@ pub(crate) fn all() -> Vec<Case> {
             "one of 8 without a writable disk",
             scarce::read_only,
         ),
+        case(
+            "overload",
+            "a gateway with a key and 5 % of a core gets three times what it can forward",
+            overload::gateway,
+        )
+        .alone(),
         case("short-timers", short_timers, fifty::short_timers)
             .times(1, 0)
             .alone(),

@@ -1,0 +1,116 @@
+//! Whole daemons with the default limits and timeouts: gateways beside the clients, and a node on each machine.
+
+use super::clients::{Gateways, Servers, connections, fetch, warm_up};
+use super::scene::{Event, Scene};
+use crate::support::{folder_with_agent, keep_until_the_test_ends, settings_with, settle};
+use astromesh_core::config::settings::Settings;
+use astromesh_core::http::{Body, Pool, empty};
+use astromeshd::Daemon;
+use hyper::Request;
+use lab::{Link, free_address};
+use maia::key::Key;
+use tempfile::TempDir;
+
+pub(super) struct Mesh {
+    gateways: Vec<Daemon>,
+    pub(super) nodes: Vec<Node>,
+    connections: Pool,
+    key: Option<String>,
+}
+
+pub(super) struct Node {
+    daemon: Daemon,
+    pub(super) link: Link,
+    pub(super) servers: Servers,
+}
+
+impl Mesh {
+    pub(super) async fn start(scene: &Scene) -> Self {
+        let mut mesh = Self {
+            gateways: Vec::new(),
+            nodes: Vec::new(),
+            connections: connections(),
+            key: scene.has_key.then(|| Key::generate().expose()),
+        };
+        for number in 0..scene.gateways {
+            let spec = "services: {agents: false, inference: false}";
+            let settings = mesh.settings(
+                TempDir::new().unwrap(),
+                &format!("gateway-{number}"),
+                "",
+                spec,
+            );
+            mesh.gateways.push(Daemon::start(settings).await.unwrap());
+        }
+        for (number, machine) in scene.machines.iter().enumerate() {
+            let servers = Servers::start(machine).await;
+            let address = free_address();
+            let mut link = Link::new(machine.round_trip, machine.megabits);
+            let advertise = format!("advertise: 'http://{}'", link.relay_to(address));
+            let parallel = format!("parallel: {}", machine.slots);
+            let agent = format!(
+                "http: {{url: '{}'}}\n  {parallel}",
+                servers.agent.http.url("/run")
+            );
+            let spec = format!("providers: [{}]", servers.model.provider("gpu", &parallel));
+            let folder = folder_with_agent("coder", &agent);
+            let mut settings = mesh.settings(folder, &format!("node-{number}"), &advertise, &spec);
+            settings.api.port = address.port();
+            let daemon = Daemon::start(settings).await.unwrap();
+            mesh.nodes.push(Node {
+                daemon,
+                link,
+                servers,
+            });
+        }
+        let nodes = mesh.nodes.iter().map(|node| &node.daemon);
+        settle(&mesh.gateways.iter().chain(nodes).collect::<Vec<_>>()).await;
+        warm_up(scene, &mesh).await;
+        mesh
+    }
+
+    fn settings(&self, folder: TempDir, name: &str, mesh: &str, spec: &str) -> Settings {
+        let seeds: Vec<_> = self
+            .gateways
+            .iter()
+            .map(|it| it.url().to_string())
+            .collect();
+        let spec = format!(
+            "api: {{trust_local: true}}\nmesh: {{enabled: true, seeds: {seeds:?}, {mesh}}}\n{spec}"
+        );
+        let key = self.key.as_deref().map(|key| ("ASTROMESH_KEY", key));
+        let settings = settings_with(&folder, name, &spec, key.as_slice());
+        keep_until_the_test_ends(folder);
+        settings
+    }
+
+    /// The sum of the series of the first gateway that begin with `name`.
+    pub(super) async fn metric(&self, name: &str) -> u64 {
+        let request = Request::get("/metrics").body(empty()).unwrap();
+        let text = self.send(0, request).await.unwrap();
+        let lines = text.lines().filter(|line| line.starts_with(name));
+        let values = lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+        values.reduce(|sum, value| sum + value).expect(name)
+    }
+
+    /// The numbers of the requests that the model server of each node has got.
+    pub(super) fn placements(&self) -> Vec<Vec<usize>> {
+        let numbers = |node: &Node| {
+            let arrivals = node.servers.model.engine.arrivals().into_iter();
+            arrivals.filter_map(|it| it.request.parse().ok()).collect()
+        };
+        self.nodes.iter().map(numbers).collect()
+    }
+}
+
+impl Gateways for Mesh {
+    async fn send(&self, gateway: usize, request: Request<Body>) -> Result<String, String> {
+        fetch(&self.connections, self.gateways[gateway].address(), request).await
+    }
+
+    async fn apply(&self, event: Event) {
+        match event {
+            Event::Pause(machine, time) => self.nodes[machine].link.pause(time),
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! One replica of an agent hangs or is far away, and the runs at the others do not suffer from that.
+
+use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
+use crate::support::{folder_with_agent, get, post, run, settings_in, settle};
+use astromesh_core::api::SystemStatus;
+use astromeshd::Daemon;
+use lab::servers::scripted::{MockServer, reply_json, text_response};
+use lab::{Link, eventually, free_address};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_completes_nothing_gets_only_tests() {
+    let server = MockServer::new(|request, _| {
+        if request.method == "POST" && request.path == "/hung" {
+            return None;
+        }
+        reply_json(200, &json!({"answer": "ok"}))
+    })
+    .await;
+    let gateway = gateway().await;
+    let mut workers = Vec::new();
+    for name in ["one", "two", "hung"] {
+        let agents = [("coder", http_agent(&server, &format!("/{name}"), ""))];
+        workers.push(Worker::start(name, Some(&gateway), &agents).await);
+    }
+    wait_for_replicas(&gateway, "coder", 3).await;
+    let mut lost = 0;
+    for _ in 0..150 {
+        let answer = timeout(Duration::from_secs(1), run(&gateway, "coder", "hi")).await;
+        lost += usize::from(answer.is_err());
+        sleep(Duration::from_millis(50)).await;
+    }
+    // Five eject it. The very first run does not count, because no usual latency is known yet.
+    assert!((5..=6).contains(&lost), "{lost}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_does_not_wait_for_its_copy_on_a_distant_node() {
+    let model = MockServer::new(|_, _| text_response("hello")).await;
+    let provider = format!("{{name: p, base_url: '{}', models: [m]}}", model.url("/v1"));
+    let mut link = Link::new(Duration::from_millis(150), 100);
+    let mut nodes: Vec<Daemon> = Vec::new();
+    let mut folders = Vec::new();
+    for name in ["ana", "near", "far"] {
+        let folder = folder_with_agent(name, "model: {primary: {provider: p, model: m}}");
+        let own = free_address();
+        let address = if name == "far" {
+            link.relay_to(own)
+        } else {
+            own
+        };
+        let seeds: Vec<_> = nodes.iter().map(|it| it.url().to_string()).collect();
+        let providers = if name == "ana" { &provider } else { "" };
+        let spec = format!(
+            "mesh: {{enabled: true, seeds: {seeds:?}, advertise: 'http://{address}'}}\nproviders: [{providers}]"
+        );
+        let mut settings = settings_in(&folder, name, &spec);
+        settings.api.port = own.port();
+        nodes.push(Daemon::start(settings).await.unwrap());
+        folders.push(folder);
+    }
+    settle(&nodes.iter().collect::<Vec<_>>()).await;
+    let turn = json!({"query": "hi", "session_id": "talk"}).to_string();
+    for number in 0..4 {
+        let start = Instant::now();
+        assert_eq!(
+            post(&nodes[0], "/v1/agents/ana/run", &turn).await.status,
+            200
+        );
+        // Before the first turn, any node may have a history.
+        assert!(
+            number == 0 || start.elapsed() < Duration::from_millis(100),
+            "{:?}",
+            start.elapsed()
+        );
+        sleep(Duration::from_secs(20)).await;
+    }
+    eventually("the distant node has a copy", async || {
+        let status: SystemStatus = get(&nodes[2], "/v1/system/status").await.json().unwrap();
+        status.node.sessions.kept == 1
+    })
+    .await;
+}
