@@ -519,6 +519,21 @@ fn unreachable_members_come_last_even_if_most_are() {
 }
 
 #[test]
+fn members_whose_gossip_times_out_are_the_last_candidates() {
+    let mut view = view_of(&["ana", "bob"]);
+    view.members[1].is_unreachable = true;
+    let candidates = echo(&table_of(&view)).with_unreachable();
+    load(&candidates, "ana").connection_failed();
+    assert_eq!(chosen(&candidates), "ana");
+    assert_eq!(
+        choose(&candidates, &["ana"], &mut Rng::from_seed(1)).as_deref(),
+        Some("bob")
+    );
+    view.members[0].is_unreachable = true;
+    assert_eq!(echo(&table_of(&view)).available(|_| true).len(), 2);
+}
+
+#[test]
 fn routes_follow_the_members() {
     let mut view = view_of(&["ana", "bob"]);
     let table = table_of(&view);

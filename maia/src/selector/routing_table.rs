@@ -47,6 +47,8 @@ type Groups = BTreeMap<Label, Group>;
 struct Group {
     /// Places among the members of the view.
     places: Arc<[u32]>,
+    /// The same with the members that are unreachable for gossip.
+    all_places: Arc<[u32]>,
     replicas: Arc<Replicas>,
 }
 
@@ -155,7 +157,8 @@ impl RoutingTable {
         self.loads.review(now);
     }
 
-    /// The members that can run a request. There may be none, or none that is healthy.
+    /// The members that can run a request. There may be none, or none that is healthy. Those that are
+    /// [unreachable for gossip](Member::is_unreachable) are included only if there is no other.
     pub fn candidates(&self, capability: Capability<'_>) -> Candidates {
         let routes = self.routes();
         let group = match capability {
@@ -191,7 +194,7 @@ impl RoutingTable {
                 places.entry(label).or_default().push(place);
             }
         }
-        let group = |(label, places): (&Label, Vec<u32>)| {
+        let group = |(label, mut places): (&Label, Vec<u32>)| {
             let replicas = match before.get(label) {
                 Some(before) => Arc::clone(&before.replicas),
                 None => self.loads.offered_replicas(format!("{noun} \"{label}\"")),
@@ -204,8 +207,21 @@ impl RoutingTable {
                 let ids: BTreeSet<_> = ids.collect();
                 replicas.retain(|id| ids.contains(id));
             }
-            let places = places.into();
-            (label.clone(), Group { places, replicas })
+            let all_places: Arc<[u32]> = places.as_slice().into();
+            places.retain(|place| !view.members[*place as usize].is_unreachable);
+            let places = if places.is_empty() || places.len() == all_places.len() {
+                Arc::clone(&all_places)
+            } else {
+                places.into()
+            };
+            (
+                label.clone(),
+                Group {
+                    places,
+                    all_places,
+                    replicas,
+                },
+            )
         };
         places.into_iter().map(group).collect()
     }
@@ -388,6 +404,14 @@ impl Candidates {
     #[must_use]
     pub fn with_replicas(mut self, replicas: Arc<Replicas>) -> Self {
         self.group.replicas = replicas;
+        self
+    }
+
+    /// Adds the members that are [unreachable for gossip](Member::is_unreachable), which are chosen last. Use this if some of the
+    /// others may not [suit](Self::suitable) a request.
+    #[must_use]
+    pub fn with_unreachable(mut self) -> Self {
+        self.group.places = Arc::clone(&self.group.all_places);
         self
     }
 
