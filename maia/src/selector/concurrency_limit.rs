@@ -201,7 +201,7 @@ impl ConcurrencyLimit {
         Some(self.permit(client, None, state.order.running()))
     }
 
-    async fn wait(
+    pub(super) async fn wait(
         self: &Arc<Self>,
         client: &str,
         age: Duration,

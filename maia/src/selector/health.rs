@@ -1,4 +1,4 @@
-//! Outlier ejection: failing and slow members get no requests for a while. The same rules apply to a whole member and to each of its
+//! Outlier ejection: failing and slow members are avoided for a while. The same rules apply to a whole member and to each of its
 //! replicas.
 //!
 //! A member is unreachable as soon as a connection to it fails. A member is ejected if its answers take much longer

@@ -11,6 +11,9 @@ use std::time::Duration;
 /// How long a slot is held. A gateway that has died blocks it for so long.
 const HOLD: Duration = Duration::from_secs(1);
 
+/// The most slots that one reservation asks for, and that a member should grant it.
+pub const MAX_GRANT: usize = 64;
+
 /// The slots that this member has granted to reservations, by a number that the gateway sends back with its request. `T` is a
 /// [`Permit`](crate::selector::Permit), or a value that contains some.
 #[derive(Debug)]

@@ -1,5 +1,6 @@
 //! The kinds of requests whose replicas are tracked, and the limits of their memory.
 
+use crate::selector::changes::Changes;
 use crate::selector::replicas::Replicas;
 use crate::time::Instant;
 use std::collections::BTreeMap;
@@ -47,9 +48,12 @@ impl Kinds {
     }
 
     /// Reviews all replicas. If there are too many, those of the least important kinds are forgotten, and count as healthy again.
-    pub(super) fn review(&mut self, now: Instant) {
+    pub(super) fn review(&mut self, now: Instant, changes: &Changes) {
         self.offered.retain(|replicas| replicas.strong_count() > 0);
-        let mut count: usize = self.all().map(|replicas| replicas.review(now)).sum();
+        let mut count: usize = self
+            .all()
+            .map(|replicas| replicas.review(now, changes))
+            .sum();
         if count <= MAX_REPLICAS {
             return;
         }

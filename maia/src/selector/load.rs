@@ -6,6 +6,7 @@
 //! (Mitzenmacher, “How Useful Is Old Information?”, 2000, section 4.)
 
 use crate::id::NodeId;
+use crate::selector::changes::Changes;
 use crate::selector::failures::Failures;
 use crate::selector::health::{Health, HealthMonitor, LatencyBaseline, Outcome, locked, median};
 use crate::selector::kinds::Kinds;
@@ -20,6 +21,7 @@ use std::sync::{Arc, Mutex};
 pub struct LoadTracker {
     members: Mutex<BTreeMap<NodeId, Arc<MemberLoad>>>,
     kinds: Mutex<Kinds>,
+    changes: Changes,
 }
 
 /// The load of one member, and its health for all kinds of requests.
@@ -62,6 +64,12 @@ pub struct RequestGuard {
 const FROM_HERE: u64 = u32::MAX as u64;
 
 impl LoadTracker {
+    /// Notified with each view of a routing table that uses this tracker, and when a [review](Self::review) finds that the health of a replica
+    /// has changed.
+    pub fn changes(&self) -> &Changes {
+        &self.changes
+    }
+
     /// The load of the member with this id.
     pub fn member(&self, id: &NodeId) -> Arc<MemberLoad> {
         Arc::clone(locked(&self.members).entry(id.clone()).or_default())
@@ -93,7 +101,7 @@ impl LoadTracker {
     ///
     /// [`RoutingTable::update`]: crate::selector::RoutingTable::update
     pub fn review(&self, now: Instant) -> Vec<NodeId> {
-        locked(&self.kinds).review(now);
+        locked(&self.kinds).review(now, &self.changes);
         let members = locked(&self.members);
         let (mut answers, mut latencies) = (0, Vec::new());
         for load in members.values() {

@@ -5,6 +5,7 @@
 
 use crate::id::NodeId;
 use crate::rng::Rng;
+use crate::selector::changes::Changes;
 use crate::selector::comparison::{Comparison, Tally, Turn};
 use crate::selector::failures::{Failures, RECENT};
 use crate::selector::health::{Health, HealthMonitor, LatencyBaseline, Outcome, locked, median};
@@ -55,6 +56,8 @@ struct State {
     used: (Instant, u64),
     /// Whether the last outcome is recent.
     is_idle: bool,
+    /// The impaired replicas at the last review.
+    reviewed: Vec<(NodeId, Health, Turn)>,
 }
 
 #[derive(Debug, Default)]
@@ -196,7 +199,7 @@ impl Replicas {
     }
 
     /// Ejects replicas that are too slow, and makes those half-open whose pause is over. Returns how many replicas there are.
-    pub(super) fn review(&self, now: Instant) -> usize {
+    pub(super) fn review(&self, now: Instant, changes: &Changes) -> usize {
         let state = &mut *locked(&self.state);
         let all = state.all;
         if state.used.1 != all.total() {
@@ -205,11 +208,21 @@ impl Replicas {
         state.is_idle = now.since(state.used.0) > RECENT;
         let monitors = state.replicas.values().map(|replica| &replica.monitor);
         let median = median(monitors.filter_map(HealthMonitor::average).collect());
-        for replica in state.replicas.values_mut() {
+        let mut reviewed = Vec::new();
+        for (id, replica) in &mut state.replicas {
             // If requests are rare, a pause is over before each of them. They must not all be probes.
             let may_probe = (all - replica.last).total() >= 2 * u64::from(replica.alternatives);
             replica.monitor.review(now, all.total(), median, may_probe);
             replica.missed_keys.review(now);
+            if replica.is_impaired() {
+                let standing =
+                    replica.standing(all, self.sent.load(Ordering::Relaxed), &self.baseline);
+                reviewed.push((id.clone(), standing.health, standing.turn));
+            }
+        }
+        if reviewed != state.reviewed {
+            state.reviewed = reviewed;
+            changes.notify();
         }
         self.count_impaired(state);
         state.replicas.len()

@@ -2,6 +2,7 @@
 
 use crate::id::Label;
 use crate::message::Status;
+use crate::selector::changes::Changes;
 use crate::selector::comparison::Turn;
 use crate::selector::health::{Health, LatencyBaseline};
 use crate::selector::load::{LoadTracker, MemberLoad};
@@ -155,6 +156,12 @@ impl RoutingTable {
             self.loads.prune();
         }
         self.loads.review(now);
+        self.changes().notify();
+    }
+
+    /// Notified with each update, for a [`WaitingList`](super::WaitingList::following).
+    pub fn changes(&self) -> &Changes {
+        self.loads.changes()
     }
 
     /// The members that can run a request. There may be none, or none that is healthy. Those that are

@@ -9,7 +9,7 @@ use crate::selector::replicas::Placement;
 use crate::selector::waiting_list::{Offer, QueueKey, Reservation, WaitingList};
 use crate::selector::{Candidate, Candidates, Capacity, RequestInfo, Selector, Turn};
 use crate::time::Instant;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::mem::replace;
 use std::time::Duration;
 
@@ -61,6 +61,7 @@ pub struct Selection<S> {
     /// The warm-up of the member that was chosen last.
     warm_up: u32,
     binding: Binding,
+    head_start: Duration,
     /// When the request began to wait for a slot, on the clock of the waiting list.
     waits_since: Option<Instant>,
 }
@@ -90,6 +91,7 @@ impl<S: Selector> Selection<S> {
             expects_members: false,
             warm_up: 0,
             binding: Binding::Late,
+            head_start: Duration::ZERO,
             waits_since: None,
         }
     }
@@ -176,6 +178,12 @@ impl<S: Selector> Selection<S> {
         self.binding = Binding::Declined(member.clone());
     }
 
+    /// For a request that counts as [declined](Selection::declined) without being sent, because its member is probably full: other members
+    /// may run it only after this time. A little more than the round trip lets the chosen member win if it has a free slot after all.
+    pub fn set_head_start(&mut self, head_start: Duration) {
+        self.head_start = head_start;
+    }
+
     /// Waits until a member holds a slot for a [declined](Selection::declined) request, and returns its id with the grant.
     /// [`Selection::next`] then chooses that member. `None` if no member takes reservations: then the request waits at the next one.
     ///
@@ -183,8 +191,9 @@ impl<S: Selector> Selection<S> {
     /// current members, and `suits` is that of [`Selection::next`]. `start` spawns [`Reservation::keep`].
     ///
     /// The request waits for all available members with [slots](Candidate::slots), each after the [delay](Selector::spill_delay) of the
-    /// selector. It also waits for those that are only slow, after as much more time as they need more. One that would have to [warm up](Candidate::warm_up) counts only if it is less busy even with that. Meanwhile the request
-    /// counts as load of the member that has declined it. There is no time limit: drop the future to give up.
+    /// selector. It also waits for those that are only slow, after as much time as they need more. One that would have to
+    /// [warm up](Candidate::warm_up) counts only if it is less busy even with that. Meanwhile the request counts as load of the member that
+    /// has declined it. There is no time limit: drop the future to give up.
     pub async fn wait<G>(
         &mut self,
         list: &WaitingList<G>,
@@ -287,8 +296,10 @@ impl<S: Selector> Selection<S> {
     ) -> Vec<Offer> {
         let suits = self.untried(candidates, request, |member| suits(member));
         let mut members = candidates.suitable(&suits);
-        let handicaps = add_second_best(&mut members, candidates, &suits);
-        members.retain(|member| member.slots.is_some() && !refusals.contains(member.id()));
+        let second_best = second_best(&members, candidates, &suits);
+        let takes_reservations =
+            |member: &Candidate<'_>| member.slots.is_some() && !refusals.contains(member.id());
+        members.retain(takes_reservations);
         let capacity = Capacity::common_to(&members);
         let chosen = members.iter().copied().find(|it| self.has_declined(it));
         members.retain(|member| {
@@ -307,7 +318,10 @@ impl<S: Selector> Selection<S> {
         let delay = |member: &Candidate<'_>| {
             let delay = match chosen {
                 Some(chosen) if chosen.id() == member.id() => return Some(Duration::ZERO),
-                Some(chosen) => self.selector.spill_delay(request, chosen, member)?,
+                Some(chosen) => self
+                    .selector
+                    .spill_delay(request, chosen, member)?
+                    .max(self.head_start),
                 None => Duration::ZERO,
             };
             match member.turn() {
@@ -316,13 +330,23 @@ impl<S: Selector> Selection<S> {
                 Turn::Due | Turn::Free => Some(delay),
             }
         };
-        let offer = |member: &Candidate<'_>| {
-            let handicap = handicaps.get(member.id()).copied().unwrap_or_default();
+        let offer = |member: &Candidate<'_>, handicap: Duration| {
             let after = delay(member)?.saturating_add(handicap);
             let member = member.member.clone();
             Some(Offer { member, after })
         };
-        members.iter().filter_map(offer).collect()
+        let mut offers: Vec<_> = members
+            .iter()
+            .filter_map(|it| offer(it, Duration::ZERO))
+            .collect();
+        // The queue of a healthy member is better than waiting only for members that may be down.
+        if offers.is_empty() {
+            return offers;
+        }
+        for member in second_best.iter().filter(|it| takes_reservations(it)) {
+            offers.extend(member.handicap().and_then(|time| offer(member, time)));
+        }
+        offers
     }
 
     /// Lets a member be chosen again, for example because its attempt was given up for another member that could not run the request either.
@@ -336,24 +360,18 @@ impl<S: Selector> Selection<S> {
     }
 }
 
-/// Adds the members that only a guess, such as their latency, keeps from being among the `best`. Returns the
-/// [handicap](Candidate::handicap) of each.
-fn add_second_best<'a>(
-    best: &mut Vec<Candidate<'a>>,
+/// The members that only their health keeps from being among the `best`, and that need no warm-up.
+fn second_best<'a>(
+    best: &[Candidate<'a>],
     candidates: &'a Candidates,
     suits: impl Fn(&mut Candidate<'a>) -> bool,
-) -> BTreeMap<&'a NodeId, Duration> {
+) -> Vec<Candidate<'a>> {
     let preference = best.first().map(|member| member.preference);
-    let known: BTreeSet<_> = best.iter().map(|it| it.member.id()).collect();
-    let mut handicaps = BTreeMap::new();
-    for mut other in candidates.iter().filter(|it| !known.contains(it.id())) {
-        if !suits(&mut other) || Some(other.preference) != preference {
-            continue;
-        }
-        if let Some(handicap) = other.handicap() {
-            handicaps.insert(other.member.id(), handicap);
-            best.push(other);
-        }
-    }
-    handicaps
+    let best: BTreeSet<_> = best.iter().map(|it| it.id()).collect();
+    let mut others: Vec<_> = candidates
+        .iter()
+        .filter(|it| !best.contains(it.id()))
+        .collect();
+    others.retain_mut(|it| suits(it) && Some(it.preference) == preference && it.warm_up == 0);
+    others
 }

@@ -2,10 +2,11 @@
 
 use super::body::{BoxError, READ_TIMEOUT, read_body};
 use super::slot_messages::{
-    self, AGE, CLIENT, DECLINED, DECLINED_BYTES, FULL, IF_FREE, RELEASE_PATH, RESERVE_PATH, SLOT,
+    self, AGE, CLIENT, DECLINED, DECLINED_BYTES, FULL, IF_FREE, MORE_SLOTS, RELEASE_PATH,
+    RESERVE_PATH, SLOT, WANTED,
 };
 use super::{Mesh, SystemClock};
-use crate::selector::{ConcurrencyLimit, HeldSlots, Permit, QueueFull};
+use crate::selector::{ConcurrencyLimit, HeldSlots, MAX_GRANT, Permit, QueueFull};
 use crate::wire::Peer;
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use hyper::header::{HeaderValue, RETRY_AFTER};
@@ -168,11 +169,27 @@ impl Slots {
                 Ok(permit) => permit,
                 Err(full) => return Some(queue_full(full)),
             };
-            let (number, expiry) = self.held.hold(permit, &self.clock);
-            tokio::spawn(async { drop(expiry.await) });
-            response.headers_mut().insert(SLOT, number.into());
+            response
+                .headers_mut()
+                .insert(SLOT, self.hold(permit).into());
+            let wanted = slot_messages::number(&head.headers, WANTED).unwrap_or(1);
+            let free = (1..wanted.min(MAX_GRANT as u64))
+                .map_while(|_| self.limit.try_acquire(&claim.client));
+            let more: Vec<_> = free.map(|permit| self.hold(permit).to_string()).collect();
+            if !more.is_empty() {
+                let more =
+                    HeaderValue::try_from(more.join(",")).expect("digits and commas are valid");
+                response.headers_mut().insert(MORE_SLOTS, more);
+            }
         }
         Some(response)
+    }
+
+    /// Holds a slot for a reservation, and returns its number.
+    fn hold(&self, permit: Permit) -> u64 {
+        let (number, expiry) = self.held.hold(permit, &self.clock);
+        tokio::spawn(async { drop(expiry.await) });
+        number
     }
 
     /// A slot for a request, or the response that rejects it.

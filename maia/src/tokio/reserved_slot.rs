@@ -2,12 +2,12 @@
 
 use super::replay_body::AttemptBody;
 use super::sender::{Deadline, Sender};
-use super::slot_messages::{self, AGE, CLIENT, RELEASE_PATH, RESERVE_PATH, SLOT};
+use super::slot_messages::{self, AGE, CLIENT, RELEASE_PATH, RESERVE_PATH, SLOT, WANTED};
 use crate::selector::Reservation;
 use crate::view::Member;
 use http_body_util::Full;
-use hyper::Request;
 use hyper::http::request::Builder;
+use hyper::{HeaderMap, Request};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle as Runtime;
@@ -50,36 +50,43 @@ impl Drop for ReservedSlot {
     }
 }
 
-/// Asks a member for one slot after the other, for as long as requests wait for it.
+/// Asks a member for slots, for as long as requests wait for it.
 pub(super) fn keep(sender: &Arc<Sender>, reservation: Reservation<ReservedSlot>) {
     let sender = Arc::clone(sender);
     let member = reservation.member().clone();
-    tokio::spawn(reservation.keep_for_clients(move |client, age| {
+    tokio::spawn(reservation.keep_many(move |client, age, count| {
         let millis = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let request = Request::post(RESERVE_PATH)
             .header(CLIENT, client)
-            .header(AGE, millis);
+            .header(AGE, millis)
+            .header(WANTED, count);
         reserve(Arc::clone(&sender), member.clone(), request)
     }));
 }
 
-async fn reserve(sender: Arc<Sender>, member: Member, request: Builder) -> Option<ReservedSlot> {
-    let number = Some(call(&sender, &member, request, None).await?);
-    Some(ReservedSlot {
-        sender,
-        member,
-        number,
-    })
+async fn reserve(sender: Arc<Sender>, member: Member, request: Builder) -> Vec<ReservedSlot> {
+    let headers = call(&sender, &member, request, None)
+        .await
+        .unwrap_or_default();
+    let slot = |number| ReservedSlot {
+        sender: Arc::clone(&sender),
+        member: member.clone(),
+        number: Some(number),
+    };
+    slot_messages::granted(&headers)
+        .into_iter()
+        .map(slot)
+        .collect()
 }
 
-/// Sends a request without a body, and returns the number of the slot in its response.
+/// Sends a request without a body, and returns the headers of its response.
 async fn call(
     sender: &Sender,
     member: &Member,
     request: Builder,
     deadline: Option<Deadline>,
-) -> Option<u64> {
+) -> Option<HeaderMap> {
     let request = request.body(AttemptBody::from(Full::default())).ok()?;
     let (head, _) = sender.exchange(member, request, deadline).await.ok()?;
-    slot_messages::number(&head.headers, SLOT)
+    Some(head.headers)
 }

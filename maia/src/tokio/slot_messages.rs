@@ -2,6 +2,7 @@
 //!
 //! Members of different releases exchange these, so their names and meanings stay.
 
+use crate::selector::MAX_GRANT;
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 
@@ -20,6 +21,12 @@ pub(super) const AGE: &str = "maia-age";
 /// The number of a held slot, or one of the three words below.
 pub(super) const SLOT: &str = "maia-slot";
 
+/// In a reservation: how many slots its requests need. Without it, that is one.
+pub(super) const WANTED: &str = "maia-slots-wanted";
+
+/// In the response to a reservation: the numbers of further held slots, with commas between them.
+pub(super) const MORE_SLOTS: &str = "maia-more-slots";
+
 /// In a request: decline it if no slot is free.
 pub(super) const IF_FREE: HeaderValue = HeaderValue::from_static("if-free");
 
@@ -32,6 +39,20 @@ pub(super) const FULL: HeaderValue = HeaderValue::from_static("full");
 /// The longest body of a request that may be declined. The member reads it first, so that the
 /// connection stays open. Any other request reserves a slot before it is sent.
 pub(super) const DECLINED_BYTES: usize = 64 * 1_024;
+
+/// The numbers of the slots in the response to a reservation.
+pub(super) fn granted(headers: &HeaderMap) -> Vec<u64> {
+    let more = headers.get(MORE_SLOTS).and_then(|it| it.to_str().ok());
+    let more = more
+        .unwrap_or_default()
+        .split(',')
+        .filter_map(|it| it.parse().ok());
+    number(headers, SLOT)
+        .into_iter()
+        .chain(more)
+        .take(MAX_GRANT)
+        .collect()
+}
 
 pub(super) fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name)?.to_str().ok()?.parse().ok()

@@ -247,3 +247,35 @@ async fn a_client_without_the_key_cannot_reserve_a_slot() {
         (StatusCode::FORBIDDEN, 0)
     );
 }
+
+#[tokio::test]
+async fn a_grant_has_the_free_slots_that_its_reservation_asks_for() {
+    for (wanted, more) in [
+        (None, None),
+        (Some(3), Some("2,3")),
+        (Some(100), Some("2,3,4")),
+    ] {
+        let workers = Workers::start(100).await;
+        workers
+            .workers
+            .iter()
+            .for_each(|(_, limit, _)| limit.set_slots(4));
+        let mut request = Request::post("/v1/slots/reserve");
+        if let Some(wanted) = wanted {
+            request = request.header("maia-slots-wanted", wanted);
+        }
+        let client = workers.front.client("work").timeout(PATIENCE);
+        let grant = client
+            .send(request.body(String::new()).expect("a path"))
+            .await
+            .expect("it answers");
+        assert_eq!(grant.headers()["maia-slot"], "1");
+        assert_eq!(
+            grant
+                .headers()
+                .get("maia-more-slots")
+                .map(|it| it.as_bytes()),
+            more.map(str::as_bytes)
+        );
+    }
+}

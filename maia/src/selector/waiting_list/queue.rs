@@ -5,6 +5,7 @@
 //! single question is in the queue of each member at once, and waits for one running request.
 
 use crate::id::NodeId;
+use crate::selector::held_slots::MAX_GRANT;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -12,8 +13,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// How often a waiting request looks which members can run it, and how long one is avoided that has refused a reservation.
-pub(super) const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a member is avoided that has refused a reservation.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// How many reservations at one member are for clients with several requests. As many again are for clients with one.
 const RESERVATIONS: usize = 4;
@@ -47,7 +48,7 @@ pub(super) struct Request<G> {
     /// The members that may run it now.
     pub(super) members: Vec<NodeId>,
     grant: Option<(NodeId, G)>,
-    /// Whether all of its members have refused since it last looked.
+    /// Whether one of its members has refused since it last looked.
     is_refused: bool,
     waker: Option<Waker>,
 }
@@ -117,6 +118,25 @@ impl<G> Queue<G> {
         refused.map(|(member, _)| member.clone()).collect()
     }
 
+    /// When the next member may be asked again that has refused.
+    pub(super) fn next_retry(&self, now: Instant) -> Option<Instant> {
+        let times = self.members.values().map(|it| it.refused_until);
+        times.filter(|until| *until > now).min()
+    }
+
+    /// How many slots of `member` the reservation of `client` can use: one for each of its requests, and of the clients without a reservation.
+    pub(super) fn demand(&self, member: &NodeId, client: &str) -> usize {
+        let clients = self
+            .clients
+            .iter()
+            .filter(|(name, _)| ***name == *client || !self.is_reserved(member, name));
+        let requests = clients.flat_map(|(_, client)| client.requests.values());
+        requests
+            .filter(|it| it.waits_for(member))
+            .take(MAX_GRANT)
+            .count()
+    }
+
     /// Adds a reservation at `member` if `client` needs one, and there is room for it. Returns in whose name it is: another client may have
     /// waited longer for that room.
     pub(super) fn add_reservation(
@@ -141,15 +161,14 @@ impl<G> Queue<G> {
         self.reserve_for_next(member)
     }
 
-    /// The member has refused the reservation of `client`. Requests that still wait for other members notice that with their next review.
+    /// The member has refused the reservation of `client`.
     pub(super) fn refuse(&mut self, member: &NodeId, client: &str, now: Instant) {
         let reserved = self.members.entry(member.clone()).or_default();
         reserved.clients.remove(client);
-        reserved.refused_until = now + REVIEW_INTERVAL;
-        let refusals = self.refusals(now);
+        reserved.refused_until = now + REFUSAL_PAUSE;
         let clients = self.clients.values_mut();
         for request in clients.flat_map(|client| client.requests.values_mut()) {
-            if request.waits_for(member) && request.members.iter().all(|id| refusals.contains(id)) {
+            if request.waits_for(member) {
                 request.is_refused = true;
                 request.wake();
             }
@@ -191,6 +210,14 @@ impl<G> Queue<G> {
         request.wake();
         client.served = now;
         None
+    }
+
+    /// Gives a further slot of a grant to the client whose turn it is. Returns it if no request needs it.
+    pub(super) fn give_to_next(&mut self, member: &NodeId, grant: G, now: Instant) -> Option<G> {
+        match self.next(member, |_| true) {
+            Some(client) => self.give(member, &client, grant, now),
+            None => Some(grant),
+        }
     }
 
     fn reserve_for_next(&mut self, member: &NodeId) -> Option<Arc<str>> {

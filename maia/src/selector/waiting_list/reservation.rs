@@ -58,11 +58,21 @@ impl<G> Reservation<G> {
     /// it is to ask. A request of another client may come for the slot, so the member should
     /// [transfer](crate::selector::Permit::transfer) it.
     pub async fn keep_for_clients<F: Future<Output = Option<G>>>(
-        mut self,
+        self,
         mut reserve: impl FnMut(&str, Duration) -> F,
     ) {
-        while let Some((client, age)) = self.renew() {
-            let reserving = reserve(&client, age);
+        self.keep_many(|client, age, _| reserve(client, age)).await;
+    }
+
+    /// Like [`keep_for_clients`](Self::keep_for_clients), but fills all free slots of the member in one round trip. `reserve` also gets the
+    /// number of slots that requests need. The member waits for the first one, and adds those that are
+    /// [free](crate::selector::ConcurrencyLimit::try_acquire) then. No slot at all is a refusal.
+    pub async fn keep_many<F>(mut self, mut reserve: impl FnMut(&str, Duration, usize) -> F)
+    where
+        F: Future<Output: IntoIterator<Item = G>>,
+    {
+        while let Some((client, age, count)) = self.renew() {
+            let reserving = reserve(&client, age, count);
             let grant = {
                 let (mut reserving, mut idle) = (pin!(reserving), pin!(self.idle(&client)));
                 let grant = poll_fn(|context| match reserving.as_mut().poll(context) {
@@ -71,29 +81,36 @@ impl<G> Reservation<G> {
                 });
                 grant.await
             };
-            match grant {
-                Some(Some(grant)) => {
-                    let (id, now) = (self.member.id(), self.list.now());
-                    drop(self.change(|queue| queue.give(id, &client, grant, now)));
-                }
-                Some(None) => return,
-                // No request needs it. One that has just come keeps it going.
-                None => {}
+            // No request needs it. One that has just come keeps it going.
+            let Some(grant) = grant else {
+                continue;
+            };
+            let mut slots = grant.into_iter();
+            let Some(first) = slots.next() else {
+                return;
+            };
+            let id = self.member.id();
+            let now = self.list.now();
+            drop(self.change(|queue| queue.give(id, &client, first, now)));
+            for slot in slots {
+                let now = self.list.now();
+                drop(self.change(|queue| queue.give_to_next(id, slot, now)));
             }
         }
     }
 
-    /// The next client, with the age of its oldest request for the member. Without one, the reservation ends under the same lock, so that
-    /// the next request makes a new one.
-    fn renew(&mut self) -> Option<(Arc<str>, Duration)> {
+    /// The next client, with the age of its oldest request for the member and the number of slots to ask for. Without one, the
+    /// reservation ends under the same lock, so that the next request makes a new one.
+    fn renew(&mut self) -> Option<(Arc<str>, Duration, usize)> {
         let (last, id) = (self.client.take()?, self.member.id());
-        let (client, since) = self.change(|queue| {
+        let (client, since, count) = self.change(|queue| {
             let client = queue.renew_reservation(id, &last)?;
             let since = queue.since(id, &client)?;
-            Some((client, since))
+            let count = queue.demand(id, &client);
+            Some((client, since, count))
         })??;
         self.client = Some(Arc::clone(&client));
-        Some((client, self.list.now().since(since)))
+        Some((client, self.list.now().since(since), count))
     }
 
     /// Ends when no request would get the slot.

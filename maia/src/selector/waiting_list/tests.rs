@@ -1,7 +1,10 @@
 use super::*;
-use crate::Identity;
-use crate::selector::{ConcurrencyLimit, Permit};
+use crate::selector::{ConcurrencyLimit, Permit, QueueFull};
 use crate::tokio::SystemClock;
+use crate::view::Member;
+use crate::{Identity, NodeId};
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -151,4 +154,35 @@ async fn a_transferred_slot_counts_for_the_client_that_uses_it() {
         never = release => never,
     };
     assert_eq!(next, "ana");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_sleeps_until_it_is_told_of_a_change_and_then_waits_out_a_pause() {
+    let changes = Changes::default();
+    let list = WaitingList::<()>::following(&changes, 0, SystemClock::start());
+    let [full, new] = [0, 1].map(|slots| ConcurrencyLimit::new(slots, 1, SystemClock::start()));
+    let server = RefCell::new(&full);
+    let looks = Cell::new(0);
+    let offers = || {
+        looks.set(looks.get() + 1);
+        let mut offer = LimitOffer::new(&server.borrow());
+        if Arc::ptr_eq(&offer.limit, &new) {
+            offer.paused_for = Duration::from_secs(62).saturating_sub(list.now().since_start());
+        }
+        vec![offer]
+    };
+    let reload = async {
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!((looks.get(), full.queued()), (1, 1));
+        server.replace(&new);
+        for _ in 0..1_000 {
+            changes.notify();
+            sleep(Duration::from_millis(1)).await;
+            assert_eq!(full.queued(), 0);
+        }
+    };
+    let (permit, ()) = tokio::join!(list.acquire("ana", Duration::ZERO, offers), reload);
+    assert!(permit.expect("there is room").expect("a slot").is_of(&new));
+    assert_eq!(list.now().since_start().as_secs(), 62);
+    assert!(looks.get() < 20, "{looks:?}");
 }
