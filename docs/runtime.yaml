@@ -234,7 +234,7 @@ spec:
     connections: 4096
     # Memory for the bodies of all requests: 64 MiB, or twice `inference_body_bytes`, by default. Above it, the upload
     # that would take longest gets 503.
-    all_bodies_bytes: 67108864
+    all_bodies_bytes: 1073741824
     # Bytes of a request for a model.
     inference_body_bytes: 33554432
     # Bytes of a message to a channel.

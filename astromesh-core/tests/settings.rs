@@ -236,7 +236,15 @@ fn a_missing_key_has_its_default() {
     let mesh = settings.mesh.expect("the mesh is on");
     assert_eq!(mesh.config, maia::Config::default());
     assert_eq!((mesh.advertise, mesh.bind_host), (None, None));
-    assert_eq!(settings.limits, HttpLimits::default());
+    // The default of this one depends on the machine, and the file shows its maximum.
+    let all_bodies_bytes = 1 << 30;
+    assert_eq!(
+        settings.limits,
+        HttpLimits {
+            all_bodies_bytes,
+            ..HttpLimits::default()
+        }
+    );
     assert_eq!(settings.node_name.as_str(), "localhost");
     assert_eq!(settings.role.as_str(), "custom");
     assert_eq!(settings.services.len(), 8);
@@ -519,12 +527,13 @@ fn every_documented_variable_is_read() {
 
 #[test]
 fn there_is_memory_for_the_longest_body() {
+    let default = HttpLimits::default().all_bodies_bytes;
     for (set, longest, all, is_warned) in [
-        ("", 32 << 20, 64 << 20, false),
+        ("", 32 << 20, default, false),
         (
-            "inference_body_bytes: 50000000",
-            50_000_000,
-            100_000_000,
+            "inference_body_bytes: 600000000",
+            600_000_000,
+            1_200_000_000,
             false,
         ),
         ("all_bodies_bytes: 1000", 1_000, 1_000, false),

@@ -23,6 +23,7 @@ mod key;
 mod layers;
 mod limits;
 mod memory;
+mod memory_share;
 mod own_folder;
 mod profile;
 mod providers;

@@ -1,5 +1,6 @@
 //! `spec.limits`: limits on memory, time and concurrency.
 
+use super::memory_share;
 use crate::config::config_file::{ConfigFile, duration};
 use crate::config::error::ConfigError;
 use figment::value::Value;
@@ -54,9 +55,9 @@ limits! {
     gossip_body_bytes: usize = 8 * MIB;
     /// Bytes of other requests below /v1/mesh.
     body_bytes: usize = 64 * KIB;
-    /// Memory for the bodies of all requests: 64 MiB, or twice `inference_body_bytes`, by default. Above it, the upload that would take
-    /// longest gets 503.
-    all_bodies_bytes: usize = 64 * MIB;
+    /// Memory for the bodies of all requests. By default, it is a quarter of the memory of the machine or of the cgroup, from 64 MiB to
+    /// 1 GiB, and at least twice `inference_body_bytes`. Above it, the upload that would take longest gets 503.
+    all_bodies_bytes: usize = memory_share::for_bodies();
     /// Bytes of a request's headers, at least 8 KiB.
     header_bytes: usize = 16 * KIB;
     /// Headers of a request, at most 1,024.
