@@ -44,6 +44,8 @@ pub(crate) struct NodeFit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SlotWeight {
     pub(crate) count: u32,
+    /// How many requests they really run at once.
+    pub(crate) limit: u32,
     /// Whether none of them has a guessed limit.
     pub(crate) is_known: bool,
 }
@@ -52,7 +54,14 @@ impl SlotWeight {
     /// That of one server with this limit.
     pub(crate) fn new(limit: Option<usize>, is_known: bool) -> Self {
         let count = limit.map_or(MAX_SLOTS, |limit| limit.clamp(1, MAX_SLOTS as usize) as u32);
-        Self { count, is_known }
+        let limit = limit
+            .and_then(|it| u32::try_from(it).ok())
+            .unwrap_or(u32::MAX);
+        Self {
+            count,
+            limit,
+            is_known,
+        }
     }
 }
 
@@ -153,6 +162,7 @@ impl NodeFit {
                     servers: one.servers + other.servers,
                     slots: one.slots.zip(other.slots).map(|(one, other)| SlotWeight {
                         count: one.count + other.count,
+                        limit: one.limit.saturating_add(other.limit),
                         is_known: one.is_known && other.is_known,
                     }),
                 },

@@ -56,6 +56,7 @@ use parking_lot::Mutex;
 use secrecy::ExposeSecret;
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -182,6 +183,21 @@ impl Provider {
     pub(crate) fn begin_alone(&self, wanted: &Wanted) -> bool {
         let wanted = self.own_request(wanted);
         self.history.begin_alone(&wanted, Instant::now())
+    }
+
+    /// The rest of a pause that a request should wait out, which may wait for the time `limit`.
+    pub(crate) fn short_pause(&self, wanted: &Wanted, limit: Duration) -> Option<Duration> {
+        let left = self
+            .history
+            .short_pause(&self.own_request(wanted), Instant::now());
+        left.filter(|left| *left < limit)
+    }
+
+    /// The same if the server itself has asked for the pause. Only then does it hold for a new request that finds a free slot.
+    pub(crate) fn short_exclusion(&self, wanted: &Wanted, limit: Duration) -> Option<Duration> {
+        self.history
+            .exclusion(&self.own_request(wanted), Instant::now())?;
+        self.short_pause(wanted, limit)
     }
 
     /// Whether such requests have failed here and not worked since.

@@ -22,7 +22,7 @@ use crate::provider::trace_names;
 use crate::providers::echo::ECHO;
 use crate::providers::no_answer::{Obstacles, with_provider};
 use crate::providers::selection::Servers;
-use crate::providers::slot_wait::{Offer, first_slot};
+use crate::providers::slot_wait::{Offer, SlotWait};
 use crate::request::Wanted;
 use crate::{ApiFormat, Halt, ModelRequest, response_id};
 use astromesh_core::api::{ModelServer, ProviderStatus};
@@ -31,16 +31,17 @@ use astromesh_core::http::response::{Response, retry_after};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_id;
 use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
-use astromesh_router::{Admission, add_queue_time, declined};
+use astromesh_router::{Admission, add_queue_time, declined, log_decision};
 use astromesh_telemetry::replica_log::ReplicaLog;
 use astromesh_telemetry::usage::ModelUse;
 use hyper::StatusCode;
 use hyper::header::HeaderMap;
-use maia::selector::{Candidate, Selector};
+use maia::selector::{Candidate, Changes, Selector};
 use maia::{NodeId, Rng};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -63,6 +64,7 @@ pub struct Providers {
     pub(crate) has_echo: bool,
     pub(crate) echo_log: Arc<ReplicaLog>,
     pub(crate) client: ProviderClient,
+    pub(crate) is_replaced: AtomicBool,
 }
 
 /// What the node that has chosen this one allows a request.
@@ -70,6 +72,8 @@ pub(crate) struct Terms<'a> {
     /// Servers that list the model worse would answer with another one.
     pub(crate) worst: NameMatch,
     pub(crate) admission: Admission,
+    /// How long it has waited for providers that were replaced since.
+    pub(crate) queued: Duration,
     /// Says when no request may wait any longer.
     pub(crate) lifecycle: &'a Lifecycle,
     /// Whether other nodes may ask for quotes.
@@ -80,12 +84,18 @@ pub(crate) struct Terms<'a> {
 impl Providers {
     /// The providers in the settings; none without the service `inference`.
     pub fn new(settings: &Settings) -> Self {
+        Self::reporting_to(Changes::default(), settings)
+    }
+
+    /// The same, with the `changes` that all waiting requests of this node follow.
+    pub(crate) fn reporting_to(changes: Changes, settings: &Settings) -> Self {
         let none = Self {
+            is_replaced: AtomicBool::new(false),
             providers: Vec::new(),
             servers: Servers::default(),
             has_echo: settings.services.contains(&Service::Inference) && settings.defaults.echo,
             echo_log: Arc::default(),
-            client: ProviderClient::new(&settings.limits, false, Halt::default()),
+            client: ProviderClient::new(&settings.limits, false, Halt::default(), changes),
         };
         none.replaced(&settings.providers, &settings.limits)
     }
@@ -110,9 +120,25 @@ impl Providers {
             servers: self.servers.with(names),
             has_echo: self.has_echo,
             echo_log: Arc::clone(&self.echo_log),
-            client: ProviderClient::new(limits, with_tls, self.client.halt.clone()),
+            client: ProviderClient::new(
+                limits,
+                with_tls,
+                self.client.halt.clone(),
+                self.client.changes.clone(),
+            ),
+            is_replaced: AtomicBool::new(false),
             providers,
         }
+    }
+
+    /// Other providers have taken the place of these. The requests that wait here are [`declined`], so that they can use those.
+    pub(crate) fn retire(&self) {
+        self.is_replaced.store(true, Ordering::Release);
+        self.client.changes.notify();
+    }
+
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::Acquire)
     }
 
     /// Forwards a request with these headers to a provider that meets the `terms`: the best one by its load and its
@@ -133,6 +159,7 @@ impl Providers {
         let Terms {
             worst,
             admission,
+            mut queued,
             lifecycle,
             is_in_mesh,
             has_other_server,
@@ -165,7 +192,7 @@ impl Providers {
             self.suits(request, &wanted, worst, is_away, server)
         };
         let selector = request.selector(cost, &self.servers.conversations);
-        let (mut tried, mut queued) = (Vec::new(), Duration::ZERO);
+        let mut tried = Vec::new();
         loop {
             let available = || candidates.suitable(|it| !tried.contains(it.id()) && suits(it));
             let servers = available();
@@ -182,44 +209,39 @@ impl Providers {
                 continue;
             }
             let (granted, mut slot) = (reserved.take(), None);
+            let queue_timeout = self.client.queue_timeout(&client, queued);
+            let mut pause = provider.short_exclusion(&wanted, queue_timeout);
+            // After an error, its gateway sends the request to that other server.
+            pause.take_if(|_| !may_decline && has_other_server(provider.name(), &wanted));
             if let Some(places) =
                 provider.places(request.api, &request.model, request.is_batch, &client)
             {
                 let granted = granted.filter(|permit| permit.is_of(&places.limit));
-                if let Some(permit) = granted.or_else(|| places.limit.try_acquire(client.as_str()))
-                {
+                let permit = granted.or_else(|| places.limit.try_acquire(client.as_str()));
+                if let Some(permit) = permit.filter(|_| pause.is_none()) {
                     slot = Some(Slot { places, permit });
                 } else {
-                    let offers = slot_wait::offers(
-                        &self.providers,
+                    let wait = SlotWait {
+                        providers: self,
                         request,
-                        &client,
-                        &selector,
-                        &server,
-                        &servers,
-                    );
+                        wanted: &wanted,
+                        client: &client,
+                        selector: &selector,
+                        chosen: server,
+                        age: queued,
+                    };
+                    let offers = wait.offers(&servers);
                     if may_decline && !offers.iter().any(Offer::has_free_slot) {
                         return Err(declined());
                     }
-                    let (chosen, start) = (server, Instant::now());
-                    let _counted = (provider.slots.count_waiting(), chosen.load.begin());
-                    let find_offers = || {
-                        slot_wait::offers(
-                            &self.providers,
-                            request,
-                            &client,
-                            &selector,
-                            &chosen,
-                            &available(),
-                        )
-                    };
-                    let since = start.checked_sub(queued).unwrap_or(start);
+                    let start = Instant::now();
+                    let _counted = (provider.slots.count_waiting(), server.load.begin());
                     let first = tokio::select! {
                         biased;
                         () = lifecycle.queues_closed() => return Err(stopped(request)),
                         // Few requests wait, and the others need no memory for this.
-                        first = Box::pin(first_slot(&client, since, &offers, find_offers)) => first,
-                        () = sleep(self.client.queue_timeout(&client, queued)) => {
+                        first = Box::pin(wait.acquire(offers, available)) => first,
+                        () = sleep(queue_timeout) => {
                             let reason = provider.too_busy(request.api, places.limit.retry_after());
                             obstacles.add(request, provider, reason);
                             break;
@@ -227,10 +249,22 @@ impl Providers {
                     };
                     (may_decline, queued) = (false, queued + start.elapsed());
                     let Some((offer, first)) = first else {
+                        log_decision(
+                            headers,
+                            format_args!("chooses again: its servers have changed"),
+                        );
+                        if self.is_replaced() {
+                            return Err(declined());
+                        }
                         continue;
                     };
                     (server, provider, slot) = (offer.server, offer.provider, Some(first));
                 }
+            } else if let Some(pause) = pause
+                && !has_other_server(provider.name(), &wanted)
+            {
+                sleep(pause).await;
+                queued += pause;
             }
             tried.push(server.id().clone());
             // The gateway would not learn which servers have failed.
@@ -263,10 +297,13 @@ impl Providers {
             };
             let mut response = match answer {
                 Ok(response) => response,
-                Err(reason) => match obstacles.add(request, provider, reason) {
-                    Some(last) => return Ok(last),
-                    None => continue,
-                },
+                Err(reason) => {
+                    log_decision(headers, format_args!("gets no answer from provider {name}"));
+                    match obstacles.add(request, provider, reason) {
+                        Some(last) => return Ok(last),
+                        None => continue,
+                    }
+                }
             };
             if response.status().is_client_error()
                 && provider.count_refusal(&wanted) >= DOUBTFUL_REFUSALS
@@ -424,10 +461,20 @@ impl Providers {
         wanted: &Wanted,
         worst: NameMatch,
     ) -> impl Iterator<Item = (&Arc<Provider>, ServerFit)> {
+        self.fitting(wanted, worst)
+            .filter(|(_, fit)| fit.is_ready())
+    }
+
+    /// The servers that have the model of a request.
+    fn fitting(
+        &self,
+        wanted: &Wanted,
+        worst: NameMatch,
+    ) -> impl Iterator<Item = (&Arc<Provider>, ServerFit)> {
         let now = Instant::now();
         let providers = self.providers.iter();
         let fits = providers.filter_map(move |it| Some((it, it.fit(wanted, now)?)));
-        fits.filter(move |(_, fit)| fit.name <= worst && fit.is_ready())
+        fits.filter(move |(_, fit)| fit.name <= worst)
     }
 
     fn provider(&self, server: &NodeId) -> Option<&Arc<Provider>> {

@@ -8,10 +8,10 @@ use crate::slots::{RELEASE_PATH, RESERVE_PATH};
 use crate::target::{FindQueues, Target};
 use astromesh_core::api::{QueuedRequests, ServiceKind, SlotGrant, SlotReservation, SlotTarget};
 use astromesh_core::config::settings::{HttpLimits, Service};
-use astromesh_core::identity::client_name::ClientName;
 use maia::NodeId;
 use maia::selector::{
-    Candidate, QueueKey, RequestInfo, Reservation, Selection, Selector, WaitingList,
+    Candidate, Changes, MAX_GRANT, QueueKey, RequestInfo, Reservation, Selection, Selector,
+    WaitingList,
 };
 use maia::tokio::SystemClock;
 use maia::view::Member;
@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 /// The longest answer to a reservation.
-const MAX_GRANT_BYTES: usize = 1_024;
+const MAX_GRANT_BYTES: usize = 4_096;
 
 /// A slot is free after this time anyway.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,8 +31,11 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The `Retry-After` of a request that cannot wait any longer. A gateway does not see how fast the queues of the nodes move.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// A node that ends a reservation after this time had accepted it. It is asked again at once: see [`Wish::reserve`].
-const ACCEPTED_AFTER: Duration = Duration::from_millis(200);
+/// A body up to this length costs about as much as a reservation, so it may as well ask for a slot itself.
+const SHORT_BODY_BYTES: u64 = 4 * 1_024;
+
+/// How long a node with a free slot needs to grant it, beside the round trip.
+const GRANT_TIME: Duration = Duration::from_millis(10);
 
 /// The requests that wait at this node for a slot of any node. Agents call models, so neither kind may fill the room of the other.
 #[derive(Debug)]
@@ -70,11 +73,18 @@ struct Wish {
 }
 
 impl GatewayQueue {
-    pub(crate) fn new(limits: &HttpLimits) -> Self {
-        let list = || WaitingList::with_limit(limits.queued_requests, SystemClock::start());
+    pub(crate) fn new(limits: &HttpLimits, changes: &Changes) -> Self {
+        let list = || WaitingList::following(changes, limits.queued_requests, SystemClock::start());
         Self {
             for_agents: list(),
             for_models: list(),
+        }
+    }
+
+    pub(crate) fn list_for(&self, target: &SlotTarget) -> &WaitingList<Grant> {
+        match target {
+            SlotTarget::Agent(_) => &self.for_agents,
+            SlotTarget::Model(_) => &self.for_models,
         }
     }
 
@@ -117,6 +127,32 @@ impl Router {
         counts.into_iter().map(queue).collect()
     }
 
+    /// Whether a request should reserve a slot before it is sent to `node`, which would probably decline it. Its body then crosses the link
+    /// once, and it takes no slot from those that wait. If so, returns the [head start](Selection::set_head_start) of the node.
+    pub(crate) fn reserves_first<T: Target>(
+        &self,
+        node: &Candidate<'_>,
+        attempts: &Attempts<'_, T>,
+    ) -> Option<Duration> {
+        let target = attempts.target;
+        let in_flight = node.load.in_flight();
+        if node.is_local || in_flight < node.slots? || in_flight < target.concurrency_limit(node)? {
+            return None;
+        }
+        if attempts.body_bytes <= SHORT_BODY_BYTES {
+            let queue = queue_name(&target.slot_target(), target.may_use_local_servers());
+            if self
+                .gateway_queue
+                .list(attempts.job.service)
+                .waiting_in(&queue)
+                == 0
+            {
+                return None;
+            }
+        }
+        Some(self.link(node).round_trip() + GRANT_TIME)
+    }
+
     /// Lets a request wait that the node `declined` had no slot for. `request` and `suits` are those of [`Selection::next`].
     pub(crate) async fn wait_for_slot<T: Target>(
         self: &Arc<Self>,
@@ -154,6 +190,17 @@ impl Router {
             () = sleep(job.queue_timeout.saturating_sub(attempts.queued)) => Waited::TooLong,
         };
         attempts.queued += start.elapsed();
+        let reason = match waited {
+            Waited::Granted(_) => "it has a slot",
+            Waited::Unreserved => "no node takes reservations",
+            Waited::NoRoom => "the queue is full",
+            Waited::TooLong => "its time is over",
+            Waited::Closed => "this node stops",
+        };
+        attempts.debug(format_args!(
+            "leaves the queue after {:.3?}: {reason}",
+            attempts.queued
+        ));
         waited
     }
 
@@ -171,46 +218,54 @@ impl Router {
 impl Wish {
     async fn keep(self: Arc<Self>, reservation: Reservation<Grant>) {
         let member = reservation.member().clone();
-        let reserve = |client: &str, age| self.reserve(&member, client.into(), age);
-        reservation.keep_for_clients(reserve).await;
-    }
-
-    /// Returns when the member holds a slot. That takes as long as the requests before, so there is no timeout.
-    ///
-    /// A node ends all reservations of a gateway that was too slow to use one slot. If that counted as a refusal by all nodes, the waiting
-    /// requests would move into their queues.
-    async fn reserve(&self, member: &Member, client: ClientName, age: Duration) -> Option<Grant> {
-        let start = Instant::now();
-        let grant = self.ask(member, &client, age).await;
-        if grant.is_some() || start.elapsed() < ACCEPTED_AFTER {
-            return grant;
-        }
-        self.ask(member, &client, age + start.elapsed()).await
-    }
-
-    async fn ask(&self, member: &Member, client: &ClientName, age: Duration) -> Option<Grant> {
-        let router = &self.router;
-        let slot = if member.is_local {
-            let queues = || (self.own_queues)(client);
-            router.reserve(member.id(), client, age, queues).await?
-        } else {
+        let reserve = |client: &str, age: Duration, count: usize| {
             let reservation = SlotReservation {
-                client: client.clone(),
+                client: client.into(),
                 age_ms: age.as_millis() as u64,
                 target: self.target.clone(),
+                more_slots: count.saturating_sub(1),
             };
-            // Its address may have changed since the first reservation.
-            let member = router.member(member.id())?;
-            let request = json_post(RESERVE_PATH, &reservation);
-            let grant = router.ask::<SlotGrant>(&member, request, MAX_GRANT_BYTES, Duration::MAX);
-            grant.await?.slot
+            self.reserve(&member, reservation)
         };
-        Some(Grant {
-            router: Arc::clone(router),
+        reservation.keep_many(reserve).await;
+    }
+
+    /// Returns when the member holds slots. That takes as long as the requests before, so there is no timeout.
+    ///
+    /// Only the second refusal counts, because a node ends all reservations of a gateway that was too slow to use one slot.
+    async fn reserve(&self, member: &Member, mut reservation: SlotReservation) -> Vec<Grant> {
+        let start = Instant::now();
+        let mut granted = self.ask(member, &reservation).await;
+        if granted.is_none() {
+            reservation.age_ms += start.elapsed().as_millis() as u64;
+            granted = self.ask(member, &reservation).await;
+        }
+        let grant = |slot| Grant {
+            router: Arc::clone(&self.router),
             member: member.clone(),
             slot,
             is_used: false,
-        })
+        };
+        granted
+            .iter()
+            .flat_map(SlotGrant::slots)
+            .take(MAX_GRANT)
+            .map(grant)
+            .collect()
+    }
+
+    async fn ask(&self, member: &Member, reservation: &SlotReservation) -> Option<SlotGrant> {
+        let router = &self.router;
+        if member.is_local {
+            let queues = || (self.own_queues)(&reservation.client);
+            return router.reserve(member.id(), reservation, queues).await;
+        }
+        // Its address may have changed since the first reservation.
+        let member = router.member(member.id())?;
+        let request = json_post(RESERVE_PATH, reservation);
+        router
+            .ask(&member, request, MAX_GRANT_BYTES, Duration::MAX)
+            .await
     }
 }
 
@@ -235,7 +290,13 @@ impl Drop for Grant {
             return self.router.release(self.slot);
         }
         let (router, member) = (Arc::clone(&self.router), self.member.clone());
-        let request = json_post(RELEASE_PATH, &SlotGrant { slot: self.slot });
+        let request = json_post(
+            RELEASE_PATH,
+            &SlotGrant {
+                slot: self.slot,
+                more_slots: Vec::new(),
+            },
+        );
         // Without a runtime, the process is about to end.
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move {

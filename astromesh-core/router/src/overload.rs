@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 use thread_local::ThreadLocal;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 
 /// The time between two samples.
@@ -66,9 +67,12 @@ impl LagMonitor {
         let shared = self.0.get_or_default();
         let mut lag = shared.lock();
         lag.unused_for = Duration::ZERO;
-        if lag.due.is_none() {
+        // Without a runtime, the process is about to end.
+        if lag.due.is_none()
+            && let Ok(runtime) = Handle::try_current()
+        {
             lag.due = Some(Instant::now() + INTERVAL);
-            tokio::spawn(take_samples(Arc::clone(shared)));
+            runtime.spawn(take_samples(Arc::clone(shared)));
         }
         lag
     }

@@ -2,29 +2,24 @@
 //! fair queue until the node holds a slot for it. `late_binding` is the side of the gateway.
 
 use crate::Router;
-use astromesh_core::api::SLOT_HEADER;
+use astromesh_core::api::{SLOT_HEADER, SlotGrant, SlotReservation};
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_mesh::Phase;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, StatusCode};
 use maia::NodeId;
-use maia::selector::{ConcurrencyLimit, Permit, QueueFull};
+use maia::selector::{ConcurrencyLimit, LimitOffer, MAX_GRANT, Permit};
 use maia::tokio::SystemClock;
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// Where a gateway reserves a slot.
 pub const RESERVE_PATH: &str = "/v1/mesh/reserve";
 
 /// Where it gives back a slot that no request needs.
 pub const RELEASE_PATH: &str = "/v1/mesh/release";
-
-/// How often a reservation looks whether this node can still run its requests, and with which servers.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// After this time, all reservations have seen that a slot of their gateway has expired.
 const EXPIRY_MEMORY: Duration = Duration::from_secs(60);
@@ -34,21 +29,14 @@ const IF_FREE: &str = "if-free";
 const DECLINED: &str = "declined";
 
 /// The queues in which a kind of request waits on this node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SlotQueues {
     /// It needs a slot of each of these, in this order.
     pub limits: Vec<Arc<ConcurrencyLimit>>,
     /// It then needs a slot of one of these, if there are any.
-    pub servers: Vec<ServerQueue>,
-}
-
-/// The queue of one model server.
-#[derive(Debug)]
-pub struct ServerQueue {
-    /// Its slots.
-    pub limit: Arc<ConcurrencyLimit>,
-    /// A reservation joins the queue only when its request has waited for this time.
-    pub after: Duration,
+    pub servers: Vec<LimitOffer>,
+    /// Whether a server has failed such a request, and not answered one since. A grant then has one slot, for a test.
+    pub is_in_doubt: bool,
 }
 
 /// What this node holds for a reservation.
@@ -125,43 +113,33 @@ impl HeldSlot {
     }
 }
 
-impl ServerQueue {
-    async fn reserve(&self, client: &str, age: impl Fn() -> Duration) -> Result<Permit, QueueFull> {
-        let delay = self.after.saturating_sub(age());
-        if !delay.is_zero() {
-            sleep(delay).await;
-        }
-        self.limit.reserve(client, age()).await
-    }
-}
-
 impl SlotQueues {
-    fn is_same(&self, other: &Self) -> bool {
-        let all = |it: &Self| -> Vec<_> {
-            let limits = it.limits.iter().map(|it| (Arc::as_ptr(it), Duration::ZERO));
-            let servers = it.servers.iter();
-            let servers = servers.map(|it| (Arc::as_ptr(&it.limit), it.after));
-            limits.chain(servers).collect()
-        };
-        all(self) == all(other)
+    /// The queues of which `held` needs a slot next; none if it is complete. The order is that in which requests wait, so that neither can
+    /// block the other for ever.
+    fn next_for(self, held: &HeldSlot) -> Vec<LimitOffer> {
+        for limit in &self.limits {
+            if !held.permits.iter().any(|permit| permit.is_of(limit)) {
+                return vec![LimitOffer::new(limit)];
+            }
+        }
+        if held.server.is_some() {
+            return Vec::new();
+        }
+        self.servers
     }
 
-    /// Waits in the queues in the order in which requests do, so that neither can block the other for ever. `None` if one is full.
-    async fn reserve(&self, client: &str, age: impl Fn() -> Duration) -> Option<HeldSlot> {
+    /// Takes a slot that is free now, on a server that needs no preparation. Nobody waits for such a slot, so that is fair.
+    fn try_acquire(&self, client: &str) -> Option<HeldSlot> {
         let mut held = HeldSlot::default();
-        for limit in &self.limits {
-            held.permits.push(limit.reserve(client, age()).await.ok()?);
-        }
         if !self.servers.is_empty() {
-            let servers = self.servers.iter();
-            let mut all: Vec<_> = servers
-                .map(|it| Box::pin(it.reserve(client, &age)))
-                .collect();
-            let first = poll_fn(|context| {
-                let mut results = all.iter_mut().map(|one| one.as_mut().poll(context));
-                results.find(Poll::is_ready).unwrap_or(Poll::Pending)
-            });
-            held.server = Some(first.await.ok()?);
+            let mut ready = self
+                .servers
+                .iter()
+                .filter(|it| it.delay(Duration::ZERO).is_zero());
+            held.server = Some(ready.find_map(|it| it.limit.try_acquire(client))?);
+        }
+        for limit in &self.limits {
+            held.permits.push(limit.try_acquire(client)?);
         }
         Some(held)
     }
@@ -184,40 +162,53 @@ pub fn is_declined(response: &Response) -> bool {
 }
 
 impl Router {
-    /// Waits until this node holds a slot for requests of `client`, the oldest of which has waited for the time `age`. Returns the number of
-    /// the slot. `queues` says where these requests would wait now, and `None` if this node cannot run them.
+    /// Waits until this node holds a slot for a `reservation`, and adds the further ones that it asks for and that are free then.
+    /// `queues` says where its requests would wait now, and `None` if this node cannot run them.
     ///
     /// Returns `None` in that case, if a queue is full, and as soon as this node is draining. It also does if the `gateway` lets another
     /// slot expire meanwhile: that may have frozen, and each of its reservations would block a slot for a second.
     pub async fn reserve(
         self: &Arc<Self>,
         gateway: &NodeId,
-        client: &ClientName,
-        age: Duration,
+        reservation: &SlotReservation,
         queues: impl Fn() -> Option<SlotQueues>,
-    ) -> Option<u64> {
+    ) -> Option<SlotGrant> {
         let start = Instant::now();
         let queues = || {
             let is_silent = (self.expired_holds.lock().get(gateway)).is_some_and(|at| *at > start);
             (self.context.lifecycle.phase() == Phase::Running && !is_silent).then(&queues)?
         };
-        let held = loop {
-            let present = queues()?;
-            let changed = async {
-                sleep(REVIEW_INTERVAL).await;
-                while queues().is_some_and(|now| now.is_same(&present)) {
-                    sleep(REVIEW_INTERVAL).await;
-                }
+        let client = reservation.client.as_str();
+        let list = self.gateway_queue.list_for(&reservation.target);
+        let mut held = HeldSlot::default();
+        loop {
+            let age = Duration::from_millis(reservation.age_ms).saturating_add(start.elapsed());
+            let offers = || queues().map(|it| it.next_for(&held)).unwrap_or_default();
+            let Some(permit) = list.reserve(client, age, offers).await.ok()? else {
+                break;
             };
-            let age = || age.saturating_add(start.elapsed());
-            tokio::select! {
-                biased;
-                held = present.reserve(client.as_str(), age) => break held?,
-                () = changed => {}
+            if queues()?.limits.iter().any(|limit| permit.is_of(limit)) {
+                held.permits.push(permit);
+            } else {
+                held.server = Some(permit);
             }
+        }
+        let queues = queues()?;
+        let mut grant = SlotGrant {
+            slot: self.hold(gateway, held),
+            more_slots: Vec::new(),
         };
-        // A server that fails has all its slots free.
-        queues()?;
+        while !queues.is_in_doubt
+            && grant.more_slots.len() < reservation.more_slots.min(MAX_GRANT - 1)
+            && let Some(held) = queues.try_acquire(client)
+        {
+            grant.more_slots.push(self.hold(gateway, held));
+        }
+        Some(grant)
+    }
+
+    /// Holds a slot until a request of `gateway` takes it or it expires. Returns its number.
+    fn hold(self: &Arc<Self>, gateway: &NodeId, held: HeldSlot) -> u64 {
         let (number, expiry) = self.held_slots.hold(held, &SystemClock::start());
         let (router, gateway) = (Arc::clone(self), gateway.clone());
         tokio::spawn(async move {
@@ -225,9 +216,10 @@ impl Router {
                 let mut expired = router.expired_holds.lock();
                 expired.retain(|_, at| at.elapsed() < EXPIRY_MEMORY);
                 expired.insert(gateway, Instant::now());
+                router.context.loads.changes().notify();
             }
         });
-        Some(number)
+        number
     }
 
     /// Frees a slot that this node holds for a reservation.

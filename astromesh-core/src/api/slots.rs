@@ -13,6 +13,9 @@ pub struct SlotReservation {
     pub age_ms: u64,
     /// What they are for.
     pub target: SlotTarget,
+    /// How many further slots they need beside the first one. The node grants those that are free at that time.
+    #[serde(default)]
+    pub more_slots: usize,
 }
 
 /// What a slot is for.
@@ -53,11 +56,21 @@ pub struct WantedModel {
 
 /// A slot that a node holds for a second. The gateway sends a request with its number in `X-Astromesh-Slot`, or gives it back with
 /// `POST /v1/mesh/release`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SlotGrant {
     /// The number of the slot on that node.
     pub slot: u64,
+    /// The numbers of further slots, if the reservation has asked for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_slots: Vec<u64>,
+}
+
+impl SlotGrant {
+    /// The numbers of all its slots.
+    pub fn slots(&self) -> impl Iterator<Item = u64> {
+        std::iter::once(self.slot).chain(self.more_slots.iter().copied())
+    }
 }
 
 /// `POST /v1/mesh/quote`: a gateway asks how much of a prompt a node has sent to its servers before. The answer is a [`PromptQuote`].

@@ -7,12 +7,13 @@
 use crate::fit::names;
 use crate::request::{ModelRequest, Wanted, runs_model};
 use astromesh_core::api::PauseScope;
+use maia::selector::Changes;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// Clients choose the names of models, so the number of pauses is limited. The oldest ends first.
 const MAX_PAUSES: usize = 256;
@@ -22,6 +23,13 @@ pub(crate) const LONGEST: Duration = Duration::from_secs(60);
 
 /// Other nodes read of longer pauses only: the others are over when the list arrives.
 const PUBLISHED: Duration = Duration::from_secs(5);
+
+/// Requests wait for the end of a pause if that is at most so long after the first of the failures in a row. Otherwise their clients should
+/// learn of the error.
+const SHORT: Duration = Duration::from_secs(5);
+
+/// They wait so long for a pause that the server has not asked for, whose length is only a guess.
+const GUESSED_WAIT: Duration = Duration::from_secs(1);
 
 /// A server that takes longer for another model than before has loaded it.
 const LOADING: Duration = Duration::from_secs(2);
@@ -129,6 +137,8 @@ struct Pause {
     lasts: Duration,
     /// When its cause happened.
     since: Instant,
+    /// When the first one happened of those without an answer between them.
+    first: Instant,
     until: Instant,
     /// How many requests in a row were refused, if that is the cause.
     refusals: u32,
@@ -183,6 +193,7 @@ impl Pause {
             cause: new.cause,
             lasts: new.lasts,
             since: now,
+            first: now,
             until: now + new.lasts,
             refusals: 0,
             reason: String::new(),
@@ -194,12 +205,38 @@ impl Pause {
         covers(&self.scope, wanted) && self.needs.iter().all(is_needed)
     }
 
+    /// How much longer a request waits that has no other server.
+    fn wait_left(&self, now: Instant) -> Duration {
+        let left = self.until.saturating_duration_since(now);
+        if self.cause.excludes() {
+            return left;
+        }
+        left.saturating_sub(self.lasts.saturating_sub(GUESSED_WAIT))
+    }
+
+    fn is_short(&self) -> bool {
+        (self.cause == Cause::Failure || self.cause.excludes())
+            && self.since + self.lasts <= self.first + SHORT
+    }
+
     fn state(&self, now: Instant) -> PauseState {
         match self.until > now {
             true if self.cause.excludes() => PauseState::Excluded,
             true => PauseState::Paused,
             false => PauseState::Ready,
         }
+    }
+}
+
+/// Tells waiting requests that a pause begins now, and later that it has ended. They learn of the end of a long one from the health checks.
+pub(crate) fn announce_pause(changes: &Changes, lasts: Duration) {
+    changes.notify();
+    if lasts <= SHORT {
+        let changes = changes.clone();
+        tokio::spawn(async move {
+            sleep(lasts).await;
+            changes.notify();
+        });
     }
 }
 
@@ -220,6 +257,20 @@ impl ServerHistory {
         let pauses = ended.pauses.iter().filter(|pause| pause.covers(wanted));
         let states = pauses.map(|pause| pause.state(now));
         states.max().unwrap_or(PauseState::Ready)
+    }
+
+    /// How much longer such requests wait for a pause. `None` if there is none, or if it is not worth waiting for the end.
+    pub(crate) fn short_pause(&self, wanted: &Wanted, now: Instant) -> Option<Duration> {
+        let mut left = None;
+        for pause in &self.ended.lock().pauses {
+            if pause.until > now && pause.covers(wanted) {
+                if !pause.is_short() {
+                    return None;
+                }
+                left = left.max(Some(pause.wait_left(now)));
+            }
+        }
+        left
     }
 
     /// Why the server takes no such request, and for how long.
@@ -299,13 +350,20 @@ impl ServerHistory {
         let is_same =
             |old: &Pause| old.scope == new.scope && old.needs.is_empty() && !old.cause.is_stall();
         let same = ended.pauses.iter().position(is_same);
-        let refusals = same.map_or(0, |same| ended.pauses.remove(same).refusals);
+        let (mut refusals, mut first) = (0, now);
+        if let Some(old) = same.map(|same| ended.pauses.remove(same)) {
+            refusals = old.refusals;
+            if old.cause != Cause::Refusal {
+                first = old.first;
+            }
+        }
         if new.cause == Cause::Unreachable {
             self.outages.notify_waiters();
         }
         ended.add(Pause {
             reason,
             refusals,
+            first,
             ..Pause::new(new, now)
         });
         !was_failing && ended.failure().is_some()
@@ -437,7 +495,9 @@ impl ServerHistory {
     /// Whether such requests have failed here and not worked since.
     pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
         let ended = self.ended.lock();
-        let has_failed = |pause: &Pause| pause.cause == Cause::Failure && pause.covers(wanted);
+        let has_failed = |pause: &Pause| {
+            (pause.cause == Cause::Failure || pause.cause.excludes()) && pause.covers(wanted)
+        };
         ended.pauses.iter().any(has_failed)
     }
 

@@ -25,10 +25,9 @@ impl Models {
         }
         let (wanted, worst) = read(model)?;
         let providers = self.providers_for(is_local);
-        Some(SlotQueues {
-            limits: vec![Arc::clone(&self.limit)],
-            servers: providers.queues(&wanted, worst, model.many_texts, client)?,
-        })
+        let mut queues = providers.queues(&wanted, worst, model.many_texts, client)?;
+        queues.limits.push(Arc::clone(&self.limit));
+        Some(queues)
     }
 
     /// Tells another node how much of a prompt the servers of this one have cached.

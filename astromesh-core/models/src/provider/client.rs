@@ -9,6 +9,8 @@ use astromesh_core::http::{Body, HttpError, chain, full, read_bounded};
 use astromesh_core::identity::client_name::ClientName;
 use hyper::body::Bytes;
 use hyper::{Request, Response, StatusCode, Uri};
+use maia::selector::{Changes, WaitingList};
+use maia::tokio::SystemClock;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -23,6 +25,10 @@ pub(crate) struct ProviderClient {
     pub(crate) idle_timeout: Duration,
     /// Whether this node runs models now.
     pub(crate) halt: Halt,
+    /// Is told when other servers may be able to run the waiting requests.
+    pub(crate) changes: Changes,
+    /// Where requests wait for the servers of this node.
+    pub(crate) waiting: WaitingList<()>,
     #[cfg(test)]
     pub(crate) simulated: Option<std::sync::Arc<dyn SimulatedNetwork>>,
 }
@@ -38,12 +44,14 @@ pub(crate) trait SimulatedNetwork: std::fmt::Debug + Send + Sync {
 
 impl ProviderClient {
     /// The certificates that this machine trusts are only loaded if `with_tls` is set.
-    pub(crate) fn new(limits: &HttpLimits, with_tls: bool, halt: Halt) -> Self {
+    pub(crate) fn new(limits: &HttpLimits, with_tls: bool, halt: Halt, changes: Changes) -> Self {
         Self {
             outbound: OutboundClient::anywhere(with_tls),
             first_byte_timeout: limits.inference_first_byte_timeout,
             idle_timeout: limits.inference_idle_timeout,
             halt,
+            waiting: WaitingList::following(&changes, usize::MAX, SystemClock::start()),
+            changes,
             #[cfg(test)]
             simulated: None,
         }

@@ -31,7 +31,10 @@ impl Provider {
                 self.request_loaded_models(client).await;
             }
         };
-        tokio::join!(memory, self.check_list(client, is_busy)).1
+        let ((), has_changed) = tokio::join!(memory, self.check_list(client, is_busy));
+        // The check also updates its models and its slots.
+        client.changes.notify();
+        has_changed
     }
 
     async fn check_list(&self, client: &ProviderClient, is_busy: bool) -> bool {

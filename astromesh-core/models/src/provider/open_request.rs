@@ -2,7 +2,7 @@
 
 use super::Provider;
 use crate::api_format::ApiFormat;
-use crate::fit::history::{Cause, NewPause};
+use crate::fit::history::{Cause, NewPause, PauseState, announce_pause};
 use crate::fit::names::NameMatch;
 use crate::fit::verdict::{self, Ending, Now, Verdict};
 use crate::provider::client::ProviderClient;
@@ -23,7 +23,7 @@ use astromesh_telemetry::usage::ModelUse;
 use futures_util::future::{BoxFuture, FutureExt};
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
 use hyper::{HeaderMap, StatusCode};
-use maia::selector::{Permit, Prompt, RequestGuard};
+use maia::selector::{Changes, Permit, Prompt, RequestGuard};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -82,6 +82,7 @@ pub(crate) struct OpenRequest {
     progress: Option<ProgressReporter>,
     /// `None` if the server has read the prompt, or nothing depends on that.
     prefill: Option<Prefill>,
+    changes: Changes,
     try_id: u64,
     /// Keeps the server busy for its health checks.
     start: Arc<Instant>,
@@ -92,7 +93,11 @@ impl OpenRequest {
     /// The answer has begun.
     fn answered(&mut self) {
         if !std::mem::replace(&mut self.is_over, true) {
+            let before = self.provider.history.state(&self.wanted, Instant::now());
             self.provider.answered(&self.wanted);
+            if before != PauseState::Ready {
+                self.changes.notify();
+            }
         }
     }
 
@@ -121,6 +126,7 @@ impl OpenRequest {
         (self.is_over, self.progress) = (true, None);
         let pause = NewPause::of_model(&self.wanted, Cause::Failure, verdict::FAILURE);
         self.provider.pause(pause, "broke off an answer".to_owned());
+        announce_pause(&self.changes, verdict::FAILURE);
     }
 
     /// The model has not answered. If that is a failure, people are told the reason.
@@ -136,6 +142,7 @@ impl OpenRequest {
         {
             let reason = if verdict.is_failure() { reason } else { "" };
             self.provider.pause(pause.clone(), reason.to_owned());
+            announce_pause(&self.changes, pause.lasts);
         }
     }
 }
@@ -279,6 +286,7 @@ impl Provider {
             wanted,
             rest,
             has_other_server: Arc::clone(has_other_server),
+            changes: client.changes.clone(),
             try_id,
             start: self.busy.begin(now),
             is_over: false,

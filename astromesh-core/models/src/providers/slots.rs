@@ -9,8 +9,8 @@ use crate::request::Wanted;
 use crate::request::cost::LONG_BACKLOG;
 use astromesh_core::api::PromptQuote;
 use astromesh_core::identity::client_name::ClientName;
-use astromesh_router::ServerQueue;
-use maia::selector::{Candidate, LowestCost};
+use astromesh_router::SlotQueues;
+use maia::selector::{Candidate, LimitOffer, LowestCost};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,27 +20,42 @@ use std::time::Duration;
 const WAIT_BEFORE_LOADING: Duration = Duration::from_secs(5);
 
 impl Providers {
-    /// The queues of the servers of which a request for `wanted` takes any: none if it needs no slot. `None` if no server is ready.
+    /// The queues of the servers of which a request for `wanted` takes any: none if it needs no slot. `None` if no server is ready, or will be after
+    /// a short pause.
     pub(crate) fn queues(
         &self,
         wanted: &Wanted,
         worst: NameMatch,
         many_texts: bool,
         client: &ClientName,
-    ) -> Option<Vec<ServerQueue>> {
-        let ready: Vec<_> = self.ready(wanted, worst).collect();
-        let Some((is_fallback, least)) = ready.iter().map(|it| self.rank(it)).min() else {
-            return self.has_echo(wanted).then(Vec::new);
+    ) -> Option<SlotQueues> {
+        // A reservation stands for requests of any length.
+        let longest = Wanted {
+            bytes: usize::MAX,
+            ..wanted.clone()
         };
-        let mut queues = Vec::new();
-        for (provider, fit) in ready {
+        let pause =
+            |provider: &Provider| provider.short_pause(&longest, self.client.first_byte_timeout);
+        let mut servers: Vec<_> = self.ready(wanted, worst).collect();
+        if servers.is_empty() {
+            servers.extend(
+                self.fitting(wanted, worst)
+                    .filter(|(it, fit)| fit.is_ready() || pause(it).is_some()),
+            );
+        }
+        let mut queues = SlotQueues::default();
+        let Some((is_fallback, least)) = servers.iter().map(|it| self.rank(it)).min() else {
+            return self.has_echo(wanted).then_some(queues);
+        };
+        for (provider, fit) in servers {
             if self.is_fallback(provider) == is_fallback
                 && let Some(places) = provider.places(wanted.api, &wanted.model, many_texts, client)
             {
-                queues.push(ServerQueue {
-                    limit: Arc::clone(&places.limit),
-                    after: WAIT_BEFORE_LOADING * (fit.warm_up - least),
-                });
+                let mut offer = LimitOffer::new(&places.limit);
+                offer.after = WAIT_BEFORE_LOADING * (fit.warm_up - least);
+                offer.paused_for = pause(provider).unwrap_or_default();
+                queues.servers.push(offer);
+                queues.is_in_doubt |= provider.is_in_doubt(wanted);
             }
         }
         Some(queues)

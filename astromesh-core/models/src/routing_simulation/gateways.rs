@@ -101,6 +101,7 @@ impl Simulation {
             Terms {
                 worst,
                 admission,
+                queued: Duration::ZERO,
                 lifecycle,
                 is_in_mesh: false,
                 has_other_server: Arc::new(move |name, wanted| all.has_other_server(name, wanted)),
@@ -155,11 +156,17 @@ fn gateway(lines: &[Line], servers: &Arc<Servers>) -> Providers {
     };
     let providers: Vec<_> = lines.iter().enumerate().map(provider).collect();
     let names = providers.iter().map(|provider| &provider.settings.name);
-    let mut client = ProviderClient::new(&HttpLimits::default(), false, Halt::default());
+    let mut client = ProviderClient::new(
+        &HttpLimits::default(),
+        false,
+        Halt::default(),
+        Default::default(),
+    );
     let network: Arc<dyn SimulatedNetwork> = Arc::<Servers>::clone(servers);
     client.simulated = Some(network);
     Providers {
         servers: selection::Servers::default().with(names),
+        is_replaced: false.into(),
         has_echo: false,
         echo_log: Arc::default(),
         client,

@@ -7,19 +7,14 @@ use astromesh_core::http::response::{error_response, json};
 use astromesh_router::Router;
 use hyper::StatusCode;
 use maia::wire::NODE_ID_HEADER;
-use std::time::Duration;
 
 /// `POST /v1/mesh/reserve`. If the gateway closes the connection, the reservation leaves the queue.
 pub(crate) async fn reserve(call: Call<'_>) -> HandlerResult {
     let (app, gateway) = (call.app, Router::sender_id(call.headers()));
-    let SlotReservation {
-        client,
-        age_ms,
-        target,
-    } = parse(&call.read_from_member().await?)?;
-    let queues = || match &target {
+    let reservation: SlotReservation = parse(&call.read_from_member().await?)?;
+    let queues = || match &reservation.target {
         SlotTarget::Agent(name) => app.agents.slot_queues(&name.parse().ok()?),
-        SlotTarget::Model(model) => app.models.slot_queues(model, &client, false),
+        SlotTarget::Model(model) => app.models.slot_queues(model, &reservation.client, false),
     };
     let gateway = gateway.ok_or_else(|| {
         error_response(
@@ -27,9 +22,8 @@ pub(crate) async fn reserve(call: Call<'_>) -> HandlerResult {
             format!("{NODE_ID_HEADER}: expected the id of the sender"),
         )
     })?;
-    let age = Duration::from_millis(age_ms);
-    match app.router.reserve(&gateway, &client, age, queues).await {
-        Some(slot) => Ok(json(StatusCode::OK, &SlotGrant { slot })),
+    match app.router.reserve(&gateway, &reservation, queues).await {
+        Some(grant) => Ok(json(StatusCode::OK, &grant)),
         None => Err(conflict(
             "this node takes no such reservation now: it is draining, its queue is full, or none of its servers is ready".to_owned(),
         )),
@@ -40,7 +34,7 @@ pub(crate) async fn reserve(call: Call<'_>) -> HandlerResult {
 pub(crate) async fn release(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let grant: SlotGrant = parse(&call.read_from_member().await?)?;
-    app.router.release(grant.slot);
+    grant.slots().for_each(|slot| app.router.release(slot));
     Ok(json(StatusCode::OK, &grant))
 }
 
