@@ -6,6 +6,7 @@ mod clients;
 mod mesh;
 mod networks;
 mod proxies;
+mod queues;
 mod scene;
 
 use clients::{Results, play};
@@ -95,5 +96,5 @@ fn random_scenes_lose_no_request_and_take_little_longer() {
         failures.is_empty(),
         "these scenes lose requests: {failures:?}"
     );
-    assert!(mesh <= MAX_RATIO * plain);
+    assert!(mesh <= MAX_RATIO * plain, "the mesh is too slow");
 }

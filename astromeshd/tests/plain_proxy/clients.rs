@@ -5,7 +5,7 @@ use astromesh_core::http::{Body, Pool, PoolSettings, Reach, full};
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use hyper::Request;
-use lab::servers::engine::{self, Server};
+use lab::servers::engine::{self, REFUSAL, Server};
 use maia::Url;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -32,6 +32,8 @@ pub(super) struct Results(pub(super) Vec<Result<Duration, String>>);
 /// The servers of a machine.
 pub(super) struct Servers {
     pub(super) model: Server,
+    /// The model server after a reload.
+    pub(super) next_model: Server,
     pub(super) agent: Server,
 }
 
@@ -44,16 +46,20 @@ impl Servers {
         };
         Self {
             model: start().await,
+            next_model: start().await,
             agent: start().await,
         }
     }
 }
 
 impl Results {
+    /// Without the requests that a server itself has refused: chance decides which ones these are.
     pub(super) fn failures(&self) -> Vec<String> {
         let mut failures = Vec::new();
         for (number, result) in self.0.iter().enumerate() {
-            if let Err(reason) = result {
+            if let Err(reason) = result
+                && !reason.contains(REFUSAL)
+            {
                 failures.push(format!("request {number}: {reason}"));
             }
         }

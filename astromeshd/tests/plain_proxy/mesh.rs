@@ -9,6 +9,9 @@ use astromeshd::Daemon;
 use hyper::Request;
 use lab::{Link, free_address};
 use maia::key::Key;
+use std::cell::Cell;
+use std::fs;
+use std::path::PathBuf;
 use tempfile::TempDir;
 
 pub(super) struct Mesh {
@@ -19,7 +22,10 @@ pub(super) struct Mesh {
 }
 
 pub(super) struct Node {
-    daemon: Daemon,
+    /// `None` while it is off.
+    daemon: Cell<Option<Daemon>>,
+    settings: Settings,
+    file: PathBuf,
     pub(super) link: Link,
     pub(super) servers: Servers,
 }
@@ -42,6 +48,7 @@ impl Mesh {
             );
             mesh.gateways.push(Daemon::start(settings).await.unwrap());
         }
+        let mut daemons = Vec::new();
         for (number, machine) in scene.machines.iter().enumerate() {
             let servers = Servers::start(machine).await;
             let address = free_address();
@@ -54,17 +61,25 @@ impl Mesh {
             );
             let spec = format!("providers: [{}]", servers.model.provider("gpu", &parallel));
             let folder = folder_with_agent("coder", &agent);
+            let file = folder.path().join("runtime.yaml");
             let mut settings = mesh.settings(folder, &format!("node-{number}"), &advertise, &spec);
             settings.api.port = address.port();
-            let daemon = Daemon::start(settings).await.unwrap();
+            if scene.is_on_at_first(number) {
+                daemons.push((number, Daemon::start(settings.clone()).await.unwrap()));
+            }
             mesh.nodes.push(Node {
-                daemon,
+                daemon: Cell::new(None),
+                settings,
+                file,
                 link,
                 servers,
             });
         }
-        let nodes = mesh.nodes.iter().map(|node| &node.daemon);
+        let nodes = daemons.iter().map(|(_, daemon)| daemon);
         settle(&mesh.gateways.iter().chain(nodes).collect::<Vec<_>>()).await;
+        for (number, daemon) in daemons {
+            mesh.nodes[number].daemon.set(Some(daemon));
+        }
         warm_up(scene, &mesh).await;
         mesh
     }
@@ -109,8 +124,27 @@ impl Gateways for Mesh {
     }
 
     async fn apply(&self, event: Event) {
+        let nodes = &self.nodes;
         match event {
-            Event::Pause(machine, time) => self.nodes[machine].link.pause(time),
+            Event::Pause(it, time) => nodes[it].link.pause(time),
+            Event::Refusal(it, status) => nodes[it].servers.model.engine.refuse_once(status),
+            Event::Reload(it) => {
+                let Node { file, servers, .. } = &nodes[it];
+                let text = fs::read_to_string(file).unwrap();
+                fs::write(
+                    file,
+                    text.replace(
+                        &servers.model.http.url("/"),
+                        &servers.next_model.http.url("/"),
+                    ),
+                )
+                .unwrap();
+            }
+            Event::Join(it) => {
+                let daemon = Daemon::start(nodes[it].settings.clone()).await.unwrap();
+                nodes[it].daemon.set(Some(daemon));
+            }
+            Event::Stop(it) => nodes[it].daemon.take().unwrap().stop().await,
         }
     }
 }

@@ -50,6 +50,14 @@ pub(super) enum Kind {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
     Pause(usize, Duration),
+    /// Its model server answers one request with this status.
+    Refusal(usize, u16),
+    /// A second model server takes the place of the first one.
+    Reload(usize),
+    /// It has been off until now.
+    Join(usize),
+    /// It finishes its requests, and gets no more.
+    Stop(usize),
 }
 
 pub(super) const KINDS: [Kind; 4] = [
@@ -139,7 +147,33 @@ impl Scene {
                 scene = scene.with_event(time_below(rng, LENGTH_MS), pause);
             }
         }
+        if rng.below(3) == 0 {
+            let like = pick(rng, &scene.calls);
+            let burst = Call {
+                prompt_bytes: like.prompt_bytes.min(8_000),
+                tokens: 10,
+                ..like
+            };
+            scene = scene.with_calls(pick(rng, &[20, 100]), Duration::ZERO, burst);
+        }
+        for machine in 0..count {
+            let event = match rng.below(10) {
+                0 | 1 => Event::Refusal(machine, pick(rng, &[429, 500, 503])),
+                2 => Event::Reload(machine),
+                3 if machine > 0 => Event::Join(machine),
+                4 if machine > 0 => Event::Stop(machine),
+                _ => continue,
+            };
+            scene = scene.with_event(time_below(rng, LENGTH_MS), event);
+        }
         scene
+    }
+
+    pub(super) fn is_on_at_first(&self, machine: usize) -> bool {
+        !self
+            .events
+            .iter()
+            .any(|(_, event)| matches!(event, Event::Join(it) if *it == machine))
     }
 
     /// Adds requests of one kind, which take a part of what the servers can do.

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use hyper::Request;
 use lab::eventually;
+use lab::servers::engine;
 use serde_json::json;
 use std::fs;
 use std::time::Duration;
@@ -337,5 +338,32 @@ async fn a_stopping_node_answers_the_requests_that_it_has_no_time_for() {
             "{kind:?} {is_gateway}: {answered}"
         );
         assert_eq!(mesh.arrivals().len(), answered, "{kind:?} {is_gateway}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_requests_use_the_server_that_a_reload_puts_in_place() {
+    for (gateways, limits) in [(0, ""), (1, ""), (1, WITHOUT_LATE_BINDING)] {
+        let mesh = Mesh::start(gateways, limits, &[ONE]).await;
+        let jobs = script(
+            mesh.gateways.first().unwrap_or(&mesh.nodes[0]),
+            Kind::Model,
+            20,
+            2.0,
+        );
+        pause(1.0).await;
+        let new = engine::Server::start(engine::Kind::Vllm, 1).await;
+        let file = mesh.folders[gateways].path().join("runtime.yaml");
+        let text = fs::read_to_string(&file).unwrap();
+        let old = text
+            .lines()
+            .find(|line| line.contains("providers:"))
+            .unwrap();
+        let providers = format!("  providers: [{}]", new.provider("new", "parallel: 1"));
+        fs::write(&file, text.replace(old, &providers)).unwrap();
+        join_all(jobs.into_iter().map(succeeded)).await;
+        let count = new.engine.arrivals().len();
+        assert!(count >= 16, "{gateways} gateways, {limits}: {count}");
+        assert_eq!(new.engine.queued(), 0);
     }
 }

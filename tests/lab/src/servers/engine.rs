@@ -31,6 +31,8 @@ pub const TOKEN_GAP: Duration = Duration::from_millis(100);
 /// How long a server is silent for a harmless reason. A stall is found in a quarter of that.
 pub const SILENCE: Duration = Duration::from_secs(60);
 
+pub const REFUSAL: &str = "not this time";
+
 /// How long Ollama needs to load a model.
 const LOADING: Duration = Duration::from_secs(1);
 
@@ -74,7 +76,9 @@ pub struct Engine {
     arrivals: watch::Sender<Vec<Arrival>>,
     /// Whether it answers each request for a model with 500.
     is_failing: AtomicBool,
-    /// When it did so.
+    /// The status with which it refuses the next request.
+    refusal: watch::Sender<Option<u16>>,
+    /// When it answered with 500 while it was failing.
     failures: watch::Sender<Vec<Instant>>,
 }
 
@@ -134,6 +138,11 @@ impl Engine {
 
     pub fn fail(&self, is_failing: bool) {
         self.is_failing.store(is_failing, Ordering::Relaxed);
+    }
+
+    /// Answers the next request with this status, `Retry-After: 1` and the message [`REFUSAL`].
+    pub fn refuse_once(&self, status: u16) {
+        self.refusal.send_replace(Some(status));
     }
 
     /// Lets Ollama have the model `m` in memory, without a request.
@@ -337,6 +346,10 @@ impl Engine {
                 return reply_json(404, &json!({}));
             };
             sender.try_send(description.to_string()).unwrap();
+        } else if let Some(status) = self.refusal.send_replace(None) {
+            let mut refusal = reply_json(status, &json!({"error": {"message": REFUSAL}}))?;
+            refusal.headers_mut().insert("retry-after", 1.into());
+            return Some(refusal);
         } else if self.is_failing.load(Ordering::Relaxed) {
             self.failures.send_modify(|all| all.push(Instant::now()));
             return reply_json(500, &json!({"error": {"message": "it is broken"}}));
@@ -390,6 +403,7 @@ impl Server {
             queued: AtomicUsize::new(0),
             arrivals: watch::Sender::default(),
             is_failing: AtomicBool::new(false),
+            refusal: watch::Sender::default(),
             failures: watch::Sender::default(),
         });
         let serving = Arc::clone(&engine);
