@@ -48,6 +48,11 @@ for url in [collector["exporters"]["otlphttp"]["endpoint"], *(source["url"] for 
 token = read("prometheus.yml")["scrape_configs"][0].get("authorization", {}).get("credentials_file")
 if not any(f":/etc/prometheus/{token}:" in volume for volume in recipe["services"]["prometheus"]["volumes"]):
     wrong.append("dev-full.yml: Prometheus has no file with a token, which it needs if the mesh has a key")
+if recipe["services"]["grafana"]["environment"].get("GF_AUTH_BASIC_ENABLED") != "false":
+    wrong.append("dev-full.yml: the API of Grafana accepts the default account")
+for panel in read("grafana/astromesh.json")["panels"]:
+    if panel["type"] == "stat" and not all(target.get("instant") for target in panel["targets"]):
+        wrong.append(f"astromesh.json: without an instant query, the panel {panel['title']!r} also shows series that have ended")
 if wrong:
     sys.exit("\n".join(wrong))
 print("otel-collector.yml: the pipelines are valid, and dev-full.yml has all services that they need")
