@@ -40,6 +40,13 @@ enter() {
     enter_again "$@"
 }
 
+a_mounted_folder_without_a_file_is_an_error() {
+    fresh
+    rm -r "$scratch/etc/profiles"
+    enter_again
+    [[ $code == 2 && $output == *'has no runtime.yaml'* && $output != *'Available profiles'* ]] || fail "$code: $output"
+}
+
 without_auto_config_a_missing_file_is_an_error() {
     local off
     for off in false 0 no Off; do
@@ -194,4 +201,5 @@ for each in "${entry_tests[@]}" \
     the_daemon_replaces_the_script_and_receives_the_keys; do
     run_test "entrypoint $each" "$each"
 done
+run_test 'a mounted folder without runtime.yaml is an error' a_mounted_folder_without_a_file_is_an_error
 conclude

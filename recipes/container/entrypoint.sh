@@ -105,6 +105,9 @@ case " $* " in *' --seed'[\ =]*) [ ! -f "$mesh_profile" ] || profile=$mesh_profi
 
 if [ ! -f "$profile" ]; then
     say "ERROR: Profile not found: $profile"
+    if [ ! -d "$etc/profiles" ]; then
+        fail "The folder that is mounted at $etc has no runtime.yaml, and hides the profiles: add that file, or mount only $etc/agents"
+    fi
     say "It is selected by ASTROMESH_ROLE=$role and ASTROMESH_MESH_ENABLED=${ASTROMESH_MESH_ENABLED:-false}. Available profiles:"
     for each in "$etc"/profiles/*.yaml; do
         name=${each##*/}
