@@ -122,4 +122,21 @@ mod tests {
             assert!(output.contains("within 0.2s"), "{words}: {output}");
         }
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_handshake_is_reported_with_the_time_that_it_took() {
+        use astromesh_client::client::{Credentials, DaemonClient};
+        let silent = lab::listen();
+        let address = silent.local_addr().expect("it is bound");
+        let url = maia::Url::lenient(&address.to_string()).expect("a URL");
+        let credentials = Credentials {
+            key: Some(maia::tokio::Tls::new(&maia::key::Key::generate().into())),
+            ..Credentials::default()
+        };
+        let daemon = DaemonClient::new(url.into(), Duration::from_secs(60), credentials);
+        let start = Instant::now();
+        let error = daemon.status().await.expect_err("it is silent").to_string();
+        let expected = format!("within {}s; the connection", start.elapsed().as_secs());
+        assert!(error.contains(&expected), "{error}");
+    }
 }

@@ -424,6 +424,7 @@ impl DaemonClient {
 
     fn failure(&self, error: CallError, timeout: Duration) -> ClientError {
         let url = self.url.clone();
+        let elapsed = self.timeout.saturating_sub(self.time_left());
         match error {
             CallError::NotReachable(cause) if url.is_https() && cause.is_untrusted() => {
                 let why = one_line(&cause.reason());
@@ -433,6 +434,14 @@ impl DaemonClient {
                 url,
                 why: one_line(&cause.reason()),
             },
+            // A connection has its own limit, which --timeout does not raise.
+            CallError::TimedOut { .. } if elapsed < timeout && !self.time_left().is_zero() => {
+                ClientError::TimedOut {
+                    url,
+                    after: Duration::from_secs(elapsed.as_secs()),
+                    hint: "the connection was not established: check that the node runs, and that no firewall drops its packets",
+                }
+            }
             CallError::TimedOut { .. } => ClientError::TimedOut {
                 url,
                 // Users know the value of --timeout, not the part that was left for this request.

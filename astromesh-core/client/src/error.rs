@@ -29,7 +29,7 @@ pub enum ClientError {
         why: String,
     },
     /// There was no response within the timeout.
-    #[error("no answer from {url} within {}s; {hint}", .after.as_secs_f64())]
+    #[error("no answer from {url} within {}s; {hint}", (.after.as_secs_f64() * 1_000.0).round() / 1_000.0)]
     TimedOut {
         /// The daemon.
         url: DaemonUrl,
