@@ -381,3 +381,26 @@ async fn the_json_of_agents_list_has_their_health() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_script_can_forget_a_node_on_each_member() {
+    let dead_time = Duration::from_secs(10);
+    for (before, between) in [
+        (dead_time, dead_time),
+        (dead_time, REMOVAL_TIME),
+        (REMOVAL_TIME, dead_time),
+    ] {
+        let mut mesh = Mesh::start().await;
+        let worker = mesh.take_worker();
+        let request = json!({"node_id": worker.daemon.id().as_str()});
+        worker.daemon.kill().await;
+        sleep(before).await;
+        for gateway in &mesh.gateways {
+            let output = gateway.cli("mesh forget worker").await;
+            assert_eq!(output.code, 0, "{before:?}, {between:?}: {output:?}");
+            assert_eq!(gateway.post("/v1/mesh/forget", &request).await, 200);
+            assert_eq!(gateway.cli("mesh forget wroker").await.code, 1);
+            sleep(between).await;
+        }
+    }
+}

@@ -283,7 +283,7 @@ async fn forget_removes_dead_members_by_name_or_id() {
     );
     assert_eq!(ana.view().expect("a mesh").members.len(), 1);
     let again = run_cli_at(&url, &format!("mesh forget {id}")).await;
-    assert_eq!(again.code, 1, "{again:?}");
+    assert_eq!((again.code, again.stdout), (0, done.stdout));
 
     let eve = start_member("eve", "worker", &[&ana]).await;
     let id = eve.id().clone();

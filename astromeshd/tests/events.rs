@@ -123,7 +123,7 @@ async fn events_report_a_member_as_joined_suspect_dead_and_forgotten() {
     assert!(event.after_seconds.is_some());
     assert_eq!(event.reason.as_deref(), Some("removed on request"));
     let again = post(&ana, "/v1/mesh/forget", &body).await;
-    assert_eq!(again.status, 404, "{}", again.detail());
+    assert_eq!((again.status, again.body), (answer.status, answer.body));
 }
 
 #[tokio::test(start_paused = true)]

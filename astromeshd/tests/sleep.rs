@@ -260,11 +260,13 @@ async fn a_machine_that_never_wakes_up_can_be_forgotten() {
     let key = ("ASTROMESH_KEY", text.as_str());
     let one = node("one", None, "", key).await;
     let two = node("two", Some(&one), "", key).await;
-    wait_for_members(&[&one, &two]).await;
+    let three = node("three", Some(&one), "", key).await;
+    wait_for_members(&[&one, &two, &three]).await;
     let (url, of_two) = (one.url(), two.url());
     let answer = member.post(&of_two, "/v1/mesh/sleep", &ASLEEP);
     let _: SleepAnswer = answer.await.unwrap();
     let mesh = wait_for_sleepers(&member, &one, 1).await;
+    wait_for_sleepers(&member, &three, 1).await;
     two.kill().await;
     let request = json!({"node_id": mesh.departed[0].node_id});
     tokio::time::sleep(std::time::Duration::from_secs(600)).await;
@@ -273,4 +275,10 @@ async fn a_machine_that_never_wakes_up_can_be_forgotten() {
         .await
         .unwrap();
     assert_eq!(mesh_of(&member, &one).await.departed, []);
+    wait_for_sleepers(&member, &three, 0).await;
+    let again: Value = member
+        .post(&three.url(), "/v1/mesh/forget", &request)
+        .await
+        .unwrap();
+    assert_eq!(again["name"], "two");
 }

@@ -6,7 +6,7 @@ use crate::drain;
 use crate::events::EventLog;
 use crate::identity::ROLE;
 use crate::sleep;
-use astromesh_core::api::DepartedNode;
+use astromesh_core::api::{DepartedNode, Forgotten};
 use maia::view::{Member, Status, View};
 use maia::{Event, MemberEvent, NodeId, Reason, Url};
 use parking_lot::Mutex;
@@ -29,6 +29,8 @@ struct KnownDepartures {
     view: Arc<View>,
     /// The oldest first, each with the time of its departure.
     nodes: VecDeque<(Instant, DepartedNode)>,
+    /// The nodes that `mesh forget` on any member has taken off the lists, the oldest first.
+    forgotten: VecDeque<Forgotten>,
 }
 
 impl Departures {
@@ -58,7 +60,18 @@ impl Departures {
     pub(crate) fn update(&self, view: &Arc<View>, events: &EventLog) {
         let mut state = self.0.lock();
         let before = std::mem::replace(&mut state.view, Arc::clone(view));
-        (state.nodes).retain(|(_, node)| !is_forgotten(&node.url, view));
+        for (at, node) in std::mem::take(&mut state.nodes) {
+            if is_forgotten(&node.url, view) {
+                state.add_forgotten(&node.node_id, &node.name);
+            } else {
+                state.nodes.push_back((at, node));
+            }
+        }
+        for member in &view.members {
+            if member.status == Status::Dead && view.is_forgotten(member.url()) {
+                state.add_forgotten(member.id().as_str(), member.name().as_str());
+            }
+        }
         drop(state);
         drain::report_changes(&before, view, events);
         sleep::report_changes(&before, view, events);
@@ -71,6 +84,20 @@ impl Departures {
             .iter()
             .position(|(_, node)| node.node_id == id.as_str())?;
         nodes.remove(place).map(|(_, node)| node.name)
+    }
+
+    /// Records that a node was taken off the lists.
+    pub(crate) fn add_forgotten(&self, id: &str, name: &str) {
+        self.0.lock().add_forgotten(id, name);
+    }
+
+    /// Returns the last node with this id or name that was taken off the lists.
+    pub(crate) fn find_forgotten(&self, who: &str) -> Option<Forgotten> {
+        let state = self.0.lock();
+        let mut nodes = state.forgotten.iter();
+        nodes
+            .rfind(|node| node.node_id == who || node.name == who)
+            .cloned()
     }
 
     /// Returns the nodes, the last one first.
@@ -104,6 +131,17 @@ pub(crate) fn is_forgotten(url: &str, view: &View) -> bool {
 }
 
 impl KnownDepartures {
+    fn add_forgotten(&mut self, id: &str, name: &str) {
+        self.forgotten.retain(|node| node.node_id != id);
+        self.forgotten.push_back(Forgotten {
+            node_id: id.to_owned(),
+            name: name.to_owned(),
+        });
+        if self.forgotten.len() > MAX_DEPARTED {
+            self.forgotten.pop_front();
+        }
+    }
+
     fn has_drained(&self, event: &MemberEvent) -> bool {
         let member = self.view.member(&event.id);
         member.is_some_and(Member::is_draining)

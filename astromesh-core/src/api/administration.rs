@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ForgetRequest {
-    /// The id of the dead member.
+    /// The id of the dead member. For a member that is forgotten already, its name is accepted too.
     pub node_id: String,
 }
 

@@ -60,11 +60,17 @@ pub(crate) async fn set_log_level(call: Call<'_>) -> HandlerResult {
 pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
     let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
     let ForgetRequest { node_id } = call.read_from_administrator().await?;
+    // Scripts repeat the call on each node. The status no longer has the id of a forgotten node, so its name is accepted too.
+    let forgotten = mesh.find_forgotten(&node_id);
+    let node_id = forgotten.as_ref().map_or(node_id, |it| it.node_id.clone());
     let id = &NodeId::new(&node_id).map_err(wrong)?;
     let Some(member) = find(mesh, id) else {
         if let Some(name) = mesh.forget_departed(id) {
             log::info!(target: LOG, "{name} ({id}) was forgotten on request");
             return Ok(json(StatusCode::OK, &Forgotten { node_id, name }));
+        }
+        if let Some(forgotten) = forgotten {
+            return Ok(json(StatusCode::OK, &forgotten));
         }
         let detail = format!("node_id: there is no member {id} here");
         return Err(error_response(StatusCode::NOT_FOUND, detail));
@@ -92,6 +98,7 @@ pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
     }
     mesh.forget_departed(id);
     let name = member.name().to_string();
+    mesh.add_forgotten(&node_id, &name);
     log::info!(target: LOG, "{name} ({id}) was removed from the member list on request");
     Ok(json(StatusCode::OK, &Forgotten { node_id, name }))
 }

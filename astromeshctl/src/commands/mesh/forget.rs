@@ -3,7 +3,10 @@
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_client::status::{find_departed, find_member, mesh_of};
+use astromesh_core::api::Forgotten;
 use astromesh_core::text::one_line;
 
 /// Takes a node that is dead, has left or is asleep off the lists of all nodes.
@@ -27,13 +30,7 @@ pub(crate) struct Options {
 /// Removes the member. The daemon rejects this unless it is dead.
 pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
-    let seen = daemon.status().await?;
-    let (who, mesh) = (&options.who, mesh_of(&seen, daemon)?);
-    let id = match find_departed(who, mesh) {
-        Some(node) => &node.node_id,
-        None => &find_member(who, &seen, daemon)?.node_id,
-    };
-    let forgotten = daemon.forget_member(id).await?;
+    let forgotten = forget(&options.who, daemon).await?;
     let (node_id, name, url) = (&forgotten.node_id, &forgotten.name, daemon.url());
     Ok(CommandOutput::done(match context.json {
         true => serde_json::json!({
@@ -46,4 +43,24 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
             one_line(node_id)
         ),
     }))
+}
+
+async fn forget(who: &str, daemon: &DaemonClient) -> Result<Forgotten, ClientError> {
+    let seen = daemon.status().await?;
+    let mesh = mesh_of(&seen, daemon)?;
+    if let Some(node) = find_departed(who, mesh) {
+        return daemon.forget_member(&node.node_id).await;
+    }
+    let unknown = match find_member(who, &seen, daemon) {
+        Ok(member) => return daemon.forget_member(&member.node_id).await,
+        Err(ambiguous) if mesh.members.iter().any(|it| it.name == who) => return Err(ambiguous),
+        Err(unknown) => unknown,
+    };
+    // Only the daemon knows whether the node is forgotten already.
+    match daemon.forget_member(who).await {
+        Err(ClientError::Refused {
+            status: 400 | 404, ..
+        }) => Err(unknown),
+        result => result,
+    }
 }

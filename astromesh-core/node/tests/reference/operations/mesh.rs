@@ -128,7 +128,9 @@ pub(super) fn administration() -> Group {
             "Take a node that will not return off the lists of all nodes",
         )
         .takes::<ForgetRequest>()
-        .returns::<Forgotten>("The member is removed.")
+        .returns::<Forgotten>(
+            "The member is removed, by this call or by an earlier one on any node.",
+        )
         .error("404", "This node knows no such member.")
         .error("409", "The member is not dead.")
         .error("503", "This node has no mesh, or is stopping."),
