@@ -25,6 +25,7 @@ spec:
     # With true, the node accepts every client, because something in front of it authenticates them. [ASTROMESH_OPEN]
     open: false
     # Names of clients whose tokens are not accepted. None by default. Changes need no restart.
+    # [ASTROMESH_REVOKED]
     revoked: [old-app]
     # The file with the key of the mesh. None by default. The variable ASTROMESH_KEY can contain the key instead.
     # [ASTROMESH_KEY_FILE]

@@ -34,6 +34,7 @@ x-node: &node
 x-mesh: &mesh
   ASTROMESH_MESH_ENABLED: "true"
   ASTROMESH_KEY: ${MESH_KEY:-}
+  ASTROMESH_REVOKED: ${ASTROMESH_REVOKED:-}
 
 x-worker: &worker
   <<: *node

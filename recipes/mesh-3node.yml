@@ -23,6 +23,7 @@
 #                        address is open to other machines
 #   ASTROMESH_CONTAINER  prefix of the container names instead of astromesh
 #   MESH_KEY             a key from `astromeshctl key new`. Clients then need a token
+#   ASTROMESH_REVOKED    names of clients whose tokens are revoked, separated by commas
 #   OPENAI_API_KEY, OPENAI_BASE_URL, ANTHROPIC_API_KEY, ANTHROPIC_BASE_URL, OLLAMA_URL
 #                        the model servers, such as OLLAMA_URL=http://host.docker.internal:11434 on this machine
 #
@@ -46,6 +47,7 @@ x-node: &node
 x-mesh: &mesh
   ASTROMESH_MESH_ENABLED: "true"
   ASTROMESH_KEY: ${MESH_KEY:-}
+  ASTROMESH_REVOKED: ${ASTROMESH_REVOKED:-}
 
 x-worker: &worker
   <<: *node

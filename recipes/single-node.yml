@@ -13,6 +13,7 @@
 #                        address is open to other machines
 #   ASTROMESH_CONTAINER  name of the container instead of astromesh
 #   MESH_KEY             a key from `astromeshctl key new`. Clients then need a token
+#   ASTROMESH_REVOKED    names of clients whose tokens are revoked, separated by commas
 #   OPENAI_API_KEY, OPENAI_BASE_URL, ANTHROPIC_API_KEY, ANTHROPIC_BASE_URL, OLLAMA_URL
 #                        the model servers, such as OLLAMA_URL=http://host.docker.internal:11434 on this machine
 #
@@ -34,6 +35,7 @@ services:
       ANTHROPIC_BASE_URL: ${ANTHROPIC_BASE_URL:-}
       OLLAMA_HOST: ${OLLAMA_URL:-}
       ASTROMESH_KEY: ${MESH_KEY:-}
+      ASTROMESH_REVOKED: ${ASTROMESH_REVOKED:-}
     # For this machine only. ASTROMESH_PUBLISH=0.0.0.0:8000 opens the port to every host that can reach this machine: each of
     # them can then read prompts, answer as a model, and call the tools of your agents. A firewall such as ufw does not stop
     # them, because Docker adds its own rules.

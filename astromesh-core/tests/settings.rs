@@ -1029,3 +1029,13 @@ fn an_unknown_failure_detector_is_rejected_with_the_known_ones() {
     assert!(error.contains("spec.mesh.failure_detector"), "{error}");
     assert!(error.contains("fast_fail"), "{error}");
 }
+
+#[test]
+fn the_variable_adds_to_the_revoked_clients_of_the_file() {
+    let environment = Environment::empty().with("ASTROMESH_REVOKED", "bob, eve");
+    let list = folder("  api: {revoked: [ana, bob]}\n");
+    let revoked = load(&flags_for(&list), &environment).api.revoked;
+    assert_eq!(Vec::from_iter(revoked), ["ana", "bob", "eve"]);
+    let no_list = folder("  api: {revoked: ana}\n");
+    Settings::load(&flags_for(&no_list), &environment).expect_err("ana would not be revoked");
+}

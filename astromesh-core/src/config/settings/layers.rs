@@ -243,11 +243,14 @@ const SEEDS: &str = "ASTROMESH_SEEDS";
 /// The name of [`SEEDS`] in the documents of release 0.40.
 const MESH_SEEDS: &str = "ASTROMESH_MESH_SEEDS";
 
+/// The one key to which its variable adds, so that a variable never makes a revoked token valid.
+const REVOKED: &str = "spec.api.revoked";
+
 /// How many of the first [`VARIABLES`] `ASTROMESH_AUTO_CONFIG=false` turns off.
 const AUTOMATIC: usize = 6;
 
 /// Variables with the keys that they set. Of two for one key, the later one wins.
-const VARIABLES: [(&str, &str); 22] = [
+const VARIABLES: [(&str, &str); 23] = [
     (ROLE, "metadata.name"),
     (MESH_ENABLED, "spec.mesh.enabled"),
     ("ASTROMESH_NODE_NAME", "spec.mesh.node_name"),
@@ -262,6 +265,7 @@ const VARIABLES: [(&str, &str); 22] = [
     ("ASTROMESH_HOSTS", "spec.api.hosts"),
     ("ASTROMESH_ORIGINS", "spec.api.origins"),
     ("ASTROMESH_OPEN", "spec.api.open"),
+    ("ASTROMESH_REVOKED", "spec.api.revoked"),
     (KEY_FILE, "spec.api.key_file"),
     ("ASTROMESH_PLAIN", "spec.api.plain"),
     ("ASTROMESH_MEMORY_URL", "spec.memory.url"),
@@ -380,7 +384,21 @@ pub(super) fn read(
         if let Some(text) = text
             && (name != ROLE || text != file_role && format!("mesh-{text}") != file_role)
         {
-            file.set(name, key, value(key, text));
+            let mut value = value(key, text);
+            if key == REVOKED
+                && let Value::Array(_, added) = &mut value
+            {
+                match file.get(key) {
+                    Some(Value::Array(_, listed)) => {
+                        added.retain(|client| !listed.contains(client));
+                        added.extend(listed);
+                    }
+                    // The error in the file must be reported.
+                    Some(_) => continue,
+                    None => {}
+                }
+            }
+            file.set(name, key, value);
         }
     }
     Ok((file, origin))
@@ -394,7 +412,7 @@ fn value(key: &str, text: &str) -> Value {
         "spec.mesh.enabled" | "spec.api.open" | "spec.find_servers" => {
             value.to_bool_lossy().map_or(value, Value::from)
         }
-        "spec.mesh.seeds" | "spec.api.hosts" | "spec.api.origins" => {
+        "spec.mesh.seeds" | "spec.api.hosts" | "spec.api.origins" | REVOKED => {
             let items = text.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
             items
                 .filter(|item| !item.is_empty())
