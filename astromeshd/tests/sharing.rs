@@ -378,3 +378,33 @@ async fn a_node_that_has_left_is_missing_from_the_usage_also_after_a_restart() {
     assert_eq!(gaps(&desk, 7).await, missing);
     desk.kill().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_keeps_its_usage_in_its_folder_and_shares_it_with_no_namesake() {
+    use astromesh_core::config::settings::{Environment, Flags, Settings};
+    let folder = TempDir::new().unwrap();
+    let start = async |environment: &Environment| {
+        let mut settings = Settings::load(&Flags::default(), environment).unwrap();
+        crate::support::adapt_to_test(&mut settings, "one", "");
+        Daemon::start(settings).await.unwrap()
+    };
+    let requests = async |node: &Daemon| -> u64 {
+        let list: UsageList = get(node, "/v1/mesh/usage?days=2").await.json().unwrap();
+        list.nodes[0].rows.iter().map(|row| row.requests).sum()
+    };
+    let container = Environment::empty()
+        .with("ASTROMESH_ROLE", "full")
+        .with_own_file(folder.path().join("runtime.yaml"));
+    let node = start(&container).await;
+    let chat = r#"{"model": "echo", "messages": [{"role": "user", "content": "hi"}]}"#;
+    assert_eq!(post(&node, CHAT, chat).await.status, 200);
+    node.stop().await;
+
+    let (node, namesake) = (start(&container).await, start(&container).await);
+    assert_eq!((requests(&node).await, requests(&namesake).await), (1, 0));
+    node.stop().await;
+    namesake.stop().await;
+
+    let service = container.with("STATE_DIRECTORY", folder.path().to_str().unwrap());
+    assert_eq!(requests(&start(&service).await).await, 1);
+}

@@ -31,6 +31,7 @@ pub(crate) mod secrets;
 mod source_files;
 mod storage;
 mod traces;
+mod usage_file;
 
 pub use crate::config::config_file::parse_seconds;
 pub use address::{Seed, ServiceName};
@@ -41,7 +42,9 @@ pub use key::{MeshKey, PlainNodes};
 pub use layers::{Environment, Flags, Origin};
 pub use limits::HttpLimits;
 pub use memory::SessionStoreSettings;
-pub use own_folder::{lock_folder, node_folder, record_for_services, service_folder};
+pub use own_folder::{
+    lock_folder, node_folder, node_folder_name, record_for_services, service_folder,
+};
 pub use providers::{ProviderKind, ProviderSettings};
 
 use crate::config::agent::Orchestration;
@@ -445,8 +448,7 @@ pub(crate) struct RuntimeSpec {
     /// Whether the node looks for model servers on its machine, such as Ollama. Other machines can use them once the mesh has a key. By
     /// default, only a node without any configuration looks.
     find_servers: Option<bool>,
-    /// Where the node keeps who has used how much. By default usage.json in the STATE_DIRECTORY that systemd sets, or in the folder of a node
-    /// that has joined by a code; else only in memory.
+    /// Where the node keeps who has used how much. By default usage.json in the folder of the node.
     usage_file: Option<PathBuf>,
     models: ModelSettings,
     defaults: Defaults,
@@ -560,6 +562,9 @@ impl Settings {
             mesh.config.requires_key = key.as_ref().is_some_and(|key| !key.accepts_plain);
             mesh.find_members &= mesh.config.requires_key;
         }
+        let usage_file = spec
+            .usage_file
+            .or_else(|| usage_file::default(environment, &origin, &node_name));
         let mut settings = Self {
             warnings,
             was_removed,
@@ -570,10 +575,7 @@ impl Settings {
             peers,
             providers,
             find_servers,
-            usage_file: spec
-                .usage_file
-                .or_else(|| environment.state_file("usage.json"))
-                .or_else(|| environment.beside_own_file(&origin, "usage.json")),
+            usage_file,
             models: spec.models,
             defaults: spec.defaults,
             channels,

@@ -78,9 +78,7 @@ pub fn service_folder() -> PathBuf {
 /// # Errors
 /// If it cannot be made. The home folder itself is not made.
 pub fn node_folder(folder: &Path, name: &Name) -> io::Result<PathBuf> {
-    let mut name = utf8_percent_encode(name.as_str(), ESCAPED).to_string();
-    name.truncate(MAX_NAME_BYTES);
-    let own = folder.join(format!("node-{name}"));
+    let own = folder.join(node_folder_name(name));
     for folder in [folder, &own] {
         #[cfg_attr(windows, expect(unused_mut, reason = "Windows has no such modes"))]
         let mut builder = DirBuilder::new();
@@ -94,6 +92,13 @@ pub fn node_folder(folder: &Path, name: &Name) -> io::Result<PathBuf> {
     Ok(own)
 }
 
+/// The last part of the path of a [`node_folder`].
+pub fn node_folder_name(name: &Name) -> String {
+    let mut name = utf8_percent_encode(name.as_str(), ESCAPED).to_string();
+    name.truncate(MAX_NAME_BYTES);
+    format!("node-{name}")
+}
+
 /// Keeps other processes out of `folder` until the result is dropped.
 ///
 /// A program that a process starts shares its locks for a moment, and the lock of a process that was killed stays until the system has
@@ -101,9 +106,13 @@ pub fn node_folder(folder: &Path, name: &Name) -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// [`io::ErrorKind::WouldBlock`] if another process has the folder.
-#[expect(clippy::disallowed_methods, reason = "it blocks its thread")]
 pub fn lock_folder(folder: &Path) -> io::Result<File> {
-    let file = File::create(folder.join("lock"))?;
+    lock_file(&folder.join("lock"))
+}
+
+#[expect(clippy::disallowed_methods, reason = "it blocks its thread")]
+pub(super) fn lock_file(path: &Path) -> io::Result<File> {
+    let file = File::create(path)?;
     let end = Instant::now() + Duration::from_millis(500);
     loop {
         match file.try_lock() {
