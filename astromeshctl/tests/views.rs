@@ -2,6 +2,7 @@
 //! `doctor` and the JSON of every gateway name the same problems.
 
 mod mesh;
+mod setup;
 
 use crate::stage::daemons::wait_for_status;
 use lab::{eventually, ok_if};

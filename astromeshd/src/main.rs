@@ -100,9 +100,6 @@ fn execute(options: &Options) -> Result<(), ExitError> {
     if runtime.block_on(port).map_err(failed)? {
         settings = load()?;
     }
-    settings
-        .warnings
-        .extend(system::raise_file_limit(settings.limits.connections));
     let node = settings.node_name.as_str();
     let levels = logging::start(&settings.log, node, system::is_read_by_journal())
         .map_err(ExitError::other)?;
@@ -130,7 +127,9 @@ async fn supervise(
             env!("CARGO_PKG_VERSION"),
             settings.origin
         );
-        for warning in &settings.warnings {
+        let file_limit = system::raise_file_limit(settings.limits.connections);
+        settings.system_warnings.extend(file_limit);
+        for warning in settings.warnings.iter().chain(&settings.system_warnings) {
             log::warn!("{warning}");
         }
         let on_start = async |daemon: &Daemon| {

@@ -57,12 +57,7 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
         _ => Vec::new(),
     };
     let servers = daemon.servers_or_empty().await;
-    let mut checks = vec![
-        ready,
-        settings(&seen),
-        agents(&seen),
-        models(&seen, &servers),
-    ];
+    let mut checks = vec![ready, settings(), agents(&seen), models(&seen, &servers)];
     checks.extend(slots::guessed(&servers));
     checks.extend(certificate(&seen));
     if let Some(mesh) = seen.status.mesh.as_ref().filter(|_| !may_call_members) {
@@ -94,6 +89,7 @@ fn check_of(problem: &Problem, seen: &StatusResponse) -> Option<&'static str> {
     let is_own = |id: &String| mesh.is_none_or(|mesh| mesh.node_id == *id);
     match problem.topic {
         Topic::Settings => Some("settings"),
+        Topic::Certificate => Some("certificate"),
         Topic::Agents => Some("agents"),
         Topic::Models => Some("models"),
         Topic::Requests => Some("requests"),
@@ -148,40 +144,26 @@ async fn ready(daemon: &DaemonClient) -> Result<Check, ClientError> {
     })
 }
 
-/// The node's warnings: ignored settings, limits of the system, and changes that need a restart.
-fn settings(seen: &StatusResponse) -> Check {
-    let node = &seen.status.node;
-    let waiting = node.needs_restart.iter();
-    let waiting = waiting.map(|key| format!("{key} has changed: restart the node to apply it"));
+fn settings() -> Check {
     Check {
         name: "settings",
         result: "nothing is ignored, and the limits of the system are high enough".to_owned(),
-        problems: node.warnings.iter().cloned().chain(waiting).collect(),
+        problems: Vec::new(),
     }
 }
 
-/// Whether the certificate for HTTPS, if there is one, is valid for some time.
+/// Says how long the certificate for HTTPS is valid, if there is one.
 fn certificate(seen: &StatusResponse) -> Option<Check> {
-    /// Programs that renew certificates do so a month before the end.
-    const SOON: f64 = 14.0 * 86_400.0;
     let node = &seen.status.node;
     let left = node.certificate_ends? as f64 - node.time?;
     let when = match left > 0.0 {
         true => format!("ends in {}", mesh_summary::age(left)),
         false => format!("ended {} ago", mesh_summary::age(-left)),
     };
-    let is_soon = left < SOON;
     Some(Check {
         name: "certificate",
         result: format!("the certificate for HTTPS {when}"),
-        problems: is_soon
-            .then(|| {
-                format!(
-                    "the certificate for HTTPS {when}: replace its files; the node reads them again"
-                )
-            })
-            .into_iter()
-            .collect(),
+        problems: Vec::new(),
     })
 }
 

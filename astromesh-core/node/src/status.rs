@@ -9,3 +9,4 @@ pub(crate) mod recent_load;
 pub(crate) mod servers;
 pub(crate) mod services;
 pub(crate) mod usage;
+pub(crate) mod warnings;

@@ -27,13 +27,13 @@ pub struct Problem {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// A node is lost, or an agent or a model is down.
+    /// A node is lost, an agent or a model is down, or a certificate has expired.
     Error,
     /// A note: the problem is over.
     Resolved,
     /// A note: somebody wanted it, such as the drain of a node.
     Intended,
-    /// A node may be lost or gets no requests, an agent or a model is degraded, requests fail, or a file is rejected.
+    /// A node may be lost or gets no requests, an agent or a model is degraded, requests fail, or the setup of a node needs a change.
     #[serde(other)]
     Warning,
 }
@@ -45,6 +45,8 @@ pub enum Severity {
 pub enum Topic {
     /// The configuration of a node.
     Settings,
+    /// The certificate of a node for HTTPS.
+    Certificate,
     /// Agents, or their files.
     Agents,
     /// Models.

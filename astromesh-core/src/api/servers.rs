@@ -61,6 +61,13 @@ pub struct NodeServers {
     /// What it has read from its files and does not use. Absent if there is nothing, and for nodes of earlier releases.
     #[serde(default, skip_serializing_if = "Rejected::is_empty")]
     pub rejected: Rejected,
+    /// Its ignored settings, changes that need a restart, and problems with its folder or the limits of its system. Absent if there are
+    /// none, and for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// When its certificate for HTTPS ends, in unix seconds. Absent without one, and for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_ends: Option<u64>,
 }
 
 /// What a node has read from its files and does not use.

@@ -83,6 +83,8 @@ pub struct Settings {
     pub origin: Origin,
     /// Settings without effect and likely mistakes, to be logged at the start.
     pub warnings: Vec<String>,
+    /// What the program has found wrong with its system, such as a low limit of open files. The node reports these until it stops.
+    pub system_warnings: Vec<String>,
     was_removed: bool,
     /// The kind of node, for people: `ASTROMESH_ROLE`, else the file's `metadata.name` without `mesh-`, else `custom`.
     pub role: Name,
@@ -567,6 +569,7 @@ impl Settings {
             .or_else(|| usage_file::default(environment, &origin, &node_name));
         let mut settings = Self {
             warnings,
+            system_warnings: Vec::new(),
             was_removed,
             role: file.parse("metadata.name", role, Name::new)?,
             node_name,

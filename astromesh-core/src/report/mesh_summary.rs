@@ -4,6 +4,7 @@
 
 mod client_requests;
 mod rejected;
+pub mod setup;
 
 pub use crate::api::{Problem, Severity};
 
@@ -38,6 +39,7 @@ pub fn all_problems(
         }
     };
     all.extend(running(mesh, nodes).flat_map(rejected::problems));
+    all.extend(setup::problems(mesh, running(mesh, nodes)));
     all.extend(client_requests::problem(running(mesh, nodes)));
     all
 }

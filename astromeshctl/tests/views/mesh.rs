@@ -75,6 +75,15 @@ impl Mesh {
         worker
     }
 
+    /// Starts the member `spare` with this further `spec`, after a `change` of its settings.
+    pub(super) async fn start_spare(&self, spec: &str, change: impl FnOnce(&mut Settings)) -> Node {
+        let seed = self.gateways[0].daemon.url();
+        let spec = format!("mesh: {{enabled: true, {TIMES}, seeds: [{seed}]}}\n  {spec}");
+        let spare = Node::start_with("spare", &spec, &[], change).await;
+        sleep(SETTLE_TIME).await;
+        spare
+    }
+
     pub(super) fn worker(&self) -> &Node {
         self.worker.as_ref().expect("it runs")
     }
@@ -93,6 +102,16 @@ impl Mesh {
 impl Node {
     /// Starts a node with this `spec`, and with these agents, each with its name and its `spec`.
     pub(super) async fn start(name: &str, spec: &str, agents: &[(&str, &str)]) -> Self {
+        Self::start_with(name, spec, agents, |_| {}).await
+    }
+
+    /// The same, after a `change` of the settings.
+    async fn start_with(
+        name: &str,
+        spec: &str,
+        agents: &[(&str, &str)],
+        change: impl FnOnce(&mut Settings),
+    ) -> Self {
         let folder = TempDir::new().expect("a folder");
         let write = |file: &str, kind: &str, name: &str, spec: &str| {
             let text = format!(
@@ -117,6 +136,7 @@ impl Node {
         settings.api.port = lab::free_address().port();
         settings.limits.stop_delay = Duration::ZERO;
         lab::follow_test_clock(&mut settings);
+        change(&mut settings);
         let daemon = Daemon::start(settings).await.expect("it starts");
         Self { daemon, folder }
     }

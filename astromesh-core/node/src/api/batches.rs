@@ -23,14 +23,6 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-/// Says why this node cannot use its folder for batches, if it has one.
-pub(crate) fn problem(app: &App) -> Option<String> {
-    match &app.batches {
-        Some(batches) => batches.problem(),
-        None => app.settings.folder_problem(),
-    }
-}
-
 /// Opens the lists of this machine. `None` if it has no folder for them.
 pub(crate) async fn open(
     machine: MachineId,

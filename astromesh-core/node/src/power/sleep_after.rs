@@ -52,7 +52,6 @@ pub(crate) async fn watch(app: Arc<App>) {
     let (mut last_use, mut requests) = (Instant::now(), 0);
     let mut obstacle = None;
     loop {
-        // A reload of the settings replaces all warnings.
         publish(&app, obstacle.as_deref());
         let (start, start_of_day) = (Instant::now(), clock::now());
         sleep(INTERVAL).await;
@@ -102,11 +101,8 @@ pub(crate) async fn watch(app: Arc<App>) {
 
 /// Has the status of this node, and with it `astromeshctl doctor`, say why the machine does not sleep.
 fn publish(app: &App, obstacle: Option<&str>) {
-    app.warnings.rcu(|warnings| {
-        let others = warnings.iter().filter(|it| !it.starts_with(NO_EFFECT));
-        let own = obstacle.map(|reason| format!("{NO_EFFECT}: {reason}"));
-        others.cloned().chain(own).collect::<Vec<_>>()
-    });
+    let warning = obstacle.map(|reason| Arc::new(format!("{NO_EFFECT}: {reason}")));
+    app.sleep_warning.store(warning);
 }
 
 impl Presence {
@@ -166,12 +162,13 @@ mod tests {
     async fn the_warnings_of_the_node_have_the_present_obstacle() {
         let daemon = crate::Daemon::alone().await;
         let app = &daemon.app;
-        app.warnings.store(Arc::new(vec!["another".to_owned()]));
         publish(app, Some("it was refused"));
         publish(app, Some(NEVER_IDLE));
+        // As a reload does.
+        app.warnings.store(Arc::new(vec!["another".to_owned()]));
         let warning = format!("{NO_EFFECT}: {NEVER_IDLE}");
-        assert_eq!(**app.warnings.load(), ["another", &warning]);
+        assert_eq!(crate::status::warnings::all(app), [&warning, "another"]);
         publish(app, None);
-        assert_eq!(**app.warnings.load(), ["another"]);
+        assert_eq!(crate::status::warnings::all(app), ["another"]);
     }
 }

@@ -4,7 +4,7 @@ use crate::api::batches;
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::status::servers::{self, LIST_TIMEOUT};
-use crate::status::services;
+use crate::status::{services, warnings};
 use astromesh_core::api::{
     CLIENT_HEADER, Condition, HealthReport, MeshHealth, MeshStatus, NodeServers, NodeStatus,
     PeerStatus, Readiness, RequestStatus, SeedStatus, SystemStatus, single_copies,
@@ -240,9 +240,6 @@ pub(crate) fn outcomes(app: &App) -> BTreeMap<String, u64> {
 fn node(app: &App) -> NodeStatus {
     let services = app.settings.services.iter();
     let agents = app.agents.hosted.registry();
-    let mut warnings = app.warnings.load().to_vec();
-    warnings.extend(agents.warnings());
-    warnings.extend(batches::problem(app));
     NodeStatus {
         name: app.name().to_owned(),
         role: app.settings.role.to_string(),
@@ -256,7 +253,7 @@ fn node(app: &App) -> NodeStatus {
         agents_dir: (app.settings.agents_dir.as_ref()).map(|dir| dir.display().to_string()),
         sessions: app.agents.hosted.session_status(),
         time: Some(unix_seconds()),
-        warnings,
+        warnings: warnings::all(app),
         needs_restart: app.needs_restart.load().to_vec(),
         certificate_ends: app.server.certificate_ends(),
         outdated_tokens: app.access.outdated_tokens(),

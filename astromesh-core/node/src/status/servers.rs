@@ -3,13 +3,13 @@
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::status::health_events::HealthEvents;
-use crate::status::recent_load;
+use crate::status::{recent_load, warnings};
 use astromesh_core::api::{
     MeshStatus, ModelServer, NodeServers, QueuedRequests, Rejected, ServerList, ServiceKind,
     Withheld, is_same_model,
 };
 use astromesh_core::http::response::json;
-use astromesh_core::report::mesh_summary::by_number;
+use astromesh_core::report::mesh_summary::{by_number, setup};
 use astromesh_mesh::{Membership, is_asleep};
 use astromesh_models::Providers;
 use astromesh_router::Need;
@@ -97,6 +97,8 @@ pub(crate) fn own(app: &App, providers: &Providers) -> NodeServers {
             agent_files: app.agents.rejected_files(),
             agents: agents.rejected().to_vec(),
         },
+        warnings: setup::published_warnings(&warnings::all(app), &app.needs_restart.load()),
+        certificate_ends: app.server.certificate_ends(),
     }
 }
 

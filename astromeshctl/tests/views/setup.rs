@@ -1,0 +1,78 @@
+//! The problems in the setup of one node are in the views of all nodes.
+
+use super::mesh::Mesh;
+use super::{FAILS, PASSES, assert_named, assert_well};
+use crate::stage::{FakeDaemon, mesh_off};
+use std::fs;
+use tempfile::{NamedTempFile, TempDir};
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_certificate_is_named_until_it_is_renewed() {
+    let (mesh, folder) = (Mesh::start().await, TempDir::new().expect("a folder"));
+    let file = folder.path().join("tls.pem");
+    let write_certificate = |last_year| {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let mut fields = rcgen::CertificateParams::default();
+        fields.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        let certificate = fields.self_signed(&key).expect("a certificate");
+        fs::write(&file, certificate.pem() + &key.serialize_pem()).expect("it can be written");
+    };
+    write_certificate(2001);
+    let tls = format!("api: {{tls: {{certificate: {file:?}, key: {file:?}}}, ");
+    mesh.worker().edit("runtime.yaml", "api: {", &tls);
+    let line = "worker: the certificate for HTTPS ended";
+    assert_named(&mesh, &[line], PASSES).await;
+    let doctor = mesh.worker().cli("doctor").await.stdout;
+    assert_eq!(doctor.matches("!   certificate").count(), 1, "{doctor}");
+    write_certificate(3001);
+    assert_well(&mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reload_adds_its_warnings_to_those_of_the_system_and_the_folder() {
+    let (mesh, no_folder) = (Mesh::start().await, NamedTempFile::new().expect("a file"));
+    let spare = mesh.start_spare("", |settings| {
+        settings.system_warnings.push("few files".to_owned());
+        let file = no_folder.path().join("runtime.yaml");
+        settings.environment = settings.environment.clone().with_own_file(file);
+    });
+    let spare = spare.await;
+    spare.edit("runtime.yaml", "api: {", "api: {plain: accepted, ");
+    let lines = [
+        "spare: few files",
+        "spare: this node cannot write to its folder",
+        "spare: spec.api.plain (ASTROMESH_PLAIN) is ignored",
+        "spare: spec.api.plain has changed",
+    ];
+    assert_named(&mesh, &lines, PASSES).await;
+    let doctor = spare.cli("doctor").await.stdout;
+    assert_eq!(doctor.matches("!   settings").count(), 4, "{doctor}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ignored_proxy_is_named_only_while_a_provider_fails() {
+    let (mesh, closed) = (Mesh::start().await, lab::free_address());
+    let spare = mesh.start_spare("providers: []", |settings| {
+        let proxy = format!("http://{closed}");
+        settings.environment = settings.environment.clone().with("HTTPS_PROXY", &proxy);
+    });
+    let spare = spare.await;
+    assert_well(&mesh).await;
+    let provider = format!("providers: [{{name: far, base_url: 'https://{closed}/v1'}}]");
+    spare.edit("runtime.yaml", "providers: []", &provider);
+    assert_named(&mesh, &["spare: HTTPS_PROXY is ignored"], FAILS).await;
+}
+
+#[test]
+fn the_setup_of_an_earlier_daemon_is_named_too() {
+    for problems in [None, Some(Vec::new())] {
+        let mut status = mesh_off();
+        status.problems = problems;
+        status.node.warnings.push("few files".to_owned());
+        status.node.certificate_ends = Some(0);
+        let output = FakeDaemon::with_status(&status).run_cli("status").stdout;
+        for line in [": few files", "HTTPS ended at 1970-01-01"] {
+            assert_eq!(output.matches(line).count(), 1, "{output}");
+        }
+    }
+}
