@@ -31,6 +31,17 @@ impl ConfigError {
         }
     }
 
+    /// Adds the way out if the file may not be read.
+    pub(crate) fn if_denied(self, advice: &str) -> Self {
+        let source = self.source.map(|cause| match cause.kind() {
+            kind @ io::ErrorKind::PermissionDenied => {
+                io::Error::new(kind, format!("{cause}; {advice}"))
+            }
+            _ => cause,
+        });
+        Self { source, ..self }
+    }
+
     /// Adds the setting that named an unreadable file.
     pub(crate) fn named_by(self, place: &str) -> Self {
         Self {

@@ -78,6 +78,17 @@ impl Plan {
             sleep_files: &SLEEP_FILES,
             package_file: Some("/usr/lib/systemd/system/astromeshd.service".into()),
             install: vec![
+                // As in `recipes/package/postinst`. It fails if the user exists.
+                Step::optional(&[
+                    "env",
+                    "SYSTEMD_NSS_DYNAMIC_BYPASS=1",
+                    "useradd",
+                    "--system",
+                    "--user-group",
+                    "--home-dir=/nonexistent",
+                    "--shell=/usr/sbin/nologin",
+                    "astromeshd",
+                ]),
                 Step::required(&["systemctl", "daemon-reload"]),
                 Step::required(&["systemctl", "enable", "astromeshd"]),
                 Step::required(&["systemctl", "restart", "astromeshd"]),

@@ -49,7 +49,11 @@ impl CertificateFiles {
         let read = |key: &str, path: &Path| {
             let place = format!("spec.api.tls.{key}");
             let text = environment.files.read(path);
-            text.map_err(|error| error.named_by(&place))
+            text.map_err(|error| {
+                error
+                    .named_by(&place)
+                    .if_denied(&access_advice(path, environment))
+            })
         };
         let (chain, key) = (
             read("certificate", &self.certificate)?,
@@ -86,6 +90,17 @@ impl CertificateFiles {
             ends,
         })
     }
+}
+
+/// Says how the node gets access to a file that other users must not read.
+fn access_advice(path: &Path, environment: &Environment) -> String {
+    if cfg!(target_os = "linux") && environment.get("STATE_DIRECTORY").is_some() {
+        let path = path.display();
+        return format!(
+            "run sudo chgrp astromeshd {path} && sudo chmod 640 {path}, and keep the file in a folder that the service can open, such as /etc/astromesh"
+        );
+    }
+    "give the file to the user or the group of the node, and do not make a key readable for all users".to_owned()
 }
 
 /// When a certificate ends. The library only names the end of an expired certificate, so it checks this one for a time far ahead.
