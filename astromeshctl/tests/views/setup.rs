@@ -63,6 +63,23 @@ async fn an_ignored_proxy_is_named_only_while_a_provider_fails() {
     assert_named(&mesh, &["spare: HTTPS_PROXY is ignored"], FAILS).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_self_signed_provider_gets_a_hint() {
+    let (mesh, file) = (Mesh::start().await, NamedTempFile::new().expect("a file"));
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+    fs::write(&file, made.cert.pem() + &made.signing_key.serialize_pem())
+        .expect("it can be written");
+    let tls = format!(
+        "api: {{tls: {{certificate: {0:?}, key: {0:?}}}, ",
+        file.path()
+    );
+    mesh.worker().edit("runtime.yaml", "api: {", &tls);
+    let server = mesh.worker().daemon.address();
+    let provider = format!("providers: [{{name: far, base_url: 'https://{server}/v1'}}]");
+    let _spare = mesh.start_spare(&provider, |_| {}).await;
+    assert_named(&mesh, &["far is self-signed", "SSL_CERT_FILE"], FAILS).await;
+}
+
 #[test]
 fn the_setup_of_an_earlier_daemon_is_named_too() {
     for problems in [None, Some(Vec::new())] {

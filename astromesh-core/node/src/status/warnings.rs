@@ -10,20 +10,34 @@ pub(crate) fn all(app: &App) -> Vec<String> {
         None => app.folder_problem.clone(),
     });
     all.extend(app.sleep_warning.load().as_deref().cloned());
-    all.extend(ignored_proxy(app));
+    all.extend(https_advice(app));
     all.extend(app.warnings.load().iter().cloned());
     all.extend(app.agents.hosted.registry().warnings());
     all
 }
 
-/// Many machines have the variable for other programs, so it matters only while a provider fails.
-fn ignored_proxy(app: &App) -> Option<String> {
+/// Names the variables that may explain why a provider cannot be reached by HTTPS. Many machines have a proxy for other programs, so
+/// that alone is no problem.
+fn https_advice(app: &App) -> Vec<String> {
     let mut variables = ["HTTPS_PROXY", "https_proxy"].into_iter();
-    let variable = variables.find(|name| app.settings.environment.get(name).is_some())?;
-    let mut providers = app.models.providers().status().into_iter();
-    let provider = providers.find(|it| it.url.starts_with("https:") && it.trouble.is_some())?;
-    Some(format!(
-        "{variable} is ignored, because the node uses no outgoing proxy: check that it can reach the provider {} directly",
-        provider.name
-    ))
+    let proxy = variables.find(|name| app.settings.environment.get(name).is_some());
+    let mut advice = Vec::new();
+    for provider in app.models.providers().status() {
+        let (name, Some(trouble)) = (provider.name, provider.trouble) else {
+            continue;
+        };
+        // Only the text of the error of rustls is left.
+        if trouble.contains("UnknownIssuer") || trouble.contains("CaUsedAsEndEntity") {
+            advice.push(format!(
+                "the certificate of the provider {name} is self-signed, or from an unknown authority: add it to those of the system, or name it in SSL_CERT_FILE"
+            ));
+        } else if let Some(variable) = proxy
+            && provider.url.starts_with("https:")
+        {
+            advice.push(format!(
+                "{variable} is ignored, because the node uses no outgoing proxy: check that it can reach the provider {name} directly"
+            ));
+        }
+    }
+    advice
 }
