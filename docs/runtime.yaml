@@ -24,8 +24,7 @@ spec:
     origins: ["https://app.example.com"]
     # With true, the node accepts every client, because something in front of it authenticates them. [ASTROMESH_OPEN]
     open: false
-    # Names of clients whose tokens are not accepted. None by default. Changes need no restart.
-    # [ASTROMESH_REVOKED]
+    # Names of clients whose tokens are not accepted. None by default. Changes need no restart. [ASTROMESH_REVOKED]
     revoked: [old-app]
     # The file with the key of the mesh. None by default. The variable ASTROMESH_KEY can contain the key instead.
     # [ASTROMESH_KEY_FILE]
@@ -141,8 +140,7 @@ spec:
   # has a key. By default, only a node without any configuration looks. [ASTROMESH_FIND_SERVERS]
   find_servers: false
 
-  # Where the node keeps who has used how much. By default usage.json in the STATE_DIRECTORY that systemd sets, or in
-  # the folder of a node that has joined by a code; else only in memory. [ASTROMESH_USAGE_FILE]
+  # Where the node keeps who has used how much. By default usage.json in the folder of the node. [ASTROMESH_USAGE_FILE]
   usage_file: /var/lib/astromesh/usage.json
 
   models:
