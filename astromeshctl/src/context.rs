@@ -1,6 +1,7 @@
 //! What each command gets beside its own options: the global options, and the environment with the URL and the key of the daemon.
 
 mod daemon_flags;
+mod moved_node;
 
 use crate::output::CommandError;
 use astromesh_client::client::{Credentials, DaemonClient};
@@ -13,6 +14,7 @@ use astromesh_core::text::one_line;
 use http::HeaderValue;
 use maia::key::Keys;
 use maia::{Host, Url};
+use moved_node::MovedNode;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -128,18 +130,26 @@ pub(crate) struct Environment {
 
 impl Environment {
     /// Reads the environment of this process.
-    pub(crate) fn of_process() -> Self {
-        let daemons = astromesh_core::config::settings::Environment::of_process("localhost");
+    pub(crate) async fn of_process() -> Self {
+        let mut daemons = astromesh_core::config::settings::Environment::of_process("localhost");
+        let moved = MovedNode::find(&mut daemons);
         let read = |name| daemons.get(name).map(str::to_owned);
         let is_automatic = daemons.is_automatic().unwrap_or(true);
         let flags = daemon_flags::of_container();
+        let (mut key, mut local) = (
+            MeshKey::load(&flags, &daemons),
+            Settings::load(&flags, &daemons).ok(),
+        );
+        if let (Some(moved), Some(local)) = (moved, &mut local) {
+            moved.apply(local, &mut key).await;
+        }
         Self {
             url: read("ASTROMESH_URL"),
             port: read("ASTROMESH_PORT").filter(|_| is_automatic && flags.port.is_none()),
-            key: MeshKey::load(&flags, &daemons),
+            key,
             token: read("ASTROMESH_TOKEN"),
             ca_cert: read("ASTROMESH_CA_CERT"),
-            local: Settings::load(&flags, &daemons).ok(),
+            local,
         }
     }
 

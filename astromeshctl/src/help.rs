@@ -97,6 +97,7 @@ pub(crate) fn usual_form(mut arguments: Vec<OsString>) -> UsualForm {
         ["help", ..] => arguments[places[0]] = "--help".into(),
         ["version"] => arguments[places[0]] = "--version".into(),
         ["models", "list"] => drop(arguments.remove(places[1])),
+        ["service", "uninstall"] => arguments[places[1]] = "remove".into(),
         ["agents"] if !has_question => arguments.insert(places[0] + 1, "list".into()),
         [] | ["mesh" | "key" | "service"] if !has_question && has_only_words(&arguments) => {
             arguments.insert(0, "--help".into());

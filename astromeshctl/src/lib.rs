@@ -42,18 +42,18 @@ fn run() -> CommandResult {
             return Ok(output);
         }
     };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| CommandError::Start(error.to_string()))?;
     // figment loads the profile and the variables as it does for the daemon, which gives the address and the key of the local node.
     let context = Context {
         url: line.url,
         ca_cert: line.ca_cert,
         timeout: line.timeout,
         json: line.json,
-        environment: Environment::of_process(),
+        environment: runtime.block_on(Environment::of_process()),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| CommandError::Start(error.to_string()))?;
     // The command gets a `DaemonClient` from the context, which sends its requests with `hyper`.
     let result = runtime.block_on(commands::run(&line.command, &context));
     // A pending name resolution must not delay the exit beyond --timeout.

@@ -24,6 +24,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 mod exit;
 mod first_minute;
+mod handover;
 mod report;
 mod system;
 
@@ -132,6 +133,7 @@ async fn supervise(
         for warning in settings.warnings.iter().chain(&settings.system_warnings) {
             log::warn!("{warning}");
         }
+        handover::warn_if_moved(&settings);
         let on_start = async |daemon: &Daemon| {
             report::log_start(daemon, &settings);
             system::tell_ready(&format!("listens on {}", daemon.address()));
@@ -150,6 +152,7 @@ async fn supervise(
         let shutdown = tokio::select! {
             biased;
             never = forward_signals(&mut signals, &stop, reload) => match never {},
+            never = handover::forward_stop_request(&settings, &stop) => match never {},
             shutdown = supervisor.run(settings.clone(), on_start) => shutdown,
         };
         match shutdown.map_err(ExitError::supervisor)? {

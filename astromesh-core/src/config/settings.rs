@@ -28,6 +28,7 @@ mod own_folder;
 mod profile;
 mod providers;
 pub(crate) mod secrets;
+mod service_record;
 mod source_files;
 mod storage;
 mod traces;
@@ -43,9 +44,10 @@ pub use layers::{Environment, Flags, Origin};
 pub use limits::HttpLimits;
 pub use memory::SessionStoreSettings;
 pub use own_folder::{
-    lock_folder, node_folder, node_folder_name, record_for_services, service_folder,
+    STOP_REQUEST, lock_folder, node_folder, node_folder_name, record_for_services, service_folder,
 };
 pub use providers::{ProviderKind, ProviderSettings};
+pub use service_record::ServiceRecord;
 
 use crate::config::agent::Orchestration;
 use crate::config::config_file::{ConfigFile, FileContent, optional_duration, text};

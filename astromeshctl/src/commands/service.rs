@@ -3,7 +3,9 @@
 use crate::context::Context;
 use crate::output::{CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
+use astromesh_core::text::one_line;
 use astromesh_host::service;
+use std::path::PathBuf;
 
 /// Installs or removes the system service that starts the node with the machine.
 #[derive(Debug, ArgsInfo, FromArgs)]
@@ -35,7 +37,9 @@ enum ServiceCommand {
     subcommand,
     name = "install",
     help_triggers("-h", "--help"),
-    example = "sudo astromeshctl service install"
+    example = "sudo astromeshctl service install",
+    note = "The first installation shuts your node down, and moves its data from your home folder to the service.",
+    note = "Later installations replace only the programs."
 )]
 struct ServiceInstall {}
 
@@ -46,7 +50,8 @@ struct ServiceInstall {}
     name = "remove",
     help_triggers("-h", "--help"),
     example = "sudo astromeshctl service remove",
-    note = "The key of the mesh and the addresses of the members stay on the machine."
+    note = "The data of the node stays on the machine, and the command says where.",
+    note = "`service uninstall` is another name for this command."
 )]
 struct ServiceRemove {}
 
@@ -65,19 +70,44 @@ fn install() -> CommandResult {
     } else {
         "It has no mesh yet: astromeshd --join CODE adds one, and astromeshd --invite makes one"
     };
-    let cannot_sleep = installation.sleep_error.map_or_else(String::new, |error| {
-        format!("\nThis machine should not sleep: {error}")
+    let folder = installation.folder.display();
+    let mut lines = vec![format!("The node starts with this machine now. {next}.")];
+    lines.push(match &installation.moved_from {
+        Some(home) => format!("Its data has moved from {} to {folder}.", home.display()),
+        None => format!("Its data is in {folder}."),
     });
-    Ok(CommandOutput::done(format!(
-        "The node starts with this machine now. {next}. If a node runs in another window, end it there: the service then takes its place.\n{} shows how the service is{cannot_sleep}",
+    let mut add_paths = |heading: &str, paths: &[PathBuf]| {
+        if !paths.is_empty() {
+            lines.push(heading.to_owned());
+            lines.extend(
+                paths
+                    .iter()
+                    .map(|path| format!("  {}", one_line(&path.to_string_lossy()))),
+            );
+        }
+    };
+    add_paths(
+        "These folders of other nodes stay, with the files that they share:",
+        &installation.other_nodes,
+    );
+    add_paths(
+        "These files were left behind, and the service does not read them:",
+        &installation.left_behind,
+    );
+    lines.push(format!(
+        "{} shows how the service is",
         installation.status_command
-    )))
+    ));
+    if let Some(error) = &installation.sleep_error {
+        lines.push(format!("This machine should not sleep: {error}"));
+    }
+    Ok(CommandOutput::done(lines.join("\n")))
 }
 
 fn remove() -> CommandResult {
     let state_folder = service::remove()?;
     Ok(CommandOutput::done(format!(
-        "The node no longer starts with this machine. Its key and its members are still in {}",
+        "The node no longer starts with this machine. Its data is still in {}, and astromeshctl service install continues with it",
         state_folder.display()
     )))
 }

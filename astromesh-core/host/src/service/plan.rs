@@ -41,7 +41,11 @@ pub(super) struct Plan {
     /// The files that the system needs so that the machine can sleep, each with its text.
     pub(super) sleep_files: &'static [(&'static str, &'static str)],
     /// The same file of a package, which brings programs, too.
-    package_file: Option<PathBuf>,
+    pub(super) package_file: Option<PathBuf>,
+    /// Closes the folder of the service to other users, where a mode does not do that.
+    pub(super) protect: Vec<Step>,
+    /// Stops the service until `install` starts it. It may not exist.
+    pub(super) stop: Vec<Step>,
     pub(super) install: Vec<Step>,
     pub(super) remove: Vec<Step>,
     /// The command that shows how the service is.
@@ -67,7 +71,7 @@ impl Plan {
         self.package_file.as_ref().is_some_and(|file| file.exists())
     }
 
-    fn systemd(state_folder: PathBuf) -> Self {
+    pub(super) fn systemd(state_folder: PathBuf) -> Self {
         let start = "ExecStart=/usr/bin/astromeshd --config /etc/astromesh";
         Self {
             programs: ["astromeshd", "astromeshctl"],
@@ -77,6 +81,8 @@ impl Plan {
             definition: SYSTEMD.replace(start, "ExecStart=/usr/local/bin/astromeshd"),
             sleep_files: &SLEEP_FILES,
             package_file: Some("/usr/lib/systemd/system/astromeshd.service".into()),
+            protect: Vec::new(),
+            stop: vec![Step::optional(&["systemctl", "stop", "astromeshd"])],
             install: vec![
                 // As in `recipes/package/postinst`. It fails if the user exists.
                 Step::optional(&[
@@ -103,7 +109,7 @@ impl Plan {
         }
     }
 
-    fn launchd(state_folder: PathBuf) -> Self {
+    pub(super) fn launchd(state_folder: PathBuf) -> Self {
         let file = "/Library/LaunchDaemons/astromeshd.plist";
         let state = state_folder.display();
         let variables = format!(
@@ -117,6 +123,11 @@ impl Plan {
             state_folder,
             sleep_files: &[],
             package_file: None,
+            protect: Vec::new(),
+            stop: vec![
+                Step::optional(&["launchctl", "bootout", "system/astromeshd"]),
+                Step::until_failure(&["launchctl", "print", "system/astromeshd"]),
+            ],
             install: vec![
                 // An earlier node may be loaded or not. `bootout` returns before it has ended, and until then `bootstrap` fails.
                 Step::optional(&["launchctl", "bootout", "system/astromeshd"]),
@@ -133,7 +144,7 @@ impl Plan {
     }
 
     /// Windows' own services need a program that speaks with the service manager. A task starts any program.
-    fn task_scheduler(programs: PathBuf, state_folder: PathBuf) -> Self {
+    pub(super) fn task_scheduler(programs: PathBuf, state_folder: PathBuf) -> Self {
         let definition_file = state_folder.with_file_name("task.xml");
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let program = text(&programs.join("astromeshd.exe"));
@@ -155,7 +166,7 @@ impl Plan {
         let (state, file) = (text(&state_folder), text(&definition_file));
         Self {
             programs: ["astromeshd.exe", "astromeshctl.exe"],
-            install: vec![
+            protect: vec![
                 // By their numbers, because their names are translated: the system, administrators, and the account of the service.
                 Step::required(&[
                     "icacls",
@@ -166,6 +177,12 @@ impl Plan {
                     "*S-1-5-32-544:(OI)(CI)F",
                     "*S-1-5-19:(OI)(CI)M",
                 ]),
+            ],
+            stop: vec![
+                Step::optional(&task(&["/change", "/disable"])),
+                Step::optional(&task(&["/end"])),
+            ],
+            install: vec![
                 // A task that runs keeps its program.
                 Step::optional(&task(&["/end"])),
                 Step::required(&[task(&["/create", "/f"]), vec!["/xml", &file]].concat()),
@@ -282,7 +299,6 @@ mod tests {
         fn run(&mut self, words: &[String]) -> Result<(), String> {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             match words[..] {
-                ["icacls", ..] => {}
                 ["schtasks", "/create", ..] => self.has_task = true,
                 ["schtasks", ..] if !self.has_task => return Err("no such task".to_owned()),
                 ["schtasks", "/run", ..] => self.running = self.running.or(Some(self.installed)),

@@ -15,6 +15,10 @@ use std::time::{Duration, Instant};
 /// The name of the configuration in the folder.
 const FILE: &str = "runtime.yaml";
 
+/// The file in a [`node_folder`] with which `service install` asks the node to shut down. The node confirms that by deleting it. Unlike a
+/// signal, it reaches exactly the process that uses the folder, and does so on each system.
+pub const STOP_REQUEST: &str = "stop-request";
+
 /// The configuration of the Debian package.
 const OF_PACKAGE: &str = include_str!("../../../../recipes/package/runtime.yaml");
 
