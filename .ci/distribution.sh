@@ -30,6 +30,8 @@ part_cluster() {
 
 part_debian() {
     cargo_tool cargo-deb@3.8.0
+    # The test reports what is missing.
+    apt_tools mmdebstrap || true
     step 'Debian package' unoptimized \
         optional 'the Debian package: it needs root, dpkg, and a machine without Astromesh' tests/package.sh
 }

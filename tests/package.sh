@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds, installs, runs, upgrades and purges the Debian package on this machine. It needs root and dpkg, and Astromesh must not
 # be installed. If systemd is running, it starts the unit. Otherwise the test starts the command of the unit, and receives the
-# messages for systemd on a socket. Exits with 3 if this machine cannot run the test.
+# messages for systemd on a socket. Then it runs tests/systemd.sh. Exits with 3 if this machine cannot run the test.
 #
 #   tests/package.sh [PACKAGE]     without PACKAGE, recipes/package/build.sh builds it
 set -euo pipefail
@@ -25,8 +25,10 @@ if ((${#missing[@]} > 0)); then
 fi >/dev/null
 
 scratch=$(mktemp -d)
+had_user=$(getent passwd astromeshd || true)
 clean_up() {
     dpkg --purge astromesh >/dev/null 2>&1 || true
+    [ -n "$had_user" ] || userdel astromeshd 2>/dev/null || true
     rm -rf "$scratch"
 }
 trap clean_up EXIT
@@ -171,9 +173,13 @@ if [ -d /run/systemd/system ]; then
     run_test 'the daemon runs under systemd' the_unit_runs_under_systemd
 else
     run_test 'the command of the unit works and sends notifications' the_command_of_the_unit_works
-    not_run 'the unit in its sandbox: systemd is not running'
 fi
 run_test 'an upgrade keeps the configuration' an_upgrade_keeps_the_configuration
 run_test 'an upgrade from 0.1.0 asks nothing' an_upgrade_from_0_1_0_asks_nothing
 run_test 'purge removes all files' purge_removes_all_files
 conclude
+
+code=0
+tests/systemd.sh "$package" || code=$?
+((code == 3)) || exit "$code"
+not_run 'the service under systemd in a container: it needs Docker and mmdebstrap'

@@ -1,0 +1,182 @@
+#!/usr/bin/env bash
+# Runs the service under a real systemd, in containers without a network: once from `service install`, and once from the Debian
+# package. It needs root, Docker and mmdebstrap, which builds the image. Exits with 3 if this machine cannot run the test.
+#
+#   tests/systemd.sh PACKAGE
+set -euo pipefail
+package=$(realpath "${1:?usage: tests/systemd.sh PACKAGE}")
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source recipes/container/suite/runner.sh
+
+if [ "$(id -u)" -ne 0 ] || ! command -v mmdebstrap >/dev/null || ! docker info >/dev/null 2>&1; then
+    echo 'systemd.sh: the test needs root, Docker and mmdebstrap.' >&2
+    exit 3
+fi
+
+packages=systemd,libnss-systemd,dbus,sudo,curl,openssl
+image=astromesh-test-systemd:$(cksum <<<"$packages" | cut -d ' ' -f 1)
+container=astromesh-systemd-$$
+scratch=$(mktemp -d)
+trap 'docker rm --force "$container" >/dev/null 2>&1; rm -rf "$scratch"' EXIT
+if ! docker image inspect "$image" >/dev/null 2>&1; then
+    mmdebstrap --quiet --variant=minbase --include="$packages" bookworm "$scratch/root.tar"
+    docker import "$scratch/root.tar" "$image" >/dev/null
+fi
+
+state=/var/lib/astromesh
+# Not the default, so that the commands must find it.
+port=8005
+
+as_root() {
+    timeout 150 docker exec "$container" bash -euo pipefail -c "$1"
+}
+
+as_user() {
+    timeout 150 docker exec --user ana "$container" bash -euo pipefail -c "cd; PATH=\$PATH:/opt/usr/bin; $1"
+}
+
+# says TEXT COMMAND...: the command prints this text, whatever its exit code is.
+says() {
+    local output
+    output=$("${@:2}" 2>&1) || true
+    [[ $output == *"$1"* ]] || { echo "expected \"$1\" from ${*:2}, found: $output" >&2; return 1; }
+}
+
+# gets STATUS CLIENT [SCHEME]: calls as through a proxy, because programs on the machine itself need no token.
+gets() {
+    says "status $1" as_user "curl -sS -w 'status %{http_code}' --cacert /etc/astromesh/tls.crt -H 'X-Forwarded-For: 10.0.0.9' \
+        -H \"Authorization: Bearer \$(cat $2.token)\" ${3:-http}://localhost:$port/v1/agents/echo/run -d '{\"query\": \"hi\"}'"
+}
+
+# add_agent FOLDER NAME: prints the command.
+add_agent() {
+    echo "mkdir -p $1; echo '{apiVersion: astromesh/v1, kind: Agent, metadata: {name: $2},
+        spec: {model: {primary: {provider: echo, model: echo}}}}' >$1/$2.agent.yaml"
+}
+
+boot() {
+    docker rm --force "$container" >/dev/null 2>&1 || true
+    # systemd mounts the control groups of the container again, to write to them.
+    docker run --detach --name "$container" --hostname desk --add-host desk:127.0.0.1 --network none --cap-add SYS_ADMIN \
+        --cgroupns private --tmpfs /run --tmpfs /run/lock --env container=docker --stop-signal SIGRTMIN+3 "$image" \
+        sh -c 'umount --recursive /sys/fs/cgroup && exec /lib/systemd/systemd'
+    within 60 as_root 'systemctl is-active multi-user.target'
+    docker cp "$package" "$container:/astromesh.deb"
+    as_root "dpkg --extract /astromesh.deb /opt; useradd --create-home ana; echo 'ana ALL=NOPASSWD: ALL' >/etc/sudoers.d/ana"
+    # In a container, systemd cannot apply this option together with PrivateUsers.
+    as_root "mkdir /etc/systemd/system/astromeshd.service.d
+        printf '[Service]\nProtectProc=default\n' >/etc/systemd/system/astromeshd.service.d/container.conf"
+}
+
+install_service() {
+    as_user 'sudo /opt/usr/bin/astromeshctl service install' || fail "$(as_root 'journalctl -n 30 -u astromeshd')"
+}
+
+has_its_data() {
+    within 60 as_user 'astromeshctl run helper hello'
+    says completed as_user 'astromeshctl batch'
+    says desk/batch as_user 'astromeshctl usage'
+}
+
+a_running_node_becomes_the_service() {
+    as_user "(astromeshd --invite --port $port && touch ended) >log 2>&1 &"
+    within 60 as_user 'astromeshctl status'
+    as_user "$(add_agent .astromesh/agents helper); echo hello >questions.txt; astromeshctl batch questions.txt --model echo"
+    as_user 'astromeshctl key client bob --can run >bob.token'
+    gets 200 bob
+    has_its_data
+    says "to $state" install_service
+    within 60 as_user 'test -e ended'
+    has_its_data
+    gets 200 bob
+    [ "$(as_user 'ls -A .astromesh')" = mesh.key ] || fail "$(as_user 'ls -AR .astromesh')"
+}
+
+the_user_needs_no_sudo_and_others_get_no_key() {
+    as_user 'astromeshctl key client eve --can run >eve.token; astromeshctl mesh drain; astromeshctl mesh undrain'
+    within 60 gets 200 eve
+    says 'Permission denied' as_user "cat $state/mesh.key"
+    says 'Permission denied' as_root 'runuser -u nobody cat ~ana/.astromesh/mesh.key'
+    says 401 as_root "runuser -u nobody -- astromeshctl --url localhost:$port mesh drain"
+}
+
+an_agent_is_added_and_a_token_is_revoked() {
+    as_root "$(add_agent "$state/agents" second); sed -i '/^  api:/a\    revoked: [bob]' $state/runtime.yaml"
+    within 60 as_user 'astromeshctl run second hello'
+    within 60 gets 401 bob
+}
+
+# https_works CONFIGURATION
+https_works() {
+    local files=/etc/astromesh/tls command
+    as_root "mkdir -p /etc/astromesh
+        openssl req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=localhost -keyout $files.key -out $files.crt 2>/dev/null
+        sed -i '/^  api:/a\    tls: {certificate: $files.crt, key: $files.key}' $1"
+    command=$(grep '^sudo chgrp' docs/operations/tokens.md)
+    says failed as_root 'systemctl restart astromeshd'
+    within 60 says "$command" as_root 'journalctl -u astromeshd'
+    as_user "sudo systemctl stop astromeshd; $command; sudo systemctl start astromeshd"
+    gets 200 eve https
+    says 'Permission denied' as_user "cat $files.key"
+}
+
+has_its_changes() {
+    has_its_data
+    as_user 'astromeshctl run second hello'
+    gets 401 bob https
+    gets 200 eve https
+}
+
+an_update_changes_nothing() {
+    install_service
+    as_root 'HOME=~ana /opt/usr/bin/astromeshctl service install'
+    has_its_changes
+}
+
+a_reboot_changes_nothing() {
+    docker restart -t 90 "$container"
+    has_its_changes
+}
+
+an_uninstalled_service_keeps_its_data() {
+    says "still in $state" as_user 'sudo astromeshctl service uninstall'
+    as_user 'astromeshd >log 2>&1 & echo $! >pid'
+    within 60 says "moved to $state" as_user 'cat log'
+    as_user 'xargs -I PID bash -c "kill PID" <pid'
+    install_service
+    has_its_changes
+}
+
+a_replaced_key_does_not_return() {
+    as_root "astromeshctl key new >$state/mesh.key; HOME=~ana /opt/usr/bin/astromeshctl service install"
+    gets 401 eve
+    has_its_data
+    says 'with sudo' as_user 'astromeshctl key client eve --can run'
+    says 'with sudo' as_user 'astromeshctl mesh drain'
+    as_user 'sudo astromeshctl key client eve --can run >eve.token'
+    gets 200 eve
+}
+
+# Earlier packages added no user.
+the_package_replaces_a_dynamic_user() {
+    as_root 'dpkg --install /astromesh.deb; userdel astromeshd; systemctl enable --now astromeshd'
+    as_user 'touch eve.token; echo hello >questions.txt; astromeshctl batch questions.txt --model echo'
+    as_root 'dpkg --install /astromesh.deb; grep ^astromeshd: /etc/group; systemctl restart astromeshd'
+    says completed as_user 'astromeshctl batch'
+    says "$(as_root 'grep ^astromeshd: /etc/passwd | cut -d : -f 3')" as_root 'systemctl show --property UID astromeshd'
+}
+
+run_test 'systemd starts' boot
+run_test 'a running node becomes the service, with its agent, batch and usage' a_running_node_becomes_the_service
+run_test 'its user needs no sudo, and other users get no key' the_user_needs_no_sudo_and_others_get_no_key
+run_test 'an agent is added, and a token is revoked' an_agent_is_added_and_a_token_is_revoked
+run_test 'HTTPS works as the manual and the error say' https_works "$state/runtime.yaml"
+run_test 'an update changes nothing' an_update_changes_nothing
+run_test 'a reboot changes nothing' a_reboot_changes_nothing
+run_test 'an uninstalled service keeps its data' an_uninstalled_service_keeps_its_data
+run_test 'a replaced key does not return' a_replaced_key_does_not_return
+port=8000
+run_test 'systemd starts on a new machine' boot
+run_test 'an upgrade of the package replaces a dynamic user' the_package_replaces_a_dynamic_user
+run_test 'HTTPS works with the package' https_works /etc/astromesh/runtime.yaml
+conclude
