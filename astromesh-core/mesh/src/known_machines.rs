@@ -99,7 +99,7 @@ impl KnownMachines {
     }
 
     /// Stores which machines are in the mesh, and which are asleep. `servers` returns the last list of model servers of a node.
-    pub fn meet(&self, view: &View, servers: impl Fn(&NodeId) -> Option<Arc<NodeServers>>) {
+    pub(crate) fn meet(&self, view: &View, servers: impl Fn(&NodeId) -> Option<Arc<NodeServers>>) {
         let (mut known, now) = (self.known.lock(), now());
         let mut has_changed = false;
         let members = view.members.iter().filter(|member| !member.is_local);

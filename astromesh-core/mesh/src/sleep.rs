@@ -78,7 +78,7 @@ impl Membership {
 
     /// The model servers of machines that are asleep, and that a request may wake.
     pub fn sleeping_servers(&self) -> Vec<NodeServers> {
-        self.machines.meet(&self.view(), |_| None);
+        self.meet_machines(&self.view(), |_| None);
         let asleep = self.machines.asleep().into_iter();
         asleep
             .filter_map(|(_, machine)| machine.asleep?.servers)
@@ -87,7 +87,7 @@ impl Membership {
 
     /// The nodes whose machines are asleep.
     pub(crate) fn sleeping_nodes(&self) -> impl Iterator<Item = DepartedNode> {
-        self.machines.meet(&self.view(), |_| None);
+        self.meet_machines(&self.view(), |_| None);
         self.machines
             .asleep()
             .into_iter()

@@ -42,9 +42,8 @@ pub(crate) async fn watch(app: Arc<App>) {
 
 /// Stores which machines are in the mesh, and what those have that fall asleep.
 pub(crate) fn remember(app: &App, mesh: &Membership, view: &View) {
-    mesh.add_forgotten_sleepers(view);
     let lists = app.router.inventory.others();
-    mesh.machines.meet(view, |id| lists.get(id).cloned());
+    mesh.meet_machines(view, |id| lists.get(id).cloned());
 }
 
 /// Gives this machine another key if it has a copy of another one's disk, and another client name if it has another one's host name. Runs
