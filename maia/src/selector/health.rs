@@ -128,6 +128,12 @@ impl LatencyBaseline {
         }
     }
 
+    /// Whether a client that has waited so long in vain counts like a failure of the member.
+    pub(super) fn is_long_overdue(&self, waited: Duration) -> bool {
+        let is_known = *locked(&self.0) > 0.0;
+        !is_known || self.ratio(waited) > TOO_SLOW
+    }
+
     /// Adds a latency to the estimate. Returns its ratio to what was usual until now.
     fn add(&self, latency: Duration, rest: Duration) -> f32 {
         const STEP: f32 = 1.05;

@@ -304,7 +304,11 @@ impl Replica {
             Ending::Outcome(outcome @ (Outcome::Failure | Outcome::Abandoned(_)), _) => {
                 if self.is_new_miss(sent, true) {
                     self.monitor.answered(outcome, usual);
-                    self.missed(sent, all, outcome == Outcome::Failure);
+                    let is_failure = match outcome {
+                        Outcome::Abandoned(waited) => usual.is_long_overdue(waited),
+                        _ => true,
+                    };
+                    self.missed(sent, all, is_failure);
                 }
             }
             Ending::Refused(reason) => self.refused(sent, reason, all),
