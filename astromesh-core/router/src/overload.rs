@@ -22,6 +22,9 @@ const MAX_LAG: Duration = Duration::from_millis(250);
 /// A thread is overloaded when it has been behind for so long without a break, and until it has kept up for as long.
 const WINDOW: Duration = Duration::from_secs(2);
 
+/// Overload also needs this lag to begin. Clients that wait for their answers cause a lag that does not grow, and are better served late.
+const OVERLOAD_LAG: Duration = Duration::from_secs(1);
+
 /// One sample counts as so much of the window at most. A process that was paused once has no more work than before.
 const MAX_SAMPLE: Duration = Duration::from_millis(700);
 
@@ -107,7 +110,8 @@ impl Lag {
         self.due = Some(now + INTERVAL);
         if self.last > MAX_LAG {
             self.behind_for += self.last.min(MAX_SAMPLE);
-            if self.behind_for >= WINDOW || self.overloaded_until.is_some() {
+            let is_standing = self.behind_for >= WINDOW && self.last > OVERLOAD_LAG;
+            if is_standing || self.overloaded_until.is_some() {
                 self.overloaded_until = Some(now + WINDOW);
             }
             return;
@@ -139,8 +143,9 @@ mod tests {
         for (lags, must_shed) in [
             (&[100; 50][..], false),
             (&[10_000], false),
-            (&[600, 600, 600, 30, 600, 600], false),
-            (&[600; 4], true),
+            (&[600; 20], false),
+            (&[1_200, 1_200, 30, 1_200, 1_200], false),
+            (&[400, 600, 900, 1_200], true),
         ] {
             assert!(!monitor.is_strained());
             for lag in lags {
