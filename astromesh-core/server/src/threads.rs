@@ -34,7 +34,12 @@ impl Threads {
             _running: None,
         }];
         for number in 1..count {
-            let runtime = Builder::new_current_thread().enable_all().build()?;
+            // New connections arrive in the global queue. By default, a busy runtime takes one of them for 30 other tasks, so they
+            // would wait there unseen until their clients have left.
+            let runtime = Builder::new_current_thread()
+                .global_queue_interval(1)
+                .enable_all()
+                .build()?;
             let (running, ended) = oneshot::channel::<()>();
             threads.push(Thread {
                 runtime: runtime.handle().clone(),
@@ -59,6 +64,7 @@ impl Threads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::mpsc;
 
     #[tokio::test]
     async fn each_thread_gets_its_share_of_the_connections() {
@@ -76,5 +82,27 @@ mod tests {
         names.sort();
         names.dedup_by_key(|name| name.clone());
         assert_eq!(names.len(), 3, "{names:?}");
+    }
+
+    #[tokio::test]
+    async fn new_connections_do_not_wait_behind_the_work_of_a_busy_thread() {
+        let threads = Threads::start(2).expect("the system has threads");
+        let runtime = &threads.0[1].runtime;
+        let (began, order) = mpsc::channel();
+        let (resume, paused) = mpsc::channel();
+        let old = began.clone();
+        runtime.spawn(async move {
+            for _ in 0..100 {
+                let old = old.clone();
+                tokio::spawn(async move { old.send("old") });
+            }
+            paused.recv()
+        });
+        for _ in 0..10 {
+            let began = began.clone();
+            runtime.spawn(async move { began.send("new") });
+        }
+        resume.send(()).expect("the thread waits");
+        assert_eq!(order.iter().take(10).collect::<Vec<_>>(), ["new"; 10]);
     }
 }
