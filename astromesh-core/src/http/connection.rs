@@ -865,7 +865,7 @@ mod tests {
         assert_eq!(read, (200, "hi".to_owned()));
         assert!(connection.is_idle());
         assert_eq!(Arc::strong_count(&memory), 1);
-        connection.opened -= MAX_AGE;
+        connection.opened = connection.opened.map(|at| at - MAX_AGE);
         assert!(!connection.is_idle(), "another server may be there by now");
     }
 

@@ -107,7 +107,7 @@ pub(crate) fn all() -> Vec<Case> {
             scarce::read_only,
         ),
         case(
-            "overload",
+            "gateway-overload",
             "a gateway with a key and 5 % of a core gets three times what it can forward",
             overload::gateway,
         )

@@ -80,18 +80,23 @@ pub(super) async fn gateway(run: CaseRun) -> CaseResult {
         .iter()
         .filter(|it| !it.is_answered && !it.is_refused);
     let metrics = daemons[0].get("/metrics").await.body;
+    let ejections: f64 = String::from_utf8_lossy(&metrics)
+        .lines()
+        .find_map(|line| {
+            line.strip_prefix("astromesh_ejections_total ")?
+                .parse()
+                .ok()
+        })
+        .expect("the gateway has this metric");
     let mut found = Findings::default();
-    found.say("capacity", "requests/s", capacity);
-    found.must("answers of the capacity", "%", share, Limit::AtLeast(60.0));
-    found.aim("goodput", "%", share, Limit::AtLeast(80.0));
+    found.say("capacity", " requests/s", capacity);
+    found.must("answers of the capacity", " %", share, Limit::AtLeast(60.0));
+    found.aim("goodput", " %", share, Limit::AtLeast(80.0));
     found.say("neither answered nor refused", "", lost.count() as f64);
-    found.always(
-        "no ejection",
-        String::from_utf8_lossy(&metrics).contains("\nastromesh_ejections_total 0\n"),
-    );
+    found.must("ejections", "", ejections, Limit::AtMost(0.0));
     found.must(
         "usual latency after",
-        "s",
+        " s",
         recovery.as_secs_f64(),
         Limit::AtMost(5.0),
     );
@@ -110,7 +115,10 @@ async fn start(
         "host: 127.0.0.1, port: {}, trust_local: true",
         address.port()
     );
-    let services = format!("agents: false, inference: {}", !provider.is_empty());
+    let services = format!(
+        "agents: false, observability: true, inference: {}",
+        !provider.is_empty()
+    );
     let spec =
         lab::spec(name, &api, &services, "", seeds) + &format!("  providers: [{provider}]\n");
     let mut command = lab::program(&run.program);
