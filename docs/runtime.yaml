@@ -231,8 +231,9 @@ spec:
     queued_requests: 512
     # Open connections. Above it, an idle one is closed.
     connections: 4096
-    # Memory for the bodies of all requests: 64 MiB, or twice `inference_body_bytes`, by default. Above it, the upload
-    # that would take longest gets 503.
+    # Memory for the bodies of all requests. By default, it is a quarter of the memory of the machine or of the cgroup,
+    # from 64 MiB to 1 GiB, and at least twice `inference_body_bytes`. Above it, the upload that would take longest gets
+    # 503.
     all_bodies_bytes: 1073741824
     # Bytes of a request for a model.
     inference_body_bytes: 33554432
