@@ -66,7 +66,9 @@ pub(super) struct Comparison {
     /// All misses of this comparison.
     misses: u64,
     has_refused: bool,
-    /// Whether each request so far has failed. A few more then eject the replica, so it need not wait.
+    has_succeeded: bool,
+    /// Whether it has neither accepted nor refused a request, and its last miss was a failure. A few more then eject the replica, so it
+    /// need not wait.
     has_only_failed: bool,
     /// Its next turn comes when so many requests have been sent to all replicas.
     pub(super) next_turn: u64,
@@ -110,6 +112,7 @@ impl Comparison {
             successes: 0,
             misses: 0,
             has_refused: false,
+            has_succeeded: false,
             has_only_failed: true,
             next_turn,
         }
@@ -155,6 +158,7 @@ impl Comparison {
         self.limit_window(all);
         self.window.own.accepted += 1;
         self.successes += 1;
+        self.has_succeeded = true;
         self.has_only_failed = false;
         self.begin_series(all);
         self.successes >= ENOUGH_SUCCESSES.min(2 * self.misses)
@@ -162,7 +166,7 @@ impl Comparison {
 
     /// Adds a request that was refused, failed or got no answer.
     pub(super) fn add_miss(&mut self, all: Tally, is_failure: bool) {
-        self.has_only_failed &= is_failure;
+        self.has_only_failed = is_failure && !self.has_succeeded && !self.has_refused;
         self.limit_window(all);
         if self.successes > 0 || self.series.own.missed >= 2 * WINDOW {
             self.begin_series(all);

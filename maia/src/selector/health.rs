@@ -130,8 +130,7 @@ impl LatencyBaseline {
 
     /// Whether a client that has waited so long in vain counts like a failure of the member.
     pub(super) fn is_long_overdue(&self, waited: Duration) -> bool {
-        let is_known = *locked(&self.0) > 0.0;
-        !is_known || self.ratio(waited) > TOO_SLOW
+        self.ratio(waited) > TOO_SLOW
     }
 
     /// Adds a latency to the estimate. Returns its ratio to what was usual until now.
@@ -249,7 +248,7 @@ impl HealthMonitor {
         let (ratio, is_success) = match outcome {
             Outcome::Success(latency) => (baseline.add(latency, Duration::ZERO), true),
             Outcome::Abandoned(latency) if baseline.ratio(latency) > 1.0 => {
-                self.failures += u32::from(baseline.ratio(latency) > TOO_SLOW);
+                self.failures += u32::from(baseline.is_long_overdue(latency));
                 if is_probe || self.must_be_ejected() {
                     self.pause(Health::Ejected);
                 }
