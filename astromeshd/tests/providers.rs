@@ -717,6 +717,21 @@ async fn a_failed_request_is_retried_at_the_next_provider() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_failed_request_waits_for_the_first_list_of_another_provider() {
+    let (bad, late) = (Mock::with(&["m"]).await, Mock::with(&[]).await);
+    bad.respond_with(vec![answer(402, r#"{"error":{"message":"no credit"}}"#)]);
+    late.respond_to_list_with(vec![
+        Step::Wait(Duration::from_millis(900)),
+        answer(200, r#"{"data":[{"id":"m"}]}"#),
+    ]);
+    late.respond_with(vec![answer(200, COMPLETION)]);
+    let node = node(&[openai("bad", &bad), openai("late", &late)], &[KEY]).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert_eq!(post(&node, CHAT, &hello("m")).await.status, 200);
+    assert_eq!(bad.requests().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_provider_that_failed_is_tried_last() {
     let (bad, good) = (Mock::with(&["m"]).await, Mock::with(&["m"]).await);
     bad.respond_with(vec![answer(500, "")]);

@@ -193,10 +193,20 @@ impl Providers {
         };
         let selector = request.selector(cost, &self.servers.conversations);
         let mut tried = Vec::new();
+        let mut may_await_lists = true;
         loop {
             let available = || candidates.suitable(|it| !tried.contains(it.id()) && suits(it));
             let servers = available();
             let Some(mut server) = selector.select(&request.info(), &servers, &mut rng) else {
+                // Just after a start or a reload, a server may have the model without having said so.
+                if may_await_lists
+                    && !tried.is_empty()
+                    && self.providers.iter().any(|provider| provider.is_new())
+                {
+                    may_await_lists = false;
+                    Box::pin(self.refresh()).await;
+                    continue;
+                }
                 break;
             };
             let Some(mut provider) = self.provider(server.id()) else {
