@@ -20,9 +20,11 @@ pub(super) fn runtime() -> Value {
         let switch = json!({"description": variant["description"], "type": ["boolean", "null"], "default": true});
         services["properties"][variant["const"].as_str().unwrap()] = switch;
     }
-    // It depends on the machine.
-    let threads = &mut schema["definitions"]["Api"]["properties"]["threads"];
-    threads.as_object_mut().unwrap().remove("default");
+    // These defaults depend on the machine.
+    for (section, name) in [("Api", "threads"), ("HttpLimits", "all_bodies_bytes")] {
+        let setting = &mut schema["definitions"][section]["properties"][name];
+        setting.as_object_mut().unwrap().remove("default");
+    }
     schema
 }
 
