@@ -232,7 +232,8 @@ impl Providers {
                     slot = Some(Slot { places, permit });
                 } else {
                     let wait = SlotWait {
-                        providers: self,
+                        providers: &self.providers,
+                        shared: &self.client,
                         request,
                         wanted: &wanted,
                         client: &client,
@@ -244,6 +245,12 @@ impl Providers {
                     if may_decline && !offers.iter().any(Offer::has_free_slot) {
                         return Err(declined());
                     }
+                    let available = || {
+                        if self.is_replaced() {
+                            return Vec::new();
+                        }
+                        available()
+                    };
                     let start = Instant::now();
                     let _counted = (provider.slots.count_waiting(), server.load.begin());
                     let first = tokio::select! {

@@ -1,9 +1,9 @@
 //! A request that finds no free slot at its server takes the first one of any server of this node. This file says which servers these are,
 //! and the `WaitingList` does the waiting.
 
-use super::Providers;
 use crate::ModelRequest;
 use crate::provider::Provider;
+use crate::provider::client::ProviderClient;
 use crate::provider::slots::{Places, Slot};
 use crate::request::Wanted;
 use astromesh_core::identity::client_name::ClientName;
@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// A request that may have to wait.
 pub(super) struct SlotWait<'a, S> {
-    pub(super) providers: &'a Providers,
+    pub(super) providers: &'a [Arc<Provider>],
+    pub(super) shared: &'a ProviderClient,
     pub(super) request: &'a ModelRequest,
     pub(super) wanted: &'a Wanted,
     pub(super) client: &'a ClientName,
@@ -59,7 +60,8 @@ impl<'a, S: Selector> SlotWait<'a, S> {
 
     fn offer(&self, server: Candidate<'a>) -> Option<Offer<'a>> {
         let request = self.request;
-        let provider = self.providers.provider(server.id())?;
+        let mut providers = self.providers.iter();
+        let provider = providers.find(|it| it.name() == server.id().as_str())?;
         let places = provider.places(request.api, &request.model, request.is_batch, self.client)?;
         let after = if server.id() == self.chosen.id() {
             Some(Duration::ZERO)
@@ -70,7 +72,7 @@ impl<'a, S: Selector> SlotWait<'a, S> {
             None
         };
         let terms = after.map(|after| {
-            let timeout = self.providers.client.queue_timeout(self.client, self.age);
+            let timeout = self.shared.queue_timeout(self.client, self.age);
             let mut terms = LimitOffer::new(&places.limit);
             terms.after = after;
             terms.paused_for = provider
@@ -99,7 +101,7 @@ impl<'a, S: Selector> SlotWait<'a, S> {
                 .iter()
                 .map(Offer::key)
                 .eq(offers.iter().map(Offer::key));
-            if !is_same || self.providers.is_replaced() {
+            if !is_same {
                 return Vec::new();
             }
             present
@@ -107,7 +109,7 @@ impl<'a, S: Selector> SlotWait<'a, S> {
                 .filter_map(|offer| offer.terms)
                 .collect()
         };
-        let list = &self.providers.client.waiting;
+        let list = &self.shared.waiting;
         // The queue of a server has no limit.
         let permit = list
             .acquire(self.client.as_str(), self.age, limits)
