@@ -326,6 +326,8 @@ impl Provider {
                 if must_load && self.states.is_loading() || self.states.must_load(model) {
                     self.states.finish_loading(model, *window);
                     self.update_description();
+                    // Requests that wait elsewhere can use this server now.
+                    client.changes.notify();
                 }
                 let mut response = self.success(response);
                 if request.continues.is_some() {
