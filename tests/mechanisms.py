@@ -168,6 +168,8 @@ MECHANISMS = [
      "jobs::many", "finished_batches_cost_nothing_after_the_start"),
     ("copied folders of jobs", "tokio/jobs/identity.rs", "has_copy", "return false;",
      "lasting_jobs", "a_member_with_a_copied_folder_is_a_replica_of_its_own"),
+    ("one name for all seeds", "tokio/transport.rs", "is_for_any_node", "return false;",
+     "seed_names", "an_instance_has_joined_only_when_it_knows_another_one_that_runs"),
     ("protocol thread", "tokio/protocol_thread.rs", "runtime", "return Handle::current();",
      "busy", "a_job_that_occupies_the_only_thread_runs_once_and_its_member_stays_alive"),
     ("broken connections to dead members", "tokio/breaker.rs", "break_connection", "return;",

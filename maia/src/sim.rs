@@ -25,6 +25,8 @@ mod damage;
 mod faults;
 mod guarantees;
 mod history;
+#[cfg(feature = "tokio")]
+pub mod hosts;
 mod inspect;
 mod liar;
 mod lies;

@@ -19,7 +19,13 @@ const FRESH_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_NAMES: usize = 4_096;
 
 static SYSTEM: LazyLock<Resolver> = LazyLock::new(|| {
-    Resolver::new(|name| Ok((name, 0).to_socket_addrs()?.map(|at| at.ip()).collect()))
+    Resolver::new(|name| {
+        #[cfg(feature = "sim")]
+        if let Some(addresses) = crate::sim::hosts::get(name) {
+            return Ok(addresses);
+        }
+        Ok((name, 0).to_socket_addrs()?.map(|at| at.ip()).collect())
+    })
 });
 
 /// Returns the addresses of the host `name`, as the system resolves it. If that fails or takes longer than 0.1 s, the last addresses are

@@ -3,6 +3,7 @@
 use super::body::{BoxError, read_body};
 use super::dns;
 use super::linger::Linger;
+use super::seed_search;
 #[cfg(feature = "tls")]
 use super::{Tls, tls};
 use crate::address::{Host, Url, may_be_called};
@@ -12,7 +13,7 @@ use crate::proto::exchange::{Request as Message, Response as Reply};
 use crate::wire::{Endpoint, codec};
 use http_body_util::Full;
 use hyper::body::{Body, Bytes, Incoming};
-use hyper::header::{CONNECTION, HeaderValue};
+use hyper::header::{CONNECTION, HOST, HeaderValue};
 use hyper::http::uri::PathAndQuery;
 use hyper::rt::{Read, Write};
 use hyper::{Request as HttpRequest, Response};
@@ -57,7 +58,8 @@ type NodeClient = Client<NodeConnector, Full<Bytes>>;
 /// Peers can put any address into their records. So this transport does not call addresses that [`may_be_called`]
 /// forbids, even if a host name resolves to one. With TLS, it also calls members at the other end of a direct cable. Seeds and the
 /// node's own host name are configured by the operator and may have any address.
-/// Host names are resolved by [`dns::resolve`]. A request that has timed out goes on for a while, so that a slow link gets a connection.
+/// Host names are resolved by [`dns::resolve`]. If the name of a seed has several addresses, they are called until another node responds.
+/// A request that has timed out goes on for a while, so that a slow link gets a connection.
 /// Redirects are not followed, and a response over 8 MiB is an error.
 #[derive(Clone, Debug)]
 pub struct HttpTransport {
@@ -180,8 +182,7 @@ impl HttpTransport {
         to: &Url,
     ) -> Result<impl Read + Write + Send + Unpin + use<>, BoxError> {
         self.client_for(to).ok_or(FORBIDDEN)?;
-        let on_loopback = (!self.is_configured(to)).then(|| Arc::clone(&self.on_loopback));
-        let mut connector = self.connector(NodeResolver(on_loopback));
+        let mut connector = self.connector(self.resolver_for(to));
         let stream = connector.call(to.as_str().parse()?).await?;
         Ok(stream)
     }
@@ -248,6 +249,10 @@ impl HttpTransport {
         permitted.then_some(&self.peers)
     }
 
+    fn resolver_for(&self, to: &Url) -> NodeResolver {
+        NodeResolver((!self.is_configured(to)).then(|| Arc::clone(&self.on_loopback)))
+    }
+
     /// Whether the operator has given this address, and not a peer.
     fn is_configured(&self, to: &Url) -> bool {
         self.is_seed(to) || self.own_name.as_ref() == Some(to.host())
@@ -274,31 +279,42 @@ impl Transport for HttpTransport {
         let client = self.client_for(&to).cloned();
         let observer = self.observer.clone();
         let linger = self.exchange_timeout;
+        let resolver = is_for_any_node(&request).then(|| self.resolver_for(&to));
+        let request = Arc::new(request);
         async move {
             let is_search = request.is_search();
             let start = Instant::now();
             let mut http = request.to_http(&to).map(Full::from);
-            if request.from.recipient.is_none() {
+            if is_for_any_node(&request) {
                 // Behind a load balancer, the next connection may lead to another node.
                 let close = HeaderValue::from_static("close");
                 http.headers_mut().insert(CONNECTION, close);
             }
             let sent = http.body().size_hint().lower();
-            let mut received = 0;
+            let endpoint = codec::endpoint(&request.message);
             let response = Linger::new(linger, async move {
-                let (head, body) = call(client.as_ref(), http).await?.into_parts();
-                let body = read_body(body, RESPONSE_BYTES).await;
-                let body =
-                    body.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-                io::Result::Ok(Response::from_parts(head, body))
+                match (to.host(), resolver) {
+                    (Host::Name(name), Some(resolver)) => {
+                        let addresses = resolver
+                            .resolve(name)
+                            .await
+                            .map_err(|error| io::Error::other(format!("dns error: {error}")))?;
+                        let call_at = |address| {
+                            let http = at_address(http.clone(), &to, address);
+                            exchange(client.clone(), Arc::clone(&request), http)
+                        };
+                        seed_search::search(&request.from.id, addresses, call_at).await
+                    }
+                    _ => exchange(client, request, http).await,
+                }
             });
-            let outcome = response.await.map(|response| {
-                received = response.body().len() as u64;
-                request.read_response(&response)
-            });
+            let (outcome, received) = match response.await {
+                Ok((reply, received)) => (Ok(reply), received),
+                Err(error) => (Err(error), 0),
+            };
             if let Some(observer) = observer {
                 observer.exchanged(&Exchanged {
-                    endpoint: codec::endpoint(&request.message),
+                    endpoint,
                     sent,
                     received,
                     took: start.elapsed(),
@@ -309,6 +325,40 @@ impl Transport for HttpTransport {
             outcome
         }
     }
+}
+
+fn is_for_any_node(request: &Message) -> bool {
+    request.from.recipient.is_none()
+}
+
+/// Directs a request for `to` at one address of its host. A proxy there still learns the name.
+fn at_address<B>(mut request: HttpRequest<B>, to: &Url, address: IpAddr) -> HttpRequest<B> {
+    let host = request
+        .uri()
+        .authority()
+        .map(|it| HeaderValue::from_str(it.as_str()));
+    if let Some(Ok(host)) = host {
+        request.headers_mut().insert(HOST, host);
+    }
+    let uri = format!("{}{}", to.on_host(address), request.uri().path());
+    *request.uri_mut() = uri.parse().expect("a URL with a path is a URI");
+    request
+}
+
+/// Sends `http`, which is the encoded `request`, and reads the response.
+async fn exchange(
+    client: Option<NodeClient>,
+    request: Arc<Message>,
+    http: HttpRequest<Full<Bytes>>,
+) -> seed_search::Outcome {
+    let (head, body) = call(client.as_ref(), http).await?.into_parts();
+    let body = read_body(body, RESPONSE_BYTES).await;
+    let body = body.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let received = body.len() as u64;
+    Ok((
+        request.read_response(&Response::from_parts(head, body)),
+        received,
+    ))
 }
 
 /// Sends `request`, unless the address is forbidden, for which there is no client.
@@ -359,6 +409,19 @@ fn is_permitted(address: IpAddr, on_loopback: &AtomicBool) -> bool {
 #[derive(Clone, Debug)]
 struct NodeResolver(Option<Arc<AtomicBool>>);
 
+impl NodeResolver {
+    async fn resolve(&self, name: &str) -> Result<Vec<IpAddr>, BoxError> {
+        let mut found = dns::resolve(name).await?;
+        if let Some(on_loopback) = &self.0 {
+            found.retain(|address| is_permitted(*address, on_loopback));
+        }
+        if found.is_empty() {
+            return Err(FORBIDDEN.into());
+        }
+        Ok(found)
+    }
+}
+
 impl Service<Name> for NodeResolver {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = BoxError;
@@ -369,19 +432,11 @@ impl Service<Name> for NodeResolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let on_loopback = self.0.clone();
+        let resolver = self.clone();
         Box::pin(async move {
-            let found = dns::resolve(name.as_str()).await?;
-            let found = found.into_iter().map(|ip| SocketAddr::new(ip, 0));
-            let is_permitted = |address: &SocketAddr| {
-                let on_loopback = on_loopback.as_ref();
-                on_loopback.is_none_or(|flag| is_permitted(address.ip(), flag))
-            };
-            let permitted: Vec<SocketAddr> = found.filter(is_permitted).collect();
-            if permitted.is_empty() {
-                return Err(FORBIDDEN.into());
-            }
-            Ok(permitted.into_iter())
+            let found = resolver.resolve(name.as_str()).await?.into_iter();
+            let found: Vec<SocketAddr> = found.map(|ip| SocketAddr::new(ip, 0)).collect();
+            Ok(found.into_iter())
         })
     }
 }
