@@ -53,7 +53,7 @@ impl Identity {
 }
 
 /// A command of the program that embeds the node. An invalid command changes nothing and is reported as
-/// [`Event::CommandRejected`](crate::Event::CommandRejected).
+/// [`Event::CommandRejected`](crate::Event::CommandRejected). Services, agents, metadata and an address that are unchanged are not sent again.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Command {
@@ -63,7 +63,8 @@ pub enum Command {
     Services(Vec<Label>),
     /// The agents that the node hosts. Sent to other nodes at once.
     Agents(Vec<Label>),
-    /// The application metadata, in place of the previous one. Sent to other nodes at once.
+    /// The application metadata, in place of the previous one. The pairs that the library has added stay, and count towards
+    /// [`Metadata::MAX_BYTES`]. Sent to other nodes at once.
     Metadata(Metadata),
     /// Pairs of the application metadata. The other pairs stay as they are, and a pair with an empty value is removed. Sent to
     /// other nodes at once.

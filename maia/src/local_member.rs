@@ -232,6 +232,10 @@ impl LocalMember {
         &self.info
     }
 
+    pub(crate) fn publishes(&self, info: &NodeInfo, metadata: &Metadata) -> bool {
+        self.info == *info && self.ext.metadata == *metadata
+    }
+
     /// Changes what this node publishes, unless other nodes would reject the record.
     pub(crate) fn set_info(&mut self, info: NodeInfo, metadata: Metadata) -> Result<(), Invalid> {
         let ext = Extension {

@@ -350,11 +350,14 @@ async fn errors_say_what_is_wrong() {
 async fn full_metadata_is_an_error_that_says_so() {
     let (folders, log) = (Folders::new("metadata"), Log::default());
     let ana = Member::start("ana", &folders, None, &log).await;
-    let text = "x".repeat(Metadata::MAX_BYTES - "shards".len());
-    let full = Metadata::new([("shards", text.as_str())]).expect("it just fits");
-    ana.mesh.node().tell(Command::Metadata(full.clone()));
+    let text = "x".repeat(Metadata::MAX_BYTES - "shards".len() - "jobs:naps".len());
+    let full = Metadata::new([("shards", text.as_str())]).expect("it fits");
+    let changes = Metadata::new([("shards", text.as_str()), ("jobs:naps", "")]);
+    ana.mesh
+        .node()
+        .tell(Command::UpdateMetadata(changes.expect("it just fits")));
     let is_replaced = || *ana.mesh.me().metadata() == full;
-    eventually("the program has all bytes", is_replaced).await;
+    eventually("the program has taken the room", is_replaced).await;
 
     let error = ana.jobs.add("1 0").await.expect_err("nobody would copy it");
     let expected = "the metadata of this member is full, so other members cannot find its jobs; leave 25 bytes of it free";
