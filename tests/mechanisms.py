@@ -174,6 +174,8 @@ MECHANISMS = [
      "commands", "new_metadata_keeps_the_pairs_of_the_library"),
     ("metadata: no change, no message", "local_member.rs", "publishes", "return false;",
      "commands", "commands_that_change_nothing_send_nothing"),
+    ("seeded choices", "driver.rs", "request_rng", "return Rng::random();",
+     "driver", "the_same_seed_gives_the_same_choices"),
     ("protocol thread", "tokio/protocol_thread.rs", "runtime", "return Handle::current();",
      "busy", "a_job_that_occupies_the_only_thread_runs_once_and_its_member_stays_alive"),
     ("broken connections to dead members", "tokio/breaker.rs", "break_connection", "return;",

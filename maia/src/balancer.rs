@@ -3,6 +3,7 @@
 use crate::choice::{CandidateSource, Choices};
 use crate::driver::{Clock, Handle, ReadClock};
 use crate::membership::source::Membership;
+use crate::rng::Rng;
 use crate::selector::{BoundedAffinity, RoutingTable, Selector};
 use crate::time::Instant;
 use crate::view::{Capability, View};
@@ -124,5 +125,13 @@ impl CandidateSource for PolledSource {
 
     fn clock(&self) -> ReadClock {
         Arc::clone(&self.now)
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "without a driver, there is no seed"
+    )]
+    fn rng(&self) -> Rng {
+        Rng::random()
     }
 }

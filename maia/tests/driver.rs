@@ -5,6 +5,7 @@
     reason = "the test uses real time and threads"
 )]
 
+use maia::selector::{Candidate, RequestInfo, Selector};
 use maia::view::Status;
 use maia::{
     Clock, Command, Config, Driver, Handle, Identity, Instant, Load, Request, Rng, Transport,
@@ -191,4 +192,35 @@ fn shutdown_ends_a_driver_whose_hooks_own_a_handle() {
     assert!(handle.has_ended());
     // Without a driver this returns at once.
     block_on(handle.leave());
+}
+
+/// Records the first random number that each request gets.
+struct Draws(mpsc::Sender<u64>);
+
+impl Selector for Draws {
+    fn select<'a>(
+        &self,
+        _: &RequestInfo<'_>,
+        _: &[Candidate<'a>],
+        rng: &mut Rng,
+    ) -> Option<Candidate<'a>> {
+        self.0.send(rng.draw()).expect("the test reads them");
+        None
+    }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_choices() {
+    let draws = || {
+        let (_driver, handle) = single_node();
+        let (sender, draws) = mpsc::channel();
+        let members = handle.balancer().with_selector(Draws(sender));
+        [(); 2].map(|()| {
+            block_on(members.choose_service("cache").next());
+            draws.try_recv().expect("the selector was asked")
+        })
+    };
+    let [first, second] = draws();
+    assert_ne!(first, second);
+    assert_eq!(draws(), [first, second]);
 }
