@@ -167,6 +167,7 @@ fn single_node() -> (Driver<impl Transport, RealTime>, Handle) {
 fn the_driver_ends_with_its_last_handle() {
     let (driver, handle) = single_node();
     let other = handle.clone();
+    let _limit = handle.limit(1, 0);
     let thread = std::thread::spawn(move || block_on(driver.run()));
     drop(handle);
     block_on(other.leave());

@@ -46,6 +46,7 @@ pub struct ConcurrencyLimit {
     now: ReadClock,
     /// The load that this node reports, if the requests count in it.
     load: Option<Arc<MemberLoad>>,
+    publish: Box<dyn Fn(usize) + Send + Sync>,
 }
 
 #[derive(Debug, Default)]
@@ -98,25 +99,40 @@ impl QueueFull {
 impl ConcurrencyLimit {
     /// A limit with so many `slots`, and room for `max_queued` requests and reservations in the queue.
     pub fn new(slots: usize, max_queued: usize, clock: impl Clock) -> Arc<Self> {
-        Self::with_load(slots, max_queued, Arc::new(move || clock.now()), None)
+        Arc::new(Self::unpublished(
+            slots,
+            max_queued,
+            Arc::new(move || clock.now()),
+        ))
     }
 
-    pub(crate) fn with_load(
+    /// The limit of this node as a whole. Its requests count in `load`, and `publish` gets each new number of slots.
+    pub(crate) fn of_member(
         slots: usize,
         max_queued: usize,
         now: ReadClock,
-        load: Option<Arc<MemberLoad>>,
+        load: Arc<MemberLoad>,
+        publish: impl Fn(usize) + Send + Sync + 'static,
     ) -> Arc<Self> {
+        Arc::new(Self {
+            load: Some(load),
+            publish: Box::new(publish),
+            ..Self::unpublished(slots, max_queued, now)
+        })
+    }
+
+    fn unpublished(slots: usize, max_queued: usize, now: ReadClock) -> Self {
         let state = Mutex::new(State {
             slots,
             ..State::default()
         });
-        Arc::new(Self {
+        Self {
             state,
             max_queued,
             now,
-            load,
-        })
+            load: None,
+            publish: Box::new(drop),
+        }
     }
 
     /// Takes a slot for a request of `client` if one is free. Otherwise the member can decline the request.
@@ -158,10 +174,13 @@ impl ConcurrencyLimit {
         self.wait(client, age, true).await
     }
 
-    /// Changes how many requests may run at once. Requests that run already go on.
+    /// Changes how many requests may run at once. Requests that run already go on. If the limit is that of
+    /// [`Handle::limit`](crate::Handle::limit), the other members learn the new number.
     pub fn set_slots(&self, slots: usize) {
         let mut state = self.locked();
         state.slots = slots;
+        // Under the lock, so that the last number is published last.
+        (self.publish)(slots);
         state.begin_next();
     }
 

@@ -3,21 +3,26 @@
 use super::body::{BoxError, READ_TIMEOUT, read_body};
 use super::slot_messages::{
     self, AGE, CLIENT, DECLINED, DECLINED_BYTES, FULL, IF_FREE, MORE_SLOTS, RELEASE_PATH,
-    RESERVE_PATH, SLOT, WANTED,
+    RESERVE_PATH, RETURNED, SERVICE, SLOT, WANTED,
 };
 use super::{Mesh, SystemClock};
+use crate::driver::Handle;
+use crate::id::Label;
 use crate::selector::{ConcurrencyLimit, HeldSlots, MAX_GRANT, Permit, QueueFull};
+use crate::view::Capability;
 use crate::wire::Peer;
+use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use hyper::header::{HeaderValue, RETRY_AFTER};
 use hyper::http::request::Parts;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode, Version};
 use std::fmt;
-use std::future::poll_fn;
-use std::pin::Pin;
+use std::future::{pending, poll_fn};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tower_service::Service;
 
@@ -26,6 +31,9 @@ const MAX_NAME_BYTES: usize = 64;
 
 /// No reservation counts as older.
 const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How long the body of a returned request is read. Most of it has arrived while the request waited.
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A tower service with a concurrency limit. Made by [`Mesh::limit`]. Clones share the slots.
 #[derive(Clone, Debug)]
@@ -45,7 +53,9 @@ struct Slots {
     limit: Arc<ConcurrencyLimit>,
     held: HeldSlots<Permit>,
     clock: SystemClock,
-    requires_key: bool,
+    node: Handle,
+    has_left: watch::Receiver<bool>,
+    is_closing: watch::Receiver<bool>,
 }
 
 /// What a request says about its slot.
@@ -55,6 +65,8 @@ struct Claim {
     is_trusted: bool,
     may_decline: bool,
     held: Option<u64>,
+    /// The service whose other members the sender can call instead.
+    service: Option<Label>,
 }
 
 impl Mesh {
@@ -64,17 +76,21 @@ impl Mesh {
     ///
     /// A request keeps its slot until its response has ended, and counts as load of this member
     /// without [`Mesh::running`]. Clients take turns in the queue. If it is full, a request gets the
-    /// status 429, and a [`Client`](super::Client) tries the next member.
+    /// status 429, and a [`Client`](super::Client) tries the next member. When this member leaves, it returns the
+    /// queued requests of such clients, if another member offers their service.
     ///
     /// The result also answers the reservations of other members, below the path `/v1/slots/`. To keep
     /// some routes out of the limit, make it the `fallback_service` of an axum router that has them.
+    /// Do that for each route whose handler calls the limited service, or it holds the slot that it waits for.
     /// In a mesh with a key, only a verified [`Peer`] can reserve a slot.
     pub fn limit<S>(&self, slots: u32, max_queued: usize, service: S) -> LimitedService<S> {
         let slots = Arc::new(Slots {
             limit: self.0.node.limit(slots, max_queued),
             held: HeldSlots::default(),
             clock: SystemClock::start(),
-            requires_key: self.0.node.requires_key(),
+            node: self.0.node.clone(),
+            has_left: self.0.has_left.subscribe(),
+            is_closing: self.0.is_closing.subscribe(),
         });
         LimitedService { service, slots }
     }
@@ -116,7 +132,11 @@ where
                 Ok(permit) => permit,
                 Err(rejection) => {
                     // With an unread body, HTTP/1.1 closes the connection, and the client may lose the response.
-                    if body.size_hint().upper().is_some() {
+                    if rejection.headers().contains_key(RETURNED) {
+                        if head.version < Version::HTTP_2 {
+                            drop(timeout(DISCARD_TIMEOUT, discard(body)).await);
+                        }
+                    } else if body.size_hint().upper().is_some() {
                         drop(timeout(READ_TIMEOUT, read_body(body, DECLINED_BYTES)).await);
                     }
                     return not_run(*rejection);
@@ -135,7 +155,7 @@ impl Slots {
     /// Removes the headers, so that a handler does not forward them.
     fn take_claim(&self, head: &mut Parts) -> Claim {
         let peer = head.extensions.get::<Peer>();
-        let is_trusted = !self.requires_key || peer.is_some_and(|it| it.is_verified);
+        let is_trusted = !self.node.requires_key() || peer.is_some_and(|it| it.is_verified);
         let held = slot_messages::number(&head.headers, SLOT);
         let may_decline = head.headers.remove(SLOT) == Some(IF_FREE);
         let client = match head.headers.remove(CLIENT) {
@@ -144,7 +164,9 @@ impl Slots {
             }
             _ => peer.map(|it| it.address.to_string()).unwrap_or_default(),
         };
+        let service = head.headers.remove(SERVICE);
         Claim {
+            service: service.and_then(|name| Label::new(name.to_str().ok()?).ok()),
             client,
             is_trusted,
             may_decline,
@@ -165,7 +187,13 @@ impl Slots {
             drop(self.take_held(claim));
         } else {
             let age = Duration::from_millis(slot_messages::number(&head.headers, AGE).unwrap_or(0));
-            let permit = match self.limit.reserve(&claim.client, age.min(MAX_AGE)).await {
+            let reserved = tokio::select! {
+                biased;
+                // No request could come for the slot, because the port closes.
+                () = until_set(&self.has_left) => return Some(returned()),
+                reserved = self.limit.reserve(&claim.client, age.min(MAX_AGE)) => reserved,
+            };
+            let permit = match reserved {
                 Ok(permit) => permit,
                 Err(full) => return Some(queue_full(full)),
             };
@@ -202,13 +230,51 @@ impl Slots {
             let permit = self.limit.try_acquire(&claim.client);
             return permit.ok_or_else(|| Box::new(too_many_requests(DECLINED)));
         }
-        let permit = self.limit.acquire(&claim.client).await;
-        permit.map_err(|full| Box::new(queue_full(full)))
+        tokio::select! {
+            biased;
+            permit = self.limit.acquire(&claim.client) => permit.map_err(|full| Box::new(queue_full(full))),
+            () = self.until_returned(claim) => Err(Box::new(returned())),
+        }
+    }
+
+    /// Waits until a shutdown ends the wait of a request. A request that no other member can run stays for as long as possible.
+    async fn until_returned(&self, claim: &Claim) {
+        until_set(&self.has_left).await;
+        if !self.can_move(claim) {
+            until_set(&self.is_closing).await;
+        }
+    }
+
+    fn can_move(&self, claim: &Claim) -> bool {
+        let Some(service) = &claim.service else {
+            return false;
+        };
+        let view = self.node.view();
+        let mut members = view.with(Capability::Service(service));
+        members.any(|it| !it.is_local && it.confirmed && it.takes_requests())
     }
 
     fn take_held(&self, claim: &Claim) -> Option<Permit> {
         self.held.take(claim.held?)
     }
+}
+
+async fn until_set(flag: &watch::Receiver<bool>) {
+    if flag.clone().wait_for(|is_set| *is_set).await.is_err() {
+        pending::<()>().await;
+    }
+}
+
+async fn discard(body: impl Body) {
+    let mut body = pin!(body);
+    while body.frame().await.is_some_and(|frame| frame.is_ok()) {}
+}
+
+fn returned() -> Response<()> {
+    let mut response = too_many_requests(FULL);
+    response.headers_mut().insert(RETRY_AFTER, 1.into());
+    response.headers_mut().insert(RETURNED, 1.into());
+    response
 }
 
 fn queue_full(full: QueueFull) -> Response<()> {

@@ -18,6 +18,9 @@ use tower_service::Service;
 /// within the 10 s of `docker stop`.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Requests that still wait for a slot are rejected this long before their connections close. Their senders then know that they have not run.
+const CLOSING_NOTICE: Duration = Duration::from_secs(1);
+
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A server that shuts down gracefully at a signal. Made by [`Mesh::serve_until_signal`]. Await it, or spawn its `into_future()`.
@@ -59,7 +62,7 @@ impl Mesh {
     ///
     /// 1. The member drains, so the other members send it no new requests, and it stops leading.
     /// 2. It refuses new [jobs](Self::jobs), and hands its jobs over, which takes up to 20 s. It still serves requests meanwhile.
-    /// 3. It leaves the mesh, and closes its port.
+    /// 3. It leaves the mesh, and closes its port. Requests in the queue of its [limit](Self::limit) move to other members.
     /// 4. It waits up to 8 s for its last responses.
     ///
     /// If your program calls [`Mesh::leave`] before a signal, the last step follows, too.
@@ -97,6 +100,10 @@ impl Mesh {
         let mut views = self.0.views.clone();
         let has_drained = |(): &()| self.me().is_draining() || self.node().view().left;
         drop(views.wait_for(has_drained).await);
+    }
+
+    fn reject_queued_requests(&self) {
+        self.0.is_closing.send_replace(true);
     }
 
     async fn until_left(&self) {
@@ -138,7 +145,10 @@ impl GracefulServer {
         };
         let too_late = async {
             mesh.until_left().await;
-            sleep(self.response_timeout).await;
+            let notice = CLOSING_NOTICE.min(self.response_timeout / 2);
+            sleep(self.response_timeout - notice).await;
+            mesh.reject_queued_requests();
+            sleep(notice).await;
         };
         // The other members fetch the jobs through the server, so it runs during the handover.
         let finish = async {

@@ -36,6 +36,12 @@ pub(super) const DECLINED: HeaderValue = HeaderValue::from_static("declined");
 /// In a response with the status 429: the queue is full.
 pub(super) const FULL: HeaderValue = HeaderValue::from_static("full");
 
+/// In a request: the sender can take it to another member that offers this service.
+pub(super) const SERVICE: &str = "maia-service";
+
+/// In a response beside [`FULL`], which earlier releases retry too: the member shuts down, and returns a request that has only waited.
+pub(super) const RETURNED: &str = "maia-returned";
+
 /// The longest body of a request that may be declined. The member reads it first, so that the
 /// connection stays open. Any other request reserves a slot before it is sent.
 pub(super) const DECLINED_BYTES: usize = 64 * 1_024;

@@ -1,5 +1,7 @@
 //! A client with late binding, and members with a limited service.
 
+mod changing_members;
+
 use super::servers::{Error, Handler, Reply, channel, member, post, read};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, Incoming};
@@ -43,6 +45,7 @@ impl Workers {
                 let begun = begun.clone();
                 async move {
                     assert!(!request.headers().contains_key("maia-slot"));
+                    assert!(!request.headers().contains_key("maia-service"));
                     let body = String::from_utf8(request.collect().await?.to_bytes().into())?;
                     let (response, parts) = channel();
                     drop(begun.send(Running {

@@ -5,6 +5,7 @@ mod late_binding;
 use super::policy::{AffinityKey, Idempotent, Policy, Target};
 use crate::choice::Choices;
 use crate::id::NodeId;
+use crate::selector::SLOTS_KEY;
 use crate::tokio::grpc;
 use crate::tokio::member_body::MemberBody;
 use crate::tokio::recipient::Recipient;
@@ -12,9 +13,11 @@ use crate::tokio::replay_body::{AttemptBody, ReplayBody};
 use crate::tokio::response_report::ResponseReport;
 use crate::tokio::send_error::{SendError, SendErrorKind};
 use crate::tokio::sender::{Deadline, RawBody};
-use crate::tokio::slot_messages::{DECLINED, FULL, IF_FREE, SLOT};
+use crate::tokio::slot_messages::{DECLINED, FULL, IF_FREE, RETURNED, SERVICE, SLOT};
 use crate::tokio::verdict::Verdict;
 use crate::view::{Capability, Status};
+use hyper::body::Body;
+use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::http::response;
 use hyper::{HeaderMap, Request, Response, StatusCode};
@@ -46,12 +49,16 @@ struct Attempt {
     may_retry: bool,
     /// Whether the member had no free slot, and was asked to decline the request then.
     is_declined: bool,
+    /// Whether the member shuts down, and has returned the request from its queue.
+    is_returned: bool,
 }
 
 /// Sends a request to one member after the other, as far as `policy` allows.
 pub(super) async fn send(policy: Arc<Policy>, mut head: Parts, body: ReplayBody) -> Outcome {
     let key = head.extensions.remove::<AffinityKey>();
     let is_idempotent = head.extensions.remove::<Idempotent>().is_some() || policy.is_idempotent;
+    // A handler may forward a request with the header of its own sender.
+    head.headers.remove(SERVICE);
     let call_deadline = grpc::timeout(head.version, &head.headers).map(Deadline::after);
     let deadline = match (policy.timeout.map(Deadline::after), call_deadline) {
         (Some(own), Some(call)) => own.min(call),
@@ -86,6 +93,9 @@ impl Attempts<'_> {
                 let mut members = balancer.choose(Capability::Service(service));
                 if let Some(key) = key {
                     members = members.for_key(key.as_str());
+                }
+                if self.policy.binds_late {
+                    members = members.expecting_members();
                 }
                 let none = || no_member(format!("no member offers the service \"{service}\""));
                 let first = self.choose(&mut members).await?.ok_or_else(none)?;
@@ -143,7 +153,10 @@ impl Attempts<'_> {
         let (mut retries, mut earlier) = (self.policy.retries, None);
         loop {
             let Attempt {
-                outcome, may_retry, ..
+                outcome,
+                may_retry,
+                is_returned,
+                ..
             } = match (recipient, &mut others) {
                 (Recipient::Chosen(choice), Some(members)) if self.policy.binds_late => {
                     // Other requests need none of the memory for this.
@@ -152,7 +165,8 @@ impl Attempts<'_> {
                 (recipient, _) => self.attempt(recipient, body, HeaderMap::new()).await,
             };
             // A failed connection must not hide that an earlier member may have run the request.
-            let is_unsent = outcome.as_ref().is_err_and(|error| !error.may_have_run());
+            let is_unsent =
+                is_returned || outcome.as_ref().is_err_and(|error| !error.may_have_run());
             let outcome = earlier.take().filter(|_| is_unsent).unwrap_or(outcome);
             let Some(others) = &mut others else {
                 return outcome;
@@ -176,13 +190,16 @@ impl Attempts<'_> {
         &self,
         recipient: Recipient,
         body: AttemptBody,
-        headers: HeaderMap,
+        mut headers: HeaderMap,
     ) -> Attempt {
         let (sender, member) = (&self.policy.sender, recipient.member());
         let deadline = match self.policy.attempt_timeout {
             Some(timeout) => self.deadline.min(Deadline::after(timeout)),
             None => self.deadline,
         };
+        if let Some(service) = self.movable_within(&recipient, &body) {
+            headers.insert(SERVICE, service);
+        }
         let mut request = Request::from_parts(self.head.clone(), body);
         let mut may_decline = false;
         for (name, value) in &headers {
@@ -230,6 +247,18 @@ impl Attempts<'_> {
         Attempt::failed(error, may_retry)
     }
 
+    /// The name of the service, if `recipient` has a queue, and another member could get the request from there.
+    fn movable_within(&self, recipient: &Recipient, body: &AttemptBody) -> Option<HeaderValue> {
+        let Recipient::Chosen(member) = recipient else {
+            return None;
+        };
+        let is_too_long = body.size_hint().lower() > self.policy.replay_bytes as u64;
+        if is_too_long || member.metadata().get(SLOTS_KEY).is_none() {
+            return None;
+        }
+        HeaderValue::from_str(self.policy.target.service()).ok()
+    }
+
     /// Judges a response by its head.
     fn judge(
         &self,
@@ -243,7 +272,8 @@ impl Attempts<'_> {
             _ => None,
         };
         let is_declined = may_decline && mark == Some(DECLINED);
-        if is_declined {
+        let is_returned = mark == Some(FULL) && head.headers.remove(RETURNED).is_some();
+        if is_declined || is_returned {
             recipient.report_declined();
         }
         let rule = self.policy.classify.clone();
@@ -266,6 +296,7 @@ impl Attempts<'_> {
                 .response(head, body, report, call_deadline)),
             may_retry,
             is_declined,
+            is_returned,
         }
     }
 
@@ -294,6 +325,7 @@ impl Attempt {
             outcome: Err(error),
             may_retry,
             is_declined: false,
+            is_returned: false,
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::tokio::replay_body::AttemptBody;
 use crate::tokio::reserved_slot::{self, ReservedSlot};
 use crate::tokio::send_error::{SendError, SendErrorKind};
 use crate::tokio::slot_messages::{CLIENT, DECLINED_BYTES, IF_FREE, SLOT};
+use crate::view::Member;
 use hyper::HeaderMap;
 use hyper::body::Body;
 use hyper::header::HeaderValue;
@@ -29,6 +30,7 @@ impl Attempts<'_> {
         let is_short = body.size_hint().upper().is_some_and(|bytes| bytes <= limit);
         let mut held = None;
         loop {
+            let member = Member::clone(&choice);
             if choice.may_decline() && !is_short {
                 choice.cancel();
                 drop(choice);
@@ -51,9 +53,26 @@ impl Attempts<'_> {
             }
             (choice, held) = match self.wait_for_slot(&client, members).await {
                 Ok(next) => next,
+                Err(error)
+                    if error.kind() == SendErrorKind::NoMember
+                        && self.is_shutting_down(&member) =>
+                {
+                    let mut headers = HeaderMap::new();
+                    headers.insert(CLIENT, client);
+                    return self
+                        .attempt(Recipient::Addressed(Box::new(member)), body, headers)
+                        .await;
+                }
                 Err(error) => return Attempt::failed(error, false),
             };
         }
+    }
+
+    /// Whether `member` drains or has just left. It still works off its queue, which is the last chance for the requests that have
+    /// waited for it.
+    fn is_shutting_down(&self, member: &Member) -> bool {
+        let view = self.policy.balancer.members().view();
+        view.member(member.id()).is_none_or(Member::is_draining)
     }
 
     /// The member that has a slot first, with the number of that slot. Without a number, no member
