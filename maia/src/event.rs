@@ -109,6 +109,29 @@ pub enum Event {
         /// The term that the task had.
         term: u64,
     },
+    /// Another member has restarted with its id, has begun or ended a drain, or has changed its name, address, services, agents or
+    /// metadata. The view has the new values. Heartbeats and loads do not cause this event, and changes in quick succession may cause
+    /// only one.
+    #[non_exhaustive]
+    Updated {
+        /// The id of the member.
+        id: NodeId,
+        /// Its name.
+        name: Name,
+        /// Its address.
+        url: Url,
+        /// Whether it may have lost what it had in memory. This is true after each restart, but also if it has rejoined, was suspended,
+        /// has refuted a record, or its clock was set.
+        may_have_restarted: bool,
+    },
+    /// Another running process has the id of this node. The members list the two in turns, until one of them stops.
+    #[non_exhaustive]
+    DuplicateId {
+        /// The id.
+        id: NodeId,
+        /// The address that the other process advertises.
+        url: Url,
+    },
 }
 
 /// What happened to a member.
@@ -220,6 +243,11 @@ impl Event {
             ),
             Self::LeaderTaskReturned { term } => format!(
                 "the leader's task has returned in term {term}; no member runs it until the next term"
+            ),
+            Self::Updated { name, url, may_have_restarted: true, .. } => format!("{name} may have restarted, at {url}"),
+            Self::Updated { name, url, .. } => format!("{name} has changed what it publishes, at {url}"),
+            Self::DuplicateId { id, url } => format!(
+                "the process at {url} also has the id {id}: stop one of the two, or give each its own id"
             ),
             Self::QuorumProblem(problem) => problem.to_string(),
             Self::QuorumProblemEnded(problem) => format!("no longer a problem: {}", problem.finding()),

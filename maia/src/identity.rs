@@ -21,7 +21,7 @@ use std::time::Duration;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The id. Use a new one for each start, unless there is a reason to keep one.
+    /// The id. Each running process needs its own. Affinity keys follow it, so keep it over restarts if they should stay in place.
     pub id: NodeId,
     /// The name, for people. Not unique.
     pub name: Name,

@@ -6,11 +6,12 @@
 //! machine was suspended, and a new incarnation begins.
 
 use crate::config::Config;
-use crate::election::candidacy::Candidacy;
+use crate::election::candidacy::{self, Candidacy};
 use crate::error::Invalid;
 use crate::id::NodeId;
 use crate::identity::{Identity, Load, Metadata};
 use crate::message::{LoadReport, Status};
+use crate::process_id::ProcessId;
 use crate::record::{Extension, HeartbeatSchedule, NodeInfo, Record, Timestamp};
 use crate::rng::Rng;
 use crate::time::{Instant, UnixTime};
@@ -65,6 +66,7 @@ impl LocalMember {
         now: Instant,
         wall: UnixTime,
         next_round: Instant,
+        process: u32,
     ) -> Option<Self> {
         Timestamp::default().next(wall)?;
         let millis = u32::try_from(config.gossip_interval.as_millis()).unwrap_or(u32::MAX);
@@ -76,6 +78,7 @@ impl LocalMember {
             ext: record.ext.as_deref().cloned().unwrap_or_default(),
             candidacy: Some(Candidacy {
                 expected_nodes: config.expected_nodes,
+                process: candidacy::quorum(config.expected_nodes).map(|_| process),
                 ..Candidacy::default()
             }),
             record_bytes: config.limits.record_bytes,
@@ -103,6 +106,10 @@ impl LocalMember {
 
     pub(crate) fn id(&self) -> &NodeId {
         &self.record.id
+    }
+
+    pub(crate) fn process(&self) -> ProcessId {
+        ProcessId::of(&self.record)
     }
 
     /// The hash of the record without heartbeat and load.

@@ -10,6 +10,8 @@ pub struct Candidacy {
     pub expected_nodes: Option<usize>,
     /// For how long the node asks for votes, in milliseconds. If this is absent, each voter chooses the time.
     pub lease_millis: Option<u16>,
+    /// A random number for each start of a node that needs votes.
+    pub process: Option<u32>,
     /// Whether the node can run the leader's task.
     pub task: bool,
     /// Whether the node claims to lead, but has been up for less than `stable_after`.
@@ -18,7 +20,7 @@ pub struct Candidacy {
 
 impl Candidacy {
     /// The most bytes that the field adds to a record.
-    pub(crate) const MAX_BYTES: usize = 104;
+    pub(crate) const MAX_BYTES: usize = 125;
 
     pub(crate) fn lease_duration(self) -> Option<Duration> {
         let millis = self.lease_millis.map(u64::from);
@@ -37,6 +39,7 @@ impl Candidacy {
                 .map(|count| format!(r#""expected_nodes":{count}"#)),
             self.lease_millis
                 .map(|millis| format!(r#""lease_millis":{millis}"#)),
+            self.process.map(|number| format!(r#""process":{number}"#)),
             self.task.then(|| r#""task":true"#.to_owned()),
             self.young.then(|| r#""young":true"#.to_owned()),
         ];
@@ -67,6 +70,7 @@ mod tests {
         let longest = Candidacy {
             expected_nodes: Some(usize::MAX),
             lease_millis: Some(u16::MAX),
+            process: Some(u32::MAX),
             task: true,
             young: true,
         };

@@ -18,6 +18,7 @@ use crate::membership::member::MemberState;
 use crate::message::{MeshRequest, Reply, Status};
 use crate::node::Node;
 use crate::node::pending::Purpose;
+use crate::process_id::ProcessId;
 use crate::record::Record;
 use std::sync::Arc;
 use std::time::Duration;
@@ -324,7 +325,8 @@ impl Node {
         self.follow_incumbent();
         let member = self.table.get(&sender.id);
         let asks_for_vote = sender.claims_leadership()
-            && member.and_then(MemberState::leadership_claim) == Some(true);
+            && (member.and_then(MemberState::leadership_claim) == Some(true)
+                || self.is_hidden_leader(sender));
         if asks_for_vote && self.claims_leadership() && self.yields_to(sender, term) {
             self.withdraw_claim();
         }
@@ -339,7 +341,24 @@ impl Node {
         } else {
             Duration::ZERO
         };
-        (self.voter.holder(self.now).cloned(), valid_for)
+        (self.supported_towards(sender), valid_for)
+    }
+
+    /// Whether `sender` has the vote of this node, while the member list has the record of another process with its id.
+    fn is_hidden_leader(&self, sender: &Record) -> bool {
+        let is_other =
+            |member: &MemberState| ProcessId::of(member.stated()) != ProcessId::of(sender);
+        self.voter.is_held_by(sender, self.now) && self.table.get(&sender.id).is_some_and(is_other)
+    }
+
+    /// The candidate that this node names to `sender`. If another process with the id of `sender` has the vote, this node names
+    /// itself. Otherwise both processes would count on its support, and neither would give up after they have split the votes.
+    fn supported_towards(&self, sender: &Record) -> Option<NodeId> {
+        let holder = self.voter.holder(self.now)?;
+        if *holder == sender.id && !self.voter.is_held_by(sender, self.now) {
+            return Some(self.local.id().clone());
+        }
+        Some(holder.clone())
     }
 
     /// Whether this node withdraws its claim for `rival`: the rule prefers the rival, or both have begun at once and the rival

@@ -3,7 +3,7 @@
 //! A term is the time of day in milliseconds, so that it also rises after a restart of all members. If a member has seen a
 //! greater term, the next term is greater than that one.
 
-use crate::id::NodeId;
+use crate::process_id::ProcessId;
 use crate::record::{Record, id_hash};
 use crate::time::UnixTime;
 
@@ -22,7 +22,7 @@ const MAX_STEP: u32 = 256;
 pub(crate) struct HighestTerm {
     term: u64,
     /// The candidate that proposed it, if that is known.
-    owner: Option<NodeId>,
+    owner: Option<ProcessId>,
 }
 
 impl HighestTerm {
@@ -32,13 +32,13 @@ impl HighestTerm {
     }
 
     /// The highest term, unless it is the very `term` of `candidate`: a request can arrive twice.
-    pub(crate) fn apart_from(&self, term: u64, candidate: &NodeId) -> u64 {
+    pub(crate) fn apart_from(&self, term: u64, candidate: &ProcessId) -> u64 {
         let is_same = self.term == term && self.owner.as_ref() == Some(candidate);
         self.term.saturating_sub(u64::from(is_same))
     }
 
     /// Notes a term. False if it is too far ahead of `wall` to be real.
-    pub(crate) fn observe(&mut self, term: u64, owner: Option<&NodeId>, wall: UnixTime) -> bool {
+    pub(crate) fn observe(&mut self, term: u64, owner: Option<&ProcessId>, wall: UnixTime) -> bool {
         let is_plausible = term.saturating_sub(wall.unix_millis()) <= MAX_AHEAD_MILLIS;
         if is_plausible && term > self.term {
             (self.term, self.owner) = (term, owner.cloned());
@@ -49,18 +49,18 @@ impl HighestTerm {
     /// Notes the term in the metadata of `record`, if there is one.
     pub(crate) fn observe_record(&mut self, record: &Record, wall: UnixTime) {
         if let Some(Ok(term)) = record.metadata().get(METADATA).map(str::parse) {
-            self.observe(term, Some(&record.id), wall);
+            self.observe(term, Some(&ProcessId::of(record)), wall);
         }
     }
 
     /// Returns a new term for the node `own`.
-    pub(crate) fn propose(&mut self, own: &NodeId, wall: UnixTime) -> u64 {
+    pub(crate) fn propose(&mut self, own: &ProcessId, wall: UnixTime) -> u64 {
         self.term = if wall.unix_millis() > self.term {
             wall.unix_millis()
         } else {
             // The leaders of two sides of a partition have seen the same term, and should not choose the same next one.
             self.term
-                .saturating_add(1 + u64::from(id_hash(own) % MAX_STEP))
+                .saturating_add(1 + u64::from(id_hash(&own.node) % MAX_STEP))
         };
         self.owner = Some(own.clone());
         self.term

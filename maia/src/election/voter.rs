@@ -2,6 +2,7 @@
 
 use crate::config::MAX_VOTE_DURATION;
 use crate::id::NodeId;
+use crate::process_id::ProcessId;
 use crate::record::{Record, Timestamp};
 use crate::time::Instant;
 use std::time::Duration;
@@ -16,7 +17,7 @@ pub(crate) struct Voter {
 
 #[derive(Debug)]
 struct Promise {
-    candidate: NodeId,
+    candidate: ProcessId,
     /// The newest record with which the candidate asked for the vote.
     claim: (Timestamp, u64),
     until: Instant,
@@ -32,12 +33,17 @@ impl Voter {
 
     /// The candidate that got the last vote, unless it has returned it.
     pub(crate) fn candidate(&self) -> Option<&NodeId> {
-        self.promise.as_ref().map(|promise| &promise.candidate)
+        self.promise.as_ref().map(|promise| &promise.candidate.node)
     }
 
     /// The candidate that has the vote at `now`.
     pub(crate) fn holder(&self, now: Instant) -> Option<&NodeId> {
         self.expires(now).and(self.candidate())
+    }
+
+    /// Whether the process that has written `record` has the vote at `now`.
+    pub(crate) fn is_held_by(&self, record: &Record, now: Instant) -> bool {
+        self.expires(now).is_some() && self.is_free_for(record)
     }
 
     /// When the vote expires, if a candidate has it at `now`.
@@ -56,7 +62,7 @@ impl Voter {
         let (incarnation, number) = claim_of(record);
         self.promise.take_if(|promise| {
             let is_later = incarnation == promise.claim.0 && number > promise.claim.1;
-            is_later && !record.claims_leadership()
+            is_later && !record.claims_leadership() && promise.is_for(record)
         });
     }
 
@@ -64,12 +70,12 @@ impl Voter {
     /// keeps its vote for the candidate all the same, so that it follows one leader.
     pub(crate) fn vote(&mut self, candidate: &Record, now: Instant, duration: Duration) -> bool {
         self.promise.take_if(|promise| now >= promise.until);
-        if !self.is_free_for(&candidate.id) {
+        if !self.is_free_for(candidate) {
             return false;
         }
         let (claim, until) = (claim_of(candidate), now + with_drift(duration));
         let promise = self.promise.get_or_insert_with(|| Promise {
-            candidate: candidate.id.clone(),
+            candidate: ProcessId::of(candidate),
             claim,
             until,
         });
@@ -78,8 +84,16 @@ impl Voter {
         !self.abstains(now)
     }
 
-    fn is_free_for(&self, candidate: &NodeId) -> bool {
-        self.candidate().is_none_or(|id| id == candidate)
+    fn is_free_for(&self, candidate: &Record) -> bool {
+        self.promise
+            .as_ref()
+            .is_none_or(|promise| promise.is_for(candidate))
+    }
+}
+
+impl Promise {
+    fn is_for(&self, record: &Record) -> bool {
+        self.candidate == ProcessId::of(record)
     }
 }
 

@@ -23,6 +23,7 @@ use crate::membership::member::MemberState;
 use crate::message::{Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, Status, Vote};
 use crate::node::Node;
 use crate::node::pending::Purpose;
+use crate::process_id::ProcessId;
 use crate::record::Record;
 use crate::time::{Instant, UnixTime};
 use std::cmp::Reverse;
@@ -91,10 +92,10 @@ impl Node {
     ) -> Result<Reply, MeshRejection> {
         self.merge_caller(caller, candidate)?;
         self.elect_leader_if_due();
-        let id = &candidate.record.id;
-        let highest_term = self.highest_term.apart_from(term, id);
-        if self.is_confirmed(id) {
-            self.highest_term.observe(term, Some(id), self.wall());
+        let process = ProcessId::of(&candidate.record);
+        let highest_term = self.highest_term.apart_from(term, &process);
+        if self.is_confirmed(&process.node) {
+            self.highest_term.observe(term, Some(&process), self.wall());
         }
         let (leader, valid_for) = if self.leadership.mode == Mode::ByVotes {
             self.answer_candidate(&candidate.record, term)
@@ -204,7 +205,10 @@ impl Node {
             self.campaign.lease.is_some() || by_votes && is_recent && !self.is_outdated(ballot)
         });
         let mut ballot = last.unwrap_or_else(|| {
-            Ballot::new(self.highest_term.propose(self.local.id(), wall), self.now)
+            Ballot::new(
+                self.highest_term.propose(&self.local.process(), wall),
+                self.now,
+            )
         });
         let (term, sent) = (ballot.term, self.campaign.time(self.now));
         let is_alive =
@@ -294,7 +298,9 @@ impl Node {
 
     /// Whether a member or this node has seen a term that is at least as high as that of `ballot`.
     fn is_outdated(&self, ballot: &Ballot) -> bool {
-        let highest = self.highest_term.apart_from(ballot.term, self.local.id());
+        let highest = self
+            .highest_term
+            .apart_from(ballot.term, &self.local.process());
         ballot.is_outdated || highest >= ballot.term
     }
 
