@@ -192,6 +192,7 @@ impl Chaos {
         while self.rejoin_one().is_some() {}
         while self.restart_one().is_some() {}
         while self.replace_liar().is_some() {}
+        while self.replace_duplicate().is_some() {}
         self.sim.must_become_whole(RECOVERY);
         self.sim.forget_the_past();
     }

@@ -38,7 +38,8 @@ impl Sim {
         ) = (failure, dead);
         self.restart(name);
         let own = std::mem::replace(&mut self.world.config, usual);
-        if let (Some(id), Some(watch)) = (self.id(name).cloned(), &mut self.world.watch) {
+        let process = self.node(name).map(|node| node.local.process());
+        if let (Some(id), Some(watch)) = (process, &mut self.world.watch) {
             watch.note_config(id, own);
         }
     }

@@ -14,19 +14,19 @@ impl World {
         if self.watch.is_none() {
             return;
         }
-        self.note_faults();
+        self.note_faults(place);
         self.check_liveness(place);
         let Some(node) = self.machines[place].node() else {
             return;
         };
-        let term = self.acting_term(place);
-        let new_term = term.filter(|term| self.history.last_terms.get(node.id()) != Some(term));
+        let (id, term) = (node.local.process(), self.acting_term(place));
+        let new_term = term.filter(|term| self.history.last_terms.get(&id) != Some(term));
         let violations = [
             self.ghost(node),
             term.and_then(|_| self.second_leader(place, node)),
             new_term.and_then(|term| self.fallen_term(node, term)),
         ];
-        let (id, history) = (node.id(), &mut self.history);
+        let history = &mut self.history;
         history.terms.extend(new_term);
         history
             .last_terms
@@ -41,7 +41,7 @@ impl World {
         if node.local.has_left() {
             history.away.insert(id.clone(), self.now);
         }
-        let id = id.clone();
+        let id = id.node;
         for violation in violations.into_iter().flatten() {
             self.violated(format!("{:?}: {id} {violation}", self.now));
         }
@@ -54,7 +54,7 @@ impl World {
         is_valid.then(|| lease.term())
     }
 
-    fn note_faults(&mut self) {
+    fn note_faults(&mut self, place: usize) {
         let processes = self.machines.iter().filter_map(|it| it.process.as_ref());
         let mut members = processes.filter(|process| process.has_key());
         let is_forged = members.any(|process| process.lies() || process.as_node().is_none())
@@ -63,7 +63,14 @@ impl World {
             machine.process.is_some() && (machine.held_back.is_some() || machine.starved.is_some())
         };
         self.history.may_be_forged |= is_forged;
-        if is_forged || self.network.has_faults() || self.machines.iter().any(is_held_up) {
+        // The members reach only one of two processes with the same id.
+        let id = self.machines[place].last_id.as_ref();
+        let is_duplicate = id.is_some_and(|id| self.processes_with(id) > 1);
+        if is_forged
+            || is_duplicate
+            || self.network.has_faults()
+            || self.machines.iter().any(is_held_up)
+        {
             self.history.last_fault = Some(self.now);
         }
     }
@@ -73,7 +80,9 @@ impl World {
     fn ghost(&self, node: &Node) -> Option<String> {
         let (history, config) = (&self.history, &self.config);
         let limit = config.dead_timeout + config.failure_timeout.max(7 * config.gossip_interval);
-        let last_fault = history.last_fault.max(history.away.get(node.id()).copied());
+        let last_fault = history
+            .last_fault
+            .max(history.away.get(&node.local.process()).copied());
         let is_recent = |at| self.now.since(at + config.failure_timeout) <= limit;
         if node.local.has_left() || last_fault.is_some_and(is_recent) {
             return None;
@@ -97,15 +106,17 @@ impl World {
     fn fallen_term(&self, node: &Node, term: u64) -> Option<String> {
         let history = &self.history;
         let knows_more = |other: &&Node| {
-            !other.local.has_left() && history.known_term(other.id(), self.now) >= Some(term)
+            !other.local.has_left()
+                && history.known_term(&other.local.process(), self.now) >= Some(term)
         };
         let witnesses: Vec<&NodeId> = self.nodes().filter(knows_more).map(Node::id).collect();
         let is_calm = history
             .last_fault
             .is_none_or(|at| self.now.since(at) > self.config.dead_timeout);
-        let is_known = |id: &&NodeId| *id == node.id() || is_calm && node.is_confirmed(id);
+        let is_known = |id: &&NodeId| is_calm && node.is_confirmed(id);
         let is_in_each_majority = |expected: usize| witnesses.len() >= expected - expected / 2;
-        let has_fallen = witnesses.iter().any(is_known)
+        let has_fallen = knows_more(&node)
+            || witnesses.iter().any(is_known)
             || self.expected_nodes(node).is_some_and(is_in_each_majority);
         (has_fallen && !history.may_be_forged)
             .then(|| format!("leads with the term {term}, but {witnesses:?} have seen one as high"))

@@ -1,6 +1,7 @@
 //! What the checks of the guarantees remember of a run.
 
 use crate::id::NodeId;
+use crate::process_id::ProcessId;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +12,7 @@ const KNOWN_FOR: Duration = Duration::from_secs(20);
 /// The past of a run.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// When each process ended.
+    /// When the last process with each id ended.
     pub(super) ended: BTreeMap<NodeId, Instant>,
     /// The last moment at which a fault delayed, lost or changed messages.
     pub(super) last_fault: Option<Instant>,
@@ -20,11 +21,11 @@ pub(super) struct History {
     /// The terms of all leases so far.
     pub(super) terms: BTreeSet<u64>,
     /// The last term of each leader.
-    pub(super) last_terms: BTreeMap<NodeId, u64>,
+    pub(super) last_terms: BTreeMap<ProcessId, u64>,
     /// The highest term that each running node has seen, each time that it rose.
-    pub(super) seen: BTreeMap<NodeId, Vec<(Instant, u64)>>,
+    pub(super) seen: BTreeMap<ProcessId, Vec<(Instant, u64)>>,
     /// When each running node was last outside the mesh. Its timers begin again when it rejoins.
-    pub(super) away: BTreeMap<NodeId, Instant>,
+    pub(super) away: BTreeMap<ProcessId, Instant>,
     pub(super) liveness: Liveness,
 }
 
@@ -33,14 +34,14 @@ impl History {
         self.ended.remove(id);
     }
 
-    pub(super) fn note_end(&mut self, id: NodeId, now: Instant) {
-        self.seen.remove(&id);
-        self.away.remove(&id);
-        self.ended.insert(id, now);
+    pub(super) fn note_end(&mut self, id: &ProcessId) {
+        self.seen.remove(id);
+        self.away.remove(id);
+        self.last_terms.remove(id);
     }
 
-    /// The highest term of a lease that the node `id` must know at `now`.
-    pub(super) fn known_term(&self, id: &NodeId, now: Instant) -> Option<u64> {
+    /// The highest term of a lease that the process `id` must know at `now`.
+    pub(super) fn known_term(&self, id: &ProcessId, now: Instant) -> Option<u64> {
         let mut seen = self.seen.get(id)?.iter().rev();
         let (_, highest) = seen.find(|(since, _)| now.since(*since) >= KNOWN_FOR)?;
         self.terms.range(..=highest).next_back().copied()

@@ -8,6 +8,7 @@ use super::world::World;
 use crate::election::leadership::Mode;
 use crate::message::Status;
 use crate::node::Node;
+use crate::process_id::ProcessId;
 use std::time::Duration;
 
 /// The time between two searches for a connected majority.
@@ -108,7 +109,8 @@ impl World {
     fn are_connected(&self, one: usize, other: usize) -> bool {
         let sees = |by: usize, of: usize| {
             let (by, of) = (self.machines[by].node()?, self.machines[of].node()?);
-            by.status(of.id())
+            let listed = ProcessId::of(by.table.get(of.id())?.stated());
+            by.status(of.id()).filter(|_| listed == of.local.process())
         };
         self.network.connects(one, other)
             && [sees(one, other), sees(other, one)] == [Some(Status::Alive); 2]

@@ -6,10 +6,12 @@ use super::routing;
 use super::snapshot::{MemberRow, Moment, Snapshot};
 use crate::address::Url;
 use crate::config::Config;
+use crate::event::Event;
 use crate::failure_detector::Timeouts;
 use crate::id::NodeId;
 use crate::message::{MemberUpdate, MeshRequest, Reply, Status};
 use crate::node::{Node, Output};
+use crate::process_id::ProcessId;
 use crate::record::{Timestamp, Version};
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,11 +42,11 @@ const SLACK: Duration = Duration::from_millis(100);
 pub(super) struct Watch {
     config: Config,
     /// The settings of the nodes that have other timeouts.
-    own_configs: BTreeMap<NodeId, Config>,
+    own_configs: BTreeMap<ProcessId, Config>,
     /// What each node has written about itself.
     written: BTreeMap<NodeId, Written>,
     /// The members that each node had at the last check.
-    observers: BTreeMap<NodeId, ObservedNode>,
+    observers: BTreeMap<ProcessId, ObservedNode>,
     lies: Lies,
     /// The processes that have the key of the mesh.
     members: BTreeSet<NodeId>,
@@ -57,8 +59,8 @@ struct Written {
     latest: Version,
     /// When it wrote each version.
     moments: BTreeMap<Version, Instant>,
-    /// Its address, and whether it has ever left.
-    url: Option<Url>,
+    /// Its addresses, and whether it has ever left.
+    urls: BTreeSet<Url>,
     has_left: bool,
 }
 
@@ -100,7 +102,10 @@ impl Watch {
         let due = moment.now - moment.late.max(moment.overdue);
         self.note_writing(due, node.id(), &snapshot);
         self.check_own_status(moment, node, &snapshot, outputs);
-        let mut observer = self.observers.remove(node.id()).unwrap_or_default();
+        let mut observer = self
+            .observers
+            .remove(&node.local.process())
+            .unwrap_or_default();
         observer.probes.note(moment, node, outputs);
         if snapshot.has_left {
             // It does not check other members until it rejoins, and drops them without tombstones after a while.
@@ -110,12 +115,12 @@ impl Watch {
             }
         } else {
             let before = std::mem::take(&mut observer.rows);
-            self.compare(moment, node, &before, &mut snapshot, &mut observer);
+            self.compare(moment, node, &before, &mut snapshot, &mut observer, outputs);
             observer.rows = std::mem::take(&mut snapshot.rows);
             self.check_limits(moment, node, &snapshot, &observer.rows);
             self.check_routing(moment, node, &snapshot);
         }
-        self.observers.insert(node.id().clone(), observer);
+        self.observers.insert(node.local.process(), observer);
     }
 
     /// Checks the number of requests that `node` has not answered, and of its own requests in flight.
@@ -130,12 +135,20 @@ impl Watch {
     }
 
     /// Notes that a node has other timeouts than the rest.
-    pub(super) fn note_config(&mut self, id: NodeId, config: Config) {
+    pub(super) fn note_config(&mut self, id: ProcessId, config: Config) {
         self.own_configs.insert(id, config);
     }
 
     fn config_of(&self, node: &Node) -> &Config {
-        self.own_configs.get(node.id()).unwrap_or(&self.config)
+        self.own_configs
+            .get(&node.local.process())
+            .unwrap_or(&self.config)
+    }
+
+    /// Forgets a process, because the next one may have its id and its address.
+    pub(super) fn note_end(&mut self, id: &ProcessId) {
+        self.own_configs.remove(id);
+        self.observers.remove(id);
     }
 
     /// Notes a process that has the key of the mesh.
@@ -154,7 +167,7 @@ impl Watch {
         if written.latest != snapshot.own_version {
             written.latest = snapshot.own_version.max(written.latest);
             written.moments.entry(snapshot.own_version).or_insert(due);
-            written.url.clone_from(&snapshot.own_url);
+            written.urls.extend(snapshot.own_url.clone());
             if written.moments.len() > MOMENTS {
                 written.moments.pop_first();
             }
@@ -186,6 +199,7 @@ impl Watch {
         before: &[MemberRow],
         snapshot: &mut Snapshot,
         observer: &mut ObservedNode,
+        outputs: &[Output],
     ) {
         let detector_time = moment.local.since_start().saturating_sub(snapshot.slept);
         let mut before = before.iter().peekable();
@@ -218,6 +232,16 @@ impl Watch {
             if let (Some(old), true) = (old.filter(|old| old.confirmed), row.confirmed) {
                 self.check_status_change(moment, node, old, row, detector_time);
                 self.check_probed(moment, node, old, row, &observer.probes);
+                if row.version.incarnation > old.version.incarnation
+                    && !reports_start(outputs, &row.id)
+                {
+                    self.violated(
+                        moment,
+                        node,
+                        row,
+                        "does not report that it may have restarted",
+                    );
+                }
             }
             // After a pause, the probes get their time.
             if observer.probes.running_for(moment) > PROBE_TIME + moment.overdue + SLACK {
@@ -376,7 +400,7 @@ impl Watch {
         };
         // The node that uses the address now may have left, and said so in its answer.
         let mut others = self.written.values();
-        let has_left = others.any(|other| other.has_left && other.url == written.url);
+        let has_left = others.any(|other| other.has_left && !other.urls.is_disjoint(&written.urls));
         let is_allowed = has_left || self.lies.allows_leave(&removed.id, moment.refused);
         if removed.confirmed && !is_allowed && node.status(&removed.id) == Some(Status::Left) {
             let what = "considers it left, but it never left";
@@ -445,6 +469,19 @@ impl Watch {
             self.violations.push(violation);
         }
     }
+}
+
+/// Whether an event says that a new process may have the id `member`.
+fn reports_start(outputs: &[Output], member: &NodeId) -> bool {
+    outputs.iter().any(|output| match output {
+        Output::Report(Event::Joined(joined)) => joined.id == *member,
+        Output::Report(Event::Updated {
+            id,
+            may_have_restarted,
+            ..
+        }) => id == member && *may_have_restarted,
+        _ => false,
+    })
 }
 
 /// The records in a message.

@@ -349,10 +349,25 @@ impl World {
     /// Ends the process on this machine, if there is one.
     pub(super) fn kill(&mut self, place: usize) {
         let machine = &mut self.machines[place];
-        if let Some(process) = machine.process.take() {
-            self.history.note_end(process.id(), self.now);
-        }
         machine.reset();
+        let Some(process) = machine.process.take() else {
+            return;
+        };
+        if self.processes_with(&process.id()) == 0 {
+            self.history.ended.insert(process.id(), self.now);
+        }
+        if let Some(ended) = process.as_node().map(|node| node.local.process()) {
+            self.history.note_end(&ended);
+            if let Some(watch) = &mut self.watch {
+                watch.note_end(&ended);
+            }
+        }
+    }
+
+    /// How many running processes have this id.
+    pub(super) fn processes_with(&self, id: &NodeId) -> usize {
+        let running = self.machines.iter().filter(|it| it.process.is_some());
+        running.filter(|it| it.last_id.as_ref() == Some(id)).count()
     }
 
     pub(super) fn put(&mut self, place: usize, process: Box<dyn Process>) {

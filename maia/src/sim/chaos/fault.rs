@@ -41,6 +41,8 @@ pub(super) enum Fault {
     SlowNames,
     LongRoundTrips,
     RestartWithMembers,
+    KeptId,
+    DuplicateId,
 }
 
 /// All kinds. Frequent ones are listed more than once.
@@ -96,6 +98,8 @@ pub(super) const ALL: &[Fault] = {
         SlowNames,
         LongRoundTrips,
         RestartWithMembers,
+        KeptId,
+        DuplicateId,
     ]
 };
 
@@ -156,6 +160,8 @@ impl Fault {
             Self::SlowNames => "slow names",
             Self::LongRoundTrips => "long round trips",
             Self::RestartWithMembers => "restart with former members",
+            Self::KeptId => "restart with the same id",
+            Self::DuplicateId => "start with the id of another node",
         }
     }
 

@@ -14,7 +14,7 @@ impl Chaos {
     pub(super) fn apply(&mut self, fault: Fault) -> Option<String> {
         match fault {
             Fault::Crash => self.crash(),
-            Fault::Restart => self.restart_one(),
+            Fault::Restart => self.restart_one().or_else(|| self.replace_duplicate()),
             Fault::Pause => self.pause(),
             Fault::Suspend => self.suspend(),
             Fault::Resume => self.resume_one(),
@@ -76,6 +76,8 @@ impl Chaos {
             Fault::SlowNames => Some(self.slow_down_names()),
             Fault::LongRoundTrips => Some(self.lengthen_round_trips()),
             Fault::RestartWithMembers => self.restart_with_former_members(),
+            Fault::KeptId => self.restart_with_same_id(),
+            Fault::DuplicateId => self.start_duplicate(),
             Fault::Peace => {
                 self.end_faults();
                 Some(String::new())

@@ -1,6 +1,7 @@
 //! Faults of a random run that come from operating a service: deployments, suspended machines, wrong settings.
 
 use super::Chaos;
+use crate::id::NodeId;
 use crate::proto::NodeBuilder;
 use std::time::Duration;
 
@@ -97,13 +98,13 @@ impl Chaos {
         let longest_pause = [3.0, 8.0, 20.0][self.rng.below(3)];
         let count = self.names.len();
         for place in self.rng.sample((0..count).collect(), count) {
-            self.replace(place);
+            self.replace(place, None);
             self.run_for_seconds(1.0, longest_pause);
         }
         format!("with pauses up to {longest_pause} s, without faults: {is_calm}")
     }
 
-    fn replace(&mut self, place: usize) {
+    fn replace(&mut self, place: usize, id: Option<&NodeId>) {
         let new = twin(&self.names[place]);
         let old = std::mem::replace(&mut self.names[place], new.clone());
         if self.rng.chance(0.5) {
@@ -121,7 +122,55 @@ impl Chaos {
         };
         self.sim.set_wall_off(&new, error);
         let seeds: Vec<&str> = SEEDS.into_iter().filter(|seed| *seed != new).collect();
-        self.sim.start(&new, &seeds);
+        match id {
+            Some(id) => self.sim.start_as(&new, id.as_str(), &seeds),
+            None => self.sim.start(&new, &seeds),
+        }
+    }
+
+    /// Restarts a node with its id, on its machine or on another one.
+    pub(super) fn restart_with_same_id(&mut self) -> Option<String> {
+        let name = self.random_running()?;
+        let id = self.sim.id(&name)?.clone();
+        let place = self.names.iter().position(|other| *other == name)?;
+        // The first two machines are the only seeds of the first nodes.
+        if place >= 2 && self.rng.chance(0.5) {
+            self.replace(place, Some(&id));
+        } else {
+            self.restart_as(&name, Some(id));
+        }
+        Some(format!("{name} on {}", self.names[place]))
+    }
+
+    /// Restarts a node with the id of another one, which is often the leader. So `expected_nodes` still counts each process.
+    pub(super) fn start_duplicate(&mut self) -> Option<String> {
+        let original = match self.sim.acting_leaders().first() {
+            Some((leader, _)) if self.rng.chance(0.5) => (*leader).to_owned(),
+            _ => self.random_running()?,
+        };
+        let name = self.random_running().filter(|name| *name != original)?;
+        let id = self.sim.id(&original)?.clone();
+        self.restart_as(&name, Some(id));
+        Some(format!("{name} as {original}"))
+    }
+
+    /// Restarts one of two processes that have the same id with a new one.
+    pub(super) fn replace_duplicate(&mut self) -> Option<String> {
+        let mut names = self.sim.running();
+        names.retain(|name| {
+            self.sim
+                .id(name)
+                .is_some_and(|id| self.sim.world.processes_with(id) > 1)
+        });
+        let name = self.rng.sample(names, 1).pop()?;
+        self.restart_as(&name, None);
+        Some(name)
+    }
+
+    fn restart_as(&mut self, name: &str, id: Option<NodeId>) {
+        let place = self.sim.world.place_of(name);
+        self.sim.world.boot(place, id);
+        self.forget_process(name);
     }
 
     pub(super) fn restart_with_wrong_clock(&mut self) -> Option<String> {
