@@ -123,8 +123,15 @@ impl Transport for Http {
 
 async fn exchange(to: Url, request: maia::Request) -> io::Result<maia::Response> {
     let http = request.to_http(&to).map(Full::from);
-    let response = call(&to, http).await.map_err(io::Error::other)?;
-    Ok(request.read_response(&response))
+    match call(&to, http)
+        .await
+        .map_err(|it| it.downcast::<io::Error>())
+    {
+        Ok(response) => Ok(request.read_response(&response)),
+        // The kind tells the failure detector that a connection was refused.
+        Err(Ok(error)) => Err(*error),
+        Err(Err(other)) => Err(io::Error::other(other)),
+    }
 }
 
 /// The time since the start.
