@@ -1,4 +1,5 @@
 //! Instances of one service find each other, and send each job to the least busy one: `service ADDRESS [SEED]...`
+#![allow(clippy::print_stderr, reason = "events go to stderr")]
 use axum::http::{Request, StatusCode};
 use axum::{Router, extract::State, response::IntoResponse, routing::post};
 use maia::{Config, Mesh};
@@ -6,7 +7,6 @@ use std::time::Duration;
 use tokio::{net::TcpListener, time::sleep};
 
 #[tokio::main]
-#[allow(clippy::print_stderr, reason = "events go to stderr")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: service ADDRESS [SEED]...")?;
@@ -23,10 +23,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// A client has a job: the least busy instance runs it. If that fails, another one runs it again.
+/// A client has a job: the least busy instance runs it.
+/// If that fails, another one runs it again.
 async fn job(mesh: State<Mesh>, job: String) -> impl IntoResponse {
     let request = Request::post("/run").body(job).expect("a valid path");
-    let response = mesh.client("jobs").idempotent().send(request).await; // waits up to 30 s
+    let response = mesh.client("jobs").idempotent().send(request).await;
     response.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
 }
 

@@ -4,6 +4,7 @@ mod agent;
 mod connect_info;
 mod grpc;
 mod jobs;
+mod limit;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
@@ -163,7 +164,7 @@ async fn the_service_on_smol() {
 fn the_service_is_short_and_in_the_readme() {
     let example = include_str!("../../service.rs");
     assert!(example.lines().count() <= 40);
-    let (_, program) = example.split_once('\n').expect("many lines");
+    let (_, program) = example.split_once(")]\n").expect("an attribute");
     assert!(include_str!("../../../maia/README.md").contains(program));
 }
 
