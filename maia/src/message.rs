@@ -320,6 +320,8 @@ pub enum RequestError {
     Unusable(String),
     /// The two nodes do not have the same key, with an explanation.
     Key(String),
+    /// Another process with the id of this node has answered.
+    SameId,
     /// The node has left the mesh.
     Left,
     /// The node belongs to another mesh, which has these names.
@@ -378,6 +380,7 @@ impl fmt::Display for RequestError {
                 write!(f, "it has rejected the request: {what}")
             }
             Self::Unusable(what) => write!(f, "it does not answer as a node does: {what}"),
+            Self::SameId => f.write_str("it has the id of this node (give each process its own)"),
             Self::Key(what) => f.write_str(what),
             Self::Left => f.write_str("it has left the mesh"),
             Self::OtherMesh(names) => write!(f, "it belongs to another mesh, {names}"),

@@ -162,3 +162,14 @@ fn both_processes_name_the_other_one_once() {
         assert_eq!(duplicates(&mesh), expected, "through {seed}");
     }
 }
+
+#[test]
+fn a_node_does_not_take_a_seed_with_its_id_for_itself() {
+    let mut mesh = start(1, None);
+    mesh.start_as("successor", "eve", &["eve"]);
+    mesh.run_for(secs(5));
+    let view = mesh.node("successor").expect("it runs").view();
+    assert!(!view.joined);
+    let reason = "it has the id of this node (give each process its own)";
+    assert_eq!(view.seeds[0].outcome, Some(Err(reason.into())));
+}
