@@ -60,3 +60,12 @@ fn every_kind_of_fault_occurs() {
     }
     panic!("these never occur: {missing:?}");
 }
+
+/// A duplicate id must not remove tombstones (seed 2085). A pause of all processes counts as a fault (seed 2145).
+#[test]
+fn regression_seeds_of_small_meshes_violate_no_invariant() {
+    for (seed, nodes) in [(2085, 4), (2145, 3)] {
+        let outcome = chaos::run(seed, nodes, 11_000);
+        assert!(outcome.violations.is_empty(), "{outcome:#?}");
+    }
+}

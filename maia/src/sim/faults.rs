@@ -81,6 +81,10 @@ impl Sim {
         let now = self.world.now;
         let place = self.world.place_of(name);
         let machine = &mut self.world.machines[place];
+        // While all processes are paused, no input makes the checks note the fault.
+        if machine.held_back.is_some() {
+            self.world.history.last_fault = Some(now);
+        }
         let held_back = machine.held_back.take().unwrap_or_default();
         if let Some(since) = machine.suspended.take() {
             machine.behind += now.since(since);
