@@ -78,7 +78,7 @@ done
 # Reads a time or a size, and prints it in seconds or bytes.
 as_number() {
     tr -d ', ' | awk '{ unit = $0; sub(/^[0-9.]+/, "", unit)
-        printf "%.1f\n", $0 * (unit == "h" ? 3600 : unit == "KiB" ? 2 ^ 10 : unit == "MiB" ? 2 ^ 20 : 1) }'
+        printf "%.1f\n", $0 * (unit == "h" ? 3600 : unit == "KiB" ? 2 ^ 10 : unit == "MiB" ? 2 ^ 20 : unit ~ /^GiB/ ? 2 ^ 30 : 1) }'
 }
 
 # The table of limits has the defaults of docs/runtime.yaml, which a test compares with the source.
