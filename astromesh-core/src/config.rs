@@ -9,4 +9,5 @@ pub mod error;
 #[cfg(feature = "schema")]
 pub mod file_schemas;
 pub mod settings;
+pub mod yaml;
 mod yaml_depth;

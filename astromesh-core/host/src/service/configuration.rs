@@ -2,6 +2,7 @@
 
 use super::error::{ServiceError, failed};
 use astromesh_core::config::settings::Api;
+use astromesh_core::config::yaml;
 use astromesh_core::http::chain;
 use astromesh_core::text::text_file;
 use serde_json::{Value, json};
@@ -30,8 +31,7 @@ impl Configuration {
             return Ok(None);
         };
         let text = text_file::read(&file).map_err(|error| ServiceError(chain(&error)))?;
-        let content =
-            serde_yaml::from_str(&text).map_err(|error| invalid(&file, &error.to_string()))?;
+        let content = yaml::parse(&text).map_err(|error| invalid(&file, &error))?;
         Ok(Some(Self {
             file,
             text,
@@ -79,12 +79,12 @@ impl Configuration {
             text_file::replace(file, text).map_err(|error| failed("write", file, &error))
         };
         if let Some(text) = with_line(&self.text, section, key, value)
-            && serde_yaml::from_str::<Value>(&text).is_ok_and(|content| content == self.content)
+            && yaml::parse(&text).is_ok_and(|content| content == self.content)
         {
             return write(&self.file, &text);
         }
         write(&self.file.with_extension("yaml.old"), &self.text)?;
-        let text = serde_yaml::to_string(&self.content).expect("JSON can be written as YAML");
+        let text = yaml::to_text(&self.content).map_err(|error| invalid(&self.file, &error))?;
         write(&self.file, &text)
     }
 }
