@@ -98,6 +98,13 @@ async fn requests_of_all_gateways_take_the_first_free_slot_in_their_order() {
         for (name, gateway) in [("one", 0), ("two", 1), ("three", 0)] {
             requests.push(mesh.send(gateway, kind, name, 2.0));
             pause(0.3).await;
+            // The third one finds a queue at its gateway, and asks a node only if it does not know yet that the node is full.
+            if name == "two" {
+                assert_eq!(
+                    declined(&mesh.nodes[0]).await + declined(&mesh.nodes[1]).await,
+                    2
+                );
+            }
         }
         for (name, expected) in [
             ("one", "b after 4 s"),
@@ -120,10 +127,8 @@ async fn requests_of_all_gateways_take_the_first_free_slot_in_their_order() {
             "{reasons:?}"
         );
         assert_eq!(reasons[1..], ["it had the first free slot"]);
-        assert_eq!(
-            declined(&mesh.nodes[0]).await + declined(&mesh.nodes[1]).await,
-            3
-        );
+        let declines = declined(&mesh.nodes[0]).await + declined(&mesh.nodes[1]).await;
+        assert!(declines <= 3, "a request is declined only once");
         assert_eq!(
             counted(&mesh, &["\"429\""]).await,
             [""; 0],
