@@ -174,7 +174,7 @@ impl ConcurrencyLimit {
         self.wait(client, age, true).await
     }
 
-    /// Changes how many requests may run at once. Requests that run already go on. If the limit is that of
+    /// Changes how many requests may run at once. Running requests continue. If the limit comes from
     /// [`Handle::limit`](crate::Handle::limit), the other members learn the new number.
     pub fn set_slots(&self, slots: usize) {
         let mut state = self.locked();
