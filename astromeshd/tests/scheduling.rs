@@ -92,19 +92,14 @@ async fn machines_get_requests_by_their_slots() {
 async fn requests_of_all_gateways_take_the_first_free_slot_in_their_order() {
     for kind in KINDS {
         let mesh = Mesh::with_slots(2, &[1, 1]).await;
-        mesh.occupy("a", kind, 20.0).await;
-        mesh.occupy("b", kind, 4.0).await;
+        mesh.occupy("a", kind, 26.0).await;
+        mesh.occupy("b", kind, 10.0).await;
+        // After three heartbeats, both gateways know that the nodes are full.
+        pause(6.0).await;
         let (start, mut requests) = (Instant::now(), Vec::new());
         for (name, gateway) in [("one", 0), ("two", 1), ("three", 0)] {
             requests.push(mesh.send(gateway, kind, name, 2.0));
             pause(0.3).await;
-            // The third one finds a queue at its gateway, and asks a node only if it does not know yet that the node is full.
-            if name == "two" {
-                assert_eq!(
-                    declined(&mesh.nodes[0]).await + declined(&mesh.nodes[1]).await,
-                    2
-                );
-            }
         }
         for (name, expected) in [
             ("one", "b after 4 s"),
@@ -128,7 +123,10 @@ async fn requests_of_all_gateways_take_the_first_free_slot_in_their_order() {
         );
         assert_eq!(reasons[1..], ["it had the first free slot"]);
         let declines = declined(&mesh.nodes[0]).await + declined(&mesh.nodes[1]).await;
-        assert!(declines <= 3, "a request is declined only once");
+        assert_eq!(
+            declines, 2,
+            "only the first request of each gateway asks a node, and only once"
+        );
         assert_eq!(
             counted(&mesh, &["\"429\""]).await,
             [""; 0],

@@ -9,7 +9,7 @@ use maia::{AffinityKey, Command, Mesh};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
-use wait::{PATIENCE, eventually};
+use wait::{PATIENCE, eventually, throughout};
 
 impl Workers {
     /// Only ana offers the service, and her slot is in use.
@@ -113,6 +113,11 @@ async fn the_last_member_works_off_its_queue_after_it_has_left() {
     let response = tokio::spawn(client.send(post("short")));
     eventually("it waits at ana", || workers.limit_of_ana().queued() == 1).await;
     workers.ana().leave().await;
+    // A slot that is free at once would reach the request before the shutdown does.
+    throughout(Duration::from_millis(200), "it waits at ana", async || {
+        workers.limit_of_ana().queued() == 1
+    })
+    .await;
     drop(ana);
     assert_eq!(workers.next().await.member, "ana");
     read(response.await.expect("no panic")).await;
