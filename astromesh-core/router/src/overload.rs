@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use thread_local::ThreadLocal;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The time between two samples.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -52,6 +52,17 @@ impl LagMonitor {
     pub(crate) fn total(&self) -> Duration {
         let lag = self.of_this_thread();
         lag.total + lag.overdue(Instant::now())
+    }
+
+    /// Sleeps for `time`. While this thread is strained, its lag does not count.
+    pub(crate) async fn sleep(&self, time: Duration) {
+        let start = Instant::now();
+        let lag_before = self.total();
+        sleep(time).await;
+        while self.is_strained() && start.elapsed() < time + self.total().saturating_sub(lag_before)
+        {
+            sleep(time).await;
+        }
     }
 
     /// Whether this thread should leave out optional work.
@@ -129,7 +140,7 @@ impl Lag {
 mod tests {
     use super::*;
     use tokio::task::yield_now;
-    use tokio::time::{advance, sleep};
+    use tokio::time::advance;
 
     /// The thread does something else for this time.
     async fn block(millis: u64) {
@@ -158,6 +169,18 @@ mod tests {
             assert_eq!(monitor.must_shed(), must_shed, "{lags:?}");
             sleep(2 * IDLE_AFTER).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lag_of_a_strained_thread_ends_no_timeout() {
+        let monitor = LagMonitor::default();
+        let timeout = tokio::spawn(async move { monitor.sleep(Duration::from_millis(500)).await });
+        for _ in 0..5 {
+            block(400).await;
+        }
+        assert!(!timeout.is_finished());
+        sleep(Duration::from_millis(501)).await;
+        assert!(timeout.is_finished());
     }
 
     #[tokio::test(start_paused = true)]

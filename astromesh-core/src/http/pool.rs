@@ -29,11 +29,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use thread_local::ThreadLocal;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tower_service::Service;
 
-/// While a connection opens, the pool looks for an idle one so often. A busy server has one soon, even if a packet was lost.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// If a connection takes longer to open, an idle one serves as well. A busy server has one soon, even if a packet was lost.
+const LATE_HANDSHAKE: Duration = Duration::from_millis(100);
 
 /// From so many links on, those without a connection are evicted.
 const MAX_LINKS: usize = 4_096;
@@ -111,6 +112,8 @@ struct PoolInner {
 struct Idle {
     /// The idle connections to each server. The last one was used most recently.
     connections: BTreeMap<ServerKey, Vec<(Instant, Connection)>>,
+    /// Wakes one of the requests that wait for a connection to each server. Polling would take all the time of an overloaded gateway.
+    waiters: BTreeMap<ServerKey, Weak<Notify>>,
     /// Whether the task runs that closes connections after the idle timeout.
     is_watched: bool,
 }
@@ -255,16 +258,11 @@ impl Pool {
         if !self.0.reach.permits(&server.0) {
             return Err(ConnectError::forbidden(address(&server)));
         }
-        let connected = {
-            let mut connecting = self.handshake(&server);
-            loop {
-                if let Ok(connected) = timeout(IDLE_CHECK_INTERVAL, &mut connecting).await {
-                    break connected;
-                }
-                let idle = (!must_be_new).then(|| self.0.take_idle(&server));
-                if let Some(connection) = idle.flatten() {
-                    break Ok(self.pooled(server.clone(), connection));
-                }
+        let connected = tokio::select! {
+            biased;
+            connected = self.handshake(&server) => connected,
+            connection = self.0.wait_for_idle(&server), if !must_be_new => {
+                Ok(self.pooled(server.clone(), connection))
             }
         };
         match connected {
@@ -413,6 +411,18 @@ impl PoolInner {
         }
     }
 
+    /// Takes the first connection that is idle after [`LATE_HANDSHAKE`].
+    async fn wait_for_idle(&self, server: &ServerKey) -> Connection {
+        sleep(LATE_HANDSHAKE).await;
+        loop {
+            if let Some(connection) = self.take_idle(server) {
+                return connection;
+            }
+            let waiters = self.idle().waiters_for(server);
+            waiters.notified().await;
+        }
+    }
+
     fn put_idle(self: &Arc<Self>, server: ServerKey, mut connection: Connection) {
         // Without a runtime, the process is about to end.
         let Ok(runtime) = Handle::try_current() else {
@@ -427,11 +437,27 @@ impl PoolInner {
             return;
         }
         let mut idle = self.idle();
+        if let Some(waiters) = idle.waiters.get(&server).and_then(Weak::upgrade) {
+            waiters.notify_one();
+        }
         let connections = idle.connections.entry(server).or_default();
         connections.push((Instant::now(), connection));
         if !std::mem::replace(&mut idle.is_watched, true) {
             runtime.spawn(close_idle(Arc::downgrade(self), self.idle_timeout));
         }
+    }
+}
+
+impl Idle {
+    fn waiters_for(&mut self, server: &ServerKey) -> Arc<Notify> {
+        if let Some(waiters) = self.waiters.get(server).and_then(Weak::upgrade) {
+            return waiters;
+        }
+        self.waiters.retain(|_, waiters| waiters.strong_count() > 0);
+        let waiters = Arc::default();
+        self.waiters
+            .insert(server.clone(), Arc::downgrade(&waiters));
+        waiters
     }
 }
 
@@ -575,6 +601,37 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn a_request_sleeps_until_a_connection_is_idle() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("it listens");
+        let url: Url = format!("http://{address}").parse().expect("a URL");
+        let pool = Pool::new(PoolSettings::for_nodes(
+            Reach::Anywhere,
+            None,
+            Duration::MAX,
+        ));
+        let mut busy = pool.open_connection(&url).await.expect("it listens");
+        busy.connection.as_mut().expect("it is open").is_new = false;
+        tokio::time::pause();
+        let mut handshakes = Vec::new();
+        while let Ok(permit) = timeout(LATE_HANDSHAKE, pool.link(&url).begin_handshake()).await {
+            handshakes.push(permit);
+        }
+        tokio::spawn(async {
+            sleep(Duration::from_secs(3)).await;
+            drop(busy);
+        });
+        let mut opening = Box::pin(pool.open_connection(&url));
+        let mut polls = 0;
+        let opened = std::future::poll_fn(|context| {
+            polls += 1;
+            opening.as_mut().poll(context)
+        });
+        opened.await.expect("it gets the idle connection");
+        assert_eq!(polls, 3);
+    }
 
     /// Else each node on the way waits some seconds, because a client may close only its sending side.
     #[tokio::test]
