@@ -25,6 +25,11 @@ const WINDOW: Duration = Duration::from_secs(2);
 /// Overload also needs this lag to begin. Clients that wait for their answers cause a lag that does not grow, and are better served late.
 const OVERLOAD_LAG: Duration = Duration::from_secs(1);
 
+/// A thread that stays behind is also overloaded if the requests in flight grow by so many within this time. A request needs many turns
+/// of the thread, so by the time of [`OVERLOAD_LAG`] the backlog may last longer than its clients wait.
+const MAX_GROWTH: u32 = 50;
+const GROWTH_WINDOW: Duration = Duration::from_secs(1);
+
 /// One sample counts as so much of the window at most. A process that was paused once has no more work than before.
 const MAX_SAMPLE: Duration = Duration::from_millis(700);
 
@@ -44,6 +49,8 @@ struct Lag {
     last: Duration,
     total: Duration,
     behind_for: Duration,
+    /// While the thread is behind: when the present [`GROWTH_WINDOW`] began, and the requests in flight then.
+    backlog: Option<(Instant, u32)>,
     overloaded_until: Option<Instant>,
 }
 
@@ -71,9 +78,12 @@ impl LagMonitor {
         lag.overloaded_until.is_some() || lag.is_behind(Instant::now())
     }
 
-    /// Whether this thread should refuse a new request.
-    pub(crate) fn must_shed(&self) -> bool {
-        let lag = self.of_this_thread();
+    /// Whether this thread should refuse a new request. `in_flight` counts the requests of the node.
+    pub(crate) fn must_shed(&self, in_flight: impl FnOnce() -> u32) -> bool {
+        let mut lag = self.of_this_thread();
+        if lag.overloaded_until.is_none() && !lag.behind_for.is_zero() {
+            lag.check_backlog(in_flight(), Instant::now());
+        }
         lag.overloaded_until.is_some() && lag.is_behind(Instant::now())
     }
 
@@ -115,6 +125,17 @@ impl Lag {
         self.last.max(self.overdue(now)) > MAX_LAG
     }
 
+    fn check_backlog(&mut self, in_flight: u32, now: Instant) {
+        let (since, before) = *self.backlog.get_or_insert((now, in_flight));
+        if now - since < GROWTH_WINDOW {
+            return;
+        }
+        if in_flight.saturating_sub(before) > MAX_GROWTH {
+            self.overloaded_until = Some(now + WINDOW);
+        }
+        self.backlog = Some((now, in_flight));
+    }
+
     fn add_sample(&mut self, now: Instant) {
         self.last = self.overdue(now);
         self.total += self.last;
@@ -128,6 +149,7 @@ impl Lag {
             return;
         }
         self.behind_for = Duration::ZERO;
+        self.backlog = None;
         self.overloaded_until.take_if(|until| *until <= now);
         self.unused_for += INTERVAL;
         if self.unused_for >= IDLE_AFTER && self.overloaded_until.is_none() {
@@ -162,12 +184,34 @@ mod tests {
             for lag in lags {
                 block(*lag).await;
             }
-            assert_eq!(monitor.must_shed(), must_shed, "{lags:?}");
+            assert_eq!(monitor.must_shed(|| 0), must_shed, "{lags:?}");
             sleep(2 * INTERVAL).await;
-            assert!(!monitor.must_shed(), "it has caught up");
+            assert!(!monitor.must_shed(|| 0), "it has caught up");
             block(300).await;
-            assert_eq!(monitor.must_shed(), must_shed, "{lags:?}");
+            assert_eq!(monitor.must_shed(|| 0), must_shed, "{lags:?}");
             sleep(2 * IDLE_AFTER).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backlog_that_grows_while_the_thread_is_behind_is_overload() {
+        for (lag, in_flight, expected) in [
+            (600, [50, 150, 250], true),
+            // A burst, or clients that wait for their answers.
+            (600, [900, 920, 910], false),
+            // The servers are slow, and this node is not.
+            (100, [50, 150, 250], false),
+        ] {
+            let monitor = LagMonitor::default();
+            let mut must_shed = monitor.must_shed(|| 0);
+            for count in in_flight {
+                assert!(!must_shed);
+                for _ in 0..600 / lag {
+                    block(lag).await;
+                }
+                must_shed = monitor.must_shed(|| count);
+            }
+            assert_eq!(must_shed, expected, "{lag} {in_flight:?}");
         }
     }
 
