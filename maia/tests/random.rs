@@ -18,10 +18,10 @@ fn the_mesh_converges_after_random_faults() {
 }
 
 /// A pause must not delay a suspicion (seed 108). A delayed rejection must not exclude a node that left and rejoined (seeds
-/// 114 and 545).
+/// 114 and 545). A probe counts although a damaged message changes the address of its member meanwhile (seed 62).
 #[test]
 fn regression_seeds_violate_no_invariant() {
-    for (seed, nodes) in [(108, 17), (114, 27), (545, 8)] {
+    for (seed, nodes) in [(62, 10), (108, 17), (114, 27), (545, 8)] {
         let outcome = chaos::run(seed, nodes, 30_000);
         assert!(outcome.violations.is_empty(), "{outcome:#?}");
     }

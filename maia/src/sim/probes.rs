@@ -6,7 +6,7 @@ use super::snapshot::{MemberRow, Moment, is_probe};
 use crate::address::Url;
 use crate::node::{Node, Output, RequestId};
 use crate::time::Instant;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// A node may take a tick that is later than this for a pause.
@@ -18,7 +18,8 @@ const MANY_PAUSES: usize = 3;
 /// The probes and the pauses of a node.
 #[derive(Debug, Default)]
 pub(super) struct ProbeLog {
-    open: BTreeMap<RequestId, Url>,
+    /// The address of each probe in flight, and those to which its member has moved since.
+    open: BTreeMap<RequestId, BTreeSet<Url>>,
     /// When the last probes to each address have ended.
     ended: BTreeMap<Url, Ended>,
     /// The last ticks that the node may have taken for pauses.
@@ -58,7 +59,7 @@ impl ProbeLog {
             _ => None,
         });
         for exchange in abandoned.chain(moment.answered) {
-            if let Some(url) = self.open.remove(&exchange) {
+            for url in self.open.remove(&exchange).unwrap_or_default() {
                 let ended = self.ended.entry(url).or_default();
                 ended.last = at;
                 if !is_cut_short {
@@ -69,7 +70,7 @@ impl ProbeLog {
         for output in outputs {
             match output {
                 Output::Send { exchange, to, .. } if is_probe(node, *exchange) => {
-                    self.open.insert(*exchange, to.clone());
+                    self.open.insert(*exchange, BTreeSet::from([to.clone()]));
                 }
                 _ => {}
             }
@@ -78,6 +79,9 @@ impl ProbeLog {
 
     /// Notes that a member has another address without a new heartbeat, as after a damaged message. It has still been probed.
     pub(super) fn moved(&mut self, from: &Url, to: &Url) {
+        for urls in self.open.values_mut().filter(|it| it.contains(from)) {
+            urls.insert(to.clone());
+        }
         if let Some(ended) = self.ended.get(from).copied() {
             self.ended.insert(to.clone(), ended);
         }
