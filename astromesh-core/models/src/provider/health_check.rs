@@ -88,7 +88,9 @@ impl Provider {
             }
             self.update_state(client).await;
             drop(guard);
-            self.busy.record_answer(asked).await;
+            if !self.answers_while_busy() {
+                self.busy.record_answer(asked).await;
+            }
             return is_back;
         };
         let was_unreachable = self.history.is_unreachable();
