@@ -36,6 +36,58 @@ async fn a_replica_that_completes_nothing_gets_only_tests() {
     assert!((5..=6).contains(&lost), "{lost}");
 }
 
+/// Turns would only spread the same losses over a long time.
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_begins_to_hang_is_ejected_without_taking_turns() {
+    let server = MockServer::new(|request, _| {
+        let hangs_on = if request.path == "/hung" {
+            "later"
+        } else {
+            "endless"
+        };
+        if request.method == "POST" && request.json()["query"] == hangs_on {
+            return None;
+        }
+        reply_json(200, &json!({"answer": "ok"}))
+    })
+    .await;
+    let gateway = gateway().await;
+    let mut workers = Vec::new();
+    for name in ["busy", "hung"] {
+        let agents = [("coder", http_agent(&server, &format!("/{name}"), ""))];
+        workers.push(Worker::start(name, Some(&gateway), &agents).await);
+    }
+    wait_for_replicas(&gateway, "coder", 2).await;
+    for _ in 0..10 {
+        run(&gateway, "coder", "hi").await;
+    }
+    // With this run at the other replica, no tie decides.
+    let keep_busy = async {
+        loop {
+            run(&gateway, "coder", "endless").await;
+        }
+    };
+    let clients = async {
+        eventually("the other replica is busy", || {
+            workers[0].daemon.in_flight() == 1
+        })
+        .await;
+        let mut lost = Vec::new();
+        for number in 0..12 {
+            sleep(Duration::from_millis(50)).await;
+            let answer = timeout(Duration::from_secs(1), run(&gateway, "coder", "later")).await;
+            if answer.is_err() {
+                lost.push(number);
+            }
+        }
+        lost
+    };
+    tokio::select! {
+        lost = clients => assert_eq!(lost, [0, 1, 2, 3, 4]),
+        _ = keep_busy => {}
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_turn_does_not_wait_for_its_copy_on_a_distant_node() {
     let model = MockServer::new(|_, _| text_response("hello")).await;
