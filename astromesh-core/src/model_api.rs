@@ -5,6 +5,7 @@ pub mod answer_failure;
 pub mod batch_file;
 pub mod error_reason;
 pub mod model_servers;
+pub mod size_refusal;
 pub mod token_counts;
 
 use serde::Deserialize;

@@ -2,12 +2,11 @@
 //!
 //! An answer is about its own request, unless it says that it is about the account or the server.
 
-pub(crate) mod size;
-
 use crate::fit::history::{Cause, LONGEST, NewPause};
 use crate::request::ModelRequest;
 use astromesh_core::api::PauseScope;
 use astromesh_core::clock;
+use astromesh_core::model_api::size_refusal;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
@@ -248,7 +247,7 @@ impl ErrorSubject {
             };
         if is_about_account {
             Self::Account
-        } else if size::is_refused(status, &error.text(body)) {
+        } else if size_refusal::is_refused(status, &error.text(body)) {
             Self::Size
         } else if is_about_ability && !error.lacks_model(status, &request.model) {
             Self::Ability

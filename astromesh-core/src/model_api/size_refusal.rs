@@ -1,7 +1,7 @@
 //! Recognises errors which say that a request is too large for a server. No product has a status or a code for all its limits, so the
 //! words decide. A wrong guess costs one more refusal, and a missed one costs the answer.
 
-use astromesh_core::model_api::is_too_long;
+use crate::model_api::is_too_long;
 use hyper::StatusCode;
 
 /// Words that are about a size by themselves.
@@ -40,7 +40,7 @@ const EXCESSES: [&str; 14] = [
 ];
 
 /// Whether an error with this status and this text, in lower case, refuses a request because of its size.
-pub(super) fn is_refused(status: StatusCode, text: &str) -> bool {
+pub fn is_refused(status: StatusCode, text: &str) -> bool {
     let has_any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     match status.as_u16() {
         413 => true,
@@ -56,7 +56,7 @@ pub(super) fn is_refused(status: StatusCode, text: &str) -> bool {
 }
 
 /// The same for error events of a stream. Some servers, such as LM Studio, send the status 200 before they look at the request.
-pub(crate) fn is_refused_in(events: &[u8]) -> bool {
+pub fn is_refused_in(events: &[u8]) -> bool {
     let text = String::from_utf8_lossy(events).to_lowercase();
     is_refused(StatusCode::BAD_REQUEST, &text)
 }
