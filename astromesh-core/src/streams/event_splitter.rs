@@ -30,6 +30,7 @@ pub struct EventEnds {
 pub struct EventSplitter {
     ends: EventEnds,
     held: Vec<u8>,
+    max_held_bytes: usize,
     /// Whether the present event is too long to be held.
     is_long: bool,
 }
@@ -43,6 +44,31 @@ pub struct SplitEvents {
     pub whole: Bytes,
 }
 
+impl Delimiter {
+    /// What follows the last line of an event.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::EmptyLine => "\n\n",
+            Self::Newline => "\n",
+        }
+    }
+
+    /// Returns each of these events with its end. The last one may lack that.
+    pub fn split(self, mut events: &[u8]) -> impl Iterator<Item = &[u8]> {
+        std::iter::from_fn(move || {
+            if events.is_empty() {
+                return None;
+            }
+            let end = EventEnds::new(self)
+                .next_end(events)
+                .unwrap_or(events.len());
+            let (event, rest) = events.split_at(end);
+            events = rest;
+            Some(event)
+        })
+    }
+}
+
 impl EventEnds {
     /// The stream begins with an event.
     pub fn new(delimiter: Delimiter) -> Self {
@@ -54,27 +80,42 @@ impl EventEnds {
 
     /// Returns where the first and the last event end that the next part of the stream completes.
     pub fn find(&mut self, part: &[u8]) -> Option<(usize, usize)> {
+        let first = self.next_end(part)?;
+        let mut last = first;
+        while let Some(length) = self.next_end(&part[last..]) {
+            last += length;
+        }
+        Some((first, last))
+    }
+
+    /// Reads `part` up to the end of the next event, and returns where that is.
+    fn next_end(&mut self, part: &[u8]) -> Option<usize> {
         let is_text = |line: &[u8]| line.iter().any(|byte| *byte != b'\r');
-        let (mut start, mut ends) = (0, None);
+        let mut start = 0;
         for newline in memchr_iter(b'\n', part) {
             let is_empty = !self.has_text && !is_text(&part[start..newline]);
             start = newline + 1;
             self.has_text = false;
             if is_empty || self.delimiter == Delimiter::Newline {
-                let (first, _) = ends.unwrap_or((start, start));
-                ends = Some((first, start));
+                return Some(start);
             }
         }
         self.has_text |= is_text(&part[start..]);
-        ends
+        None
     }
 }
 
 impl EventSplitter {
     /// The stream begins with an event.
     pub fn new(delimiter: Delimiter) -> Self {
+        Self::up_to(delimiter, MAX_HELD_BYTES)
+    }
+
+    /// The same with another limit than [`MAX_HELD_BYTES`].
+    pub fn up_to(delimiter: Delimiter, max_held_bytes: usize) -> Self {
         Self {
             ends: EventEnds::new(delimiter),
+            max_held_bytes,
             held: Vec::new(),
             is_long: false,
         }
@@ -107,7 +148,7 @@ impl EventSplitter {
             return part;
         }
         self.held.extend_from_slice(&part);
-        self.is_long = self.held.len() > MAX_HELD_BYTES;
+        self.is_long = self.held.len() > self.max_held_bytes;
         match self.is_long {
             true => std::mem::take(&mut self.held).into(),
             false => Bytes::new(),
@@ -117,6 +158,11 @@ impl EventSplitter {
     /// Whether the beginning of an event has passed on and its end has not.
     pub fn is_inside_event(&self) -> bool {
         self.is_long
+    }
+
+    /// The length of the unfinished event that is held.
+    pub fn held_bytes(&self) -> usize {
+        self.held.len()
     }
 
     /// Returns what remains at the end of the stream.

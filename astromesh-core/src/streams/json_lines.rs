@@ -1,20 +1,38 @@
 //! Streams with a JSON object a line, as Ollama sends them.
 
+use super::event_splitter::{Delimiter, EventSplitter};
+use hyper::body::Bytes;
 use serde::de::DeserializeOwned;
+use std::collections::VecDeque;
 
 /// The longest line.
 const MAX_LINE_BYTES: usize = 64 * 1_024;
 
 /// Splits a stream into its lines.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct JsonLines {
-    received: Vec<u8>,
+    splitter: EventSplitter,
+    lines: VecDeque<Bytes>,
+}
+
+impl Default for JsonLines {
+    fn default() -> Self {
+        Self {
+            splitter: EventSplitter::up_to(Delimiter::Newline, usize::MAX),
+            lines: VecDeque::new(),
+        }
+    }
 }
 
 impl JsonLines {
     /// Adds what has arrived.
     pub fn add(&mut self, data: &[u8]) {
-        self.received.extend_from_slice(data);
+        let lines = self.splitter.take(Bytes::copy_from_slice(data)).whole;
+        for line in Delimiter::Newline.split(&lines) {
+            if !line.trim_ascii().is_empty() {
+                self.lines.push_back(lines.slice_ref(line));
+            }
+        }
     }
 
     /// Takes the next line, if all of it has arrived. At the end of the stream, `has_ended` also takes one without a line break.
@@ -22,26 +40,17 @@ impl JsonLines {
     /// # Errors
     /// If the line is too long or something else than expected. The text continues after the name of the sender.
     pub fn take<T: DeserializeOwned>(&mut self, has_ended: bool) -> Result<Option<T>, String> {
-        loop {
-            let end = self.received.iter().position(|byte| *byte == b'\n');
-            let end = match end {
-                Some(end) => end + 1,
-                None if has_ended => self.received.len(),
-                None if self.received.len() > MAX_LINE_BYTES => {
-                    return Err("sent too long a line".to_owned());
-                }
-                None => return Ok(None),
-            };
-            let line: Vec<u8> = self.received.drain(..end).collect();
-            if !line.trim_ascii().is_empty() {
-                let line = serde_json::from_slice(&line);
-                return line
-                    .map(Some)
-                    .map_err(|error| format!("sent something else: {error}"));
+        if has_ended {
+            self.add(b"\n");
+        }
+        match self.lines.pop_front() {
+            Some(line) => serde_json::from_slice(&line)
+                .map(Some)
+                .map_err(|error| format!("sent something else: {error}")),
+            None if self.splitter.held_bytes() > MAX_LINE_BYTES => {
+                Err("sent too long a line".to_owned())
             }
-            if self.received.is_empty() {
-                return Ok(None);
-            }
+            None => Ok(None),
         }
     }
 }

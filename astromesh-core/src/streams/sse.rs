@@ -2,6 +2,9 @@
 //!
 //! A line ends with LF or CR LF. The standard also permits CR alone, which this parser does not support.
 
+use super::event_splitter::{Delimiter, EventSplitter};
+use hyper::body::Bytes;
+
 /// The default limit for one message. The state of a large mesh is much smaller.
 const MOST_BYTES: usize = 32 * 1_024 * 1_024;
 
@@ -24,7 +27,7 @@ pub struct Unreadable;
 pub struct Parser {
     most_bytes: usize,
     is_first_line: bool,
-    line: Vec<u8>,
+    lines: EventSplitter,
     id: Option<String>,
     data: Option<String>,
 }
@@ -41,7 +44,7 @@ impl Parser {
         Self {
             most_bytes,
             is_first_line: true,
-            line: Vec::new(),
+            lines: EventSplitter::up_to(Delimiter::Newline, usize::MAX),
             id: None,
             data: None,
         }
@@ -53,19 +56,21 @@ impl Parser {
     /// If an event is too long or not UTF-8.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Vec<SseEvent>, Unreadable> {
         let mut whole = Vec::new();
-        for part in bytes.split_inclusive(|&byte| byte == b'\n') {
-            self.line.extend_from_slice(part);
-            let held = self.line.len() + self.data.as_ref().map_or(0, String::len);
-            if held > self.most_bytes {
-                return Err(Unreadable);
-            }
-            if self.line.ends_with(b"\n") {
-                let line = std::mem::take(&mut self.line);
-                let line = std::str::from_utf8(&line).map_err(|_| Unreadable)?;
-                whole.extend(self.end_of_line(line.trim_end_matches(['\n', '\r'])));
-            }
+        let lines = self.lines.take(Bytes::copy_from_slice(bytes)).whole;
+        for line in Delimiter::Newline.split(&lines) {
+            self.check_length(line.len())?;
+            let line = std::str::from_utf8(line).map_err(|_| Unreadable)?;
+            whole.extend(self.end_of_line(line.trim_end_matches(['\n', '\r'])));
         }
+        self.check_length(self.lines.held_bytes())?;
         Ok(whole)
+    }
+
+    fn check_length(&self, line_bytes: usize) -> Result<(), Unreadable> {
+        if line_bytes + self.data.as_ref().map_or(0, String::len) > self.most_bytes {
+            return Err(Unreadable);
+        }
+        Ok(())
     }
 
     fn end_of_line(&mut self, mut line: &str) -> Option<SseEvent> {

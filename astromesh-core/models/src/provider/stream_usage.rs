@@ -6,6 +6,7 @@ use crate::request::ModelRequest;
 use crate::request::json_reader::place_of_field;
 use astromesh_core::http::response::Response;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::streams::event_splitter::Delimiter;
 use hyper::body::Bytes;
 use hyper::header::CONTENT_LENGTH;
 use memchr::memmem::Finder;
@@ -96,18 +97,11 @@ fn without_usage(events: Bytes) -> Bytes {
     if USAGE.find(&events).is_none() {
         return events;
     }
-    let (mut kept, mut event) = (Vec::with_capacity(events.len()), Vec::new());
-    for line in events.split_inclusive(|byte| *byte == b'\n') {
-        event.extend_from_slice(line);
-        if line.trim_ascii().is_empty() {
-            if !is_usage(&event) {
-                kept.extend_from_slice(&event);
-            }
-            event.clear();
+    let mut kept = Vec::with_capacity(events.len());
+    for event in Delimiter::EmptyLine.split(&events) {
+        if !is_usage(event) {
+            kept.extend_from_slice(event);
         }
-    }
-    if !is_usage(&event) {
-        kept.extend_from_slice(&event);
     }
     kept.into()
 }
