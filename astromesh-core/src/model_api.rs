@@ -1,7 +1,9 @@
 //! The APIs of model servers: their paths and their names in settings. The modules below know the formats of these APIs, and the
 //! programs that serve them.
 
-pub mod answer_failure;
+pub mod answer_outcome;
+pub mod answer_reader;
+pub mod answer_status;
 pub mod batch_file;
 pub mod error_reason;
 pub mod model_servers;

@@ -160,7 +160,7 @@ fn requests(count: usize) -> String {
 }
 
 /// The form of an upload, after the fields in `before`.
-fn form(before: &str, file: &[u8]) -> Vec<u8> {
+pub(crate) fn form(before: &str, file: &[u8]) -> Vec<u8> {
     let disposition = "Content-Disposition: form-data; name=";
     let head = format!(
         "{before}--x\r\n{disposition}\"purpose\"\r\n\r\nbatch\r\n--x\r\n{disposition}\"file\"; filename=\"a\"\r\n\r\n"
@@ -168,7 +168,7 @@ fn form(before: &str, file: &[u8]) -> Vec<u8> {
     [head.as_bytes(), file, b"\r\n--x--\r\n"].concat()
 }
 
-fn id_in(answer: &Answer) -> String {
+pub(crate) fn id_in(answer: &Answer) -> String {
     assert_eq!(answer.status, 200, "{}", answer.detail());
     let object: Value = answer.json().unwrap();
     object["id"].as_str().unwrap().to_owned()

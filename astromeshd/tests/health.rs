@@ -234,7 +234,7 @@ async fn each_model_of_a_server_has_its_own_state_and_traffic() {
     assert_eq!(ask("good").await, 200);
     server.respond_with(vec![answer(500, r#"{"error":{"message":"CUDA error"}}"#)]);
     for _ in 0..3 {
-        assert_eq!(ask("bad").await, 503);
+        assert_eq!(ask("bad").await, 500);
     }
 
     let health = health(&node).await;

@@ -15,6 +15,7 @@ mod agent_order;
 mod agent_pictures;
 mod agent_protocol;
 mod agent_runs;
+mod answer_outcomes;
 mod batches;
 mod bounds;
 #[cfg(unix)]

@@ -672,7 +672,7 @@ async fn ollama_requests_use_the_v1_path_and_no_api_key() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_request_is_retried_at_the_next_provider() {
     for steps in [
-        vec![answer(500, r#"{"error":{"message":"out of memory"}}"#)],
+        vec![answer(500, "")],
         vec![answer(503, "")],
         vec![answer(529, "busy")],
         vec![answer(
@@ -849,18 +849,6 @@ async fn a_provider_gets_requests_although_its_model_list_is_unavailable() {
             "{model}"
         );
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_interrupted_stream_ends_with_an_error() {
-    let mock = Mock::with(&["m"]).await;
-    mock.respond_with(vec![stream(), part("data: {}\n\n"), Step::Cut]);
-    let node = node(&[openai("near", &mock)], &[KEY]).await;
-    let mut response = open(&node, CHAT, &streamed("m")).await;
-    assert_eq!(frame(&mut response).await, "data: {}\n\n");
-    let last = frame(&mut response).await;
-    assert!(last.starts_with("data: {\"error\":{"), "{last}");
-    assert!(response.body_mut().frame().await.is_none());
 }
 
 #[tokio::test(start_paused = true)]

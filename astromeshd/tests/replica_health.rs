@@ -77,10 +77,12 @@ async fn failed_chats(node: &Daemon, count: usize) -> usize {
 
 async fn model_server(status: u16) -> Mock {
     let mock = Mock::with(&["m"]).await;
-    mock.respond_with(vec![answer(
-        status,
-        r#"{"error":{"message":"no"},"choices":[]}"#,
-    )]);
+    let body = if status == 200 {
+        r#"{"choices":[]}"#
+    } else {
+        r#"{"error":{"message":"no"}}"#
+    };
+    mock.respond_with(vec![answer(status, body)]);
     mock
 }
 

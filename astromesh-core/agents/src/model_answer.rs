@@ -4,9 +4,10 @@ use crate::MAX_ANSWER_BYTES;
 use crate::error::RunError;
 use crate::event_stream::EventSender;
 use crate::history_message::remove_empty_fields;
+use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, chain, read_bounded};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::token_counts::TokenCounts;
 use astromesh_models::{StreamError, WholeAnswer};
 use serde::{Deserialize, Serialize};
@@ -52,7 +53,7 @@ pub(crate) async fn read_whole(body: Body) -> Result<Completion, RunError> {
     let body = read_bounded(body, MAX_ANSWER_BYTES).await;
     let body = body.map_err(|error| invalid(chain(&error)))?;
     let mut response: Value = serde_json::from_slice(&body).map_err(invalid)?;
-    if let Some(failure) = AnswerFailure::of(&response) {
+    if let Some(failure) = AnswerOutcome::failure_in(&response) {
         return Err(failed(failure));
     }
     let mut completion = Completion::default();
@@ -150,7 +151,7 @@ impl ToolCall {
 /// Reads an answer from a stream of server-sent events, and passes its text on as it arrives. `beginning` is a text that the stream
 /// continues.
 pub(crate) async fn read_stream(
-    body: Body,
+    response: Response,
     beginning: String,
     events: &EventSender,
 ) -> Result<Completion, RunError> {
@@ -166,7 +167,12 @@ pub(crate) async fn read_stream(
             events.send(&value!({ "delta": text }));
         }
     };
-    let answer = WholeAnswer::read(ModelApi::ChatCompletions, body, MAX_ANSWER_BYTES, on_chunk);
+    let answer = WholeAnswer::read(
+        ModelApi::ChatCompletions,
+        response,
+        MAX_ANSWER_BYTES,
+        on_chunk,
+    );
     let mut answer = answer.await.map_err(|error| match error {
         StreamError::Unreadable(reason) => invalid(reason),
         error => failed(error),
@@ -213,7 +219,15 @@ mod tests {
         let chunk = value!({"id": "x".repeat(2_000), "choices": [{"delta": delta}]});
         let last = value!({"choices": [{"delta": {"content": "42"}, "finish_reason": end}]});
         let events = format!("data: {chunk}\n\n").repeat(count) + &format!("data: {last}\n\n");
-        let completion = read_stream(full(events), String::new(), &EventSender::default()).await;
+        let response = hyper::Response::builder()
+            .header("content-type", "text/event-stream")
+            .body(full(events));
+        let completion = read_stream(
+            response.expect("it is valid"),
+            String::new(),
+            &EventSender::default(),
+        )
+        .await;
         completion?.check()
     }
 
@@ -239,13 +253,5 @@ mod tests {
             let error = read(&delta, 9, "stop").await.expect_err("it is too long");
             assert!(error.detail.contains("longer than"), "{}", error.detail);
         }
-    }
-
-    #[tokio::test]
-    async fn an_aborted_answer_is_an_error() {
-        let error = read(&value!({}), 1, "abort")
-            .await
-            .expect_err("it is a part");
-        assert!(error.detail.contains("broke off"), "{}", error.detail);
     }
 }

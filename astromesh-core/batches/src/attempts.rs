@@ -11,7 +11,7 @@ use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, chain, full, read_bounded};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::batch_file::BodyFields;
 use astromesh_core::text::excerpt;
 use astromesh_core::text::text_file::plain_json;
@@ -19,8 +19,8 @@ use astromesh_models::{StreamError, WholeAnswer};
 use hyper::body::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{HeaderMap, Request};
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -175,20 +175,31 @@ impl Attempts<'_> {
         let is_stream = head.status.is_success() && is_event_stream(&head.headers);
         let body = match (self.api().filter(|_| is_stream), self.log) {
             (Some(_), Some(log)) => {
-                let answer = log.read(body, MAX_ANSWER_BYTES).await;
+                let answer = log
+                    .read(Response::from_parts(head.clone(), body), MAX_ANSWER_BYTES)
+                    .await;
                 let answer = answer.as_ref().map(raw);
                 answer.ok_or_else(|| "the answer has broken off".to_owned())
             }
-            (Some(api), None) => match WholeAnswer::read(api, body, MAX_ANSWER_BYTES, |_| ()).await
+            (Some(api), None) => match WholeAnswer::read(
+                api,
+                Response::from_parts(head.clone(), body),
+                MAX_ANSWER_BYTES,
+                |_| (),
+            )
+            .await
             {
-                Ok(answer) if answer.is_finished => Ok(raw(&answer.body)),
+                Ok(answer) if answer.has_all_fields => Ok(raw(&answer.body)),
                 Ok(_) => {
                     let reason = "the answer ends without a finish_reason".to_owned();
                     return (Verdict::NoStream, Err(reason));
                 }
-                Err(StreamError::Reported(error)) => {
-                    let (status, body) = error_response(&error);
-                    return (judge(status), Ok((status, body)));
+                Err(StreamError::Incomplete(outcome)) => {
+                    if let Some((status, error)) = outcome.reported_error() {
+                        let status = status.as_u16();
+                        return (judge(status), Ok((status, raw(&json!({ "error": error })))));
+                    }
+                    Err(outcome.to_string())
                 }
                 Err(error @ StreamError::Unreadable(_)) => {
                     return (Verdict::NoStream, Err(error.to_string()));
@@ -227,26 +238,12 @@ fn streamed_request(api: ModelApi, body: &[u8]) -> Option<Bytes> {
     Some(serde_json::to_vec(&body).ok()?.into())
 }
 
-/// The status and the body with which a server would have reported this error of a stream in a whole answer.
-fn error_response(error: &Value) -> (u16, Box<RawValue>) {
-    let code = error["code"].as_u64().and_then(|code| code.try_into().ok());
-    let status = match code {
-        Some(status @ 400..=599) => status,
-        _ if error["type"] == "invalid_request_error" => 400,
-        _ => 500,
-    };
-    (status, raw(&json!({ "error": error })))
-}
-
 /// Returns a whole answer with a successful status, unless its body says that it has failed.
 fn without_failure(answer: Box<RawValue>) -> Result<Box<RawValue>, String> {
-    if AnswerFailure::may_be_in(answer.get().as_bytes()) {
-        let parsed = serde_json::from_str(answer.get()).unwrap_or_default();
-        if let Some(failure) = AnswerFailure::of(&parsed) {
-            return Err(failure.to_string());
-        }
+    match AnswerOutcome::of_whole(answer.get().as_bytes()) {
+        AnswerOutcome::Complete => Ok(answer),
+        failure => Err(failure.to_string()),
     }
-    Ok(answer)
 }
 
 /// Reads the body of a response that is no stream.

@@ -3,7 +3,9 @@
 use crate::client::{EventStream, error_in};
 use crate::error::ClientError;
 use astromesh_core::api::RunAnswer;
-use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
 use astromesh_core::text::{excerpt, printable};
 use serde::Deserialize;
 use serde_json::Value;
@@ -50,23 +52,23 @@ pub async fn read<D: AnswerDisplay>(
     is_run: bool,
     display: Option<&mut D>,
 ) -> Result<StreamedAnswer, D::Error> {
-    let mut reader = AnswerReader {
+    let mut collector = AnswerCollector {
         is_run,
         answer: StreamedAnswer::default(),
         steps: 0,
         has_text: false,
         display,
-        is_complete: false,
+        reader: AnswerReader::of_stream(TextAnswer::of(ModelApi::ChatCompletions)),
         unknown: String::new(),
     };
-    reader.read(&mut events).await?;
-    if reader.display.is_none() {
-        reader.answer.text = Some(printable(&reader.answer.original));
+    collector.read(&mut events).await?;
+    if collector.display.is_none() {
+        collector.answer.text = Some(printable(&collector.answer.original));
     }
-    Ok(reader.answer)
+    Ok(collector.answer)
 }
 
-struct AnswerReader<'a, D> {
+struct AnswerCollector<'a, D> {
     is_run: bool,
     answer: StreamedAnswer,
     /// How many steps of the run have been shown.
@@ -74,24 +76,26 @@ struct AnswerReader<'a, D> {
     /// Whether there was text since the last step.
     has_text: bool,
     display: Option<&'a mut D>,
-    is_complete: bool,
+    reader: AnswerReader,
     /// The events of the server of an agent that streams in a form of its own. They are shown as they are.
     unknown: String,
 }
 
-impl<D: AnswerDisplay> AnswerReader<'_, D> {
+impl<D: AnswerDisplay> AnswerCollector<'_, D> {
     async fn read(&mut self, events: &mut EventStream) -> Result<(), D::Error> {
         'stream: while let Some(new) = events.next().await? {
             for event in new {
+                self.reader.read_event(event.data.as_bytes());
                 if event.data == "[DONE]" {
-                    self.is_complete = true;
                     break 'stream;
                 }
                 self.add(&event.data)?;
             }
         }
         let unknown = std::mem::take(&mut self.unknown);
-        match self.is_complete || !unknown.is_empty() {
+        let is_complete =
+            self.answer.run.is_some() || *self.reader.outcome() == AnswerOutcome::Complete;
+        match is_complete || !unknown.is_empty() {
             true if self.has_text => Ok(()),
             true => self.add_text(&unknown),
             false => {
@@ -102,7 +106,8 @@ impl<D: AnswerDisplay> AnswerReader<'_, D> {
 
     fn add(&mut self, data: &str) -> Result<(), D::Error> {
         let event: Value = serde_json::from_str(data).unwrap_or_default();
-        let failure = AnswerFailure::of(&event).map(|failure| excerpt(&failure.to_string()));
+        let outcome = self.reader.outcome();
+        let failure = outcome.is_failure().then(|| excerpt(&outcome.to_string()));
         if let Some(reason) = error_in(&event).or(failure) {
             return Err(ClientError::StreamFailed(reason).into());
         }
@@ -116,7 +121,6 @@ impl<D: AnswerDisplay> AnswerReader<'_, D> {
             if let Some(text) = field("content").or_else(|| field("refusal")) {
                 self.add_text(text)?;
             }
-            self.is_complete |= choice.get("finish_reason").is_some_and(Value::is_string);
         } else if let Some(text) = event.get("delta").and_then(Value::as_str) {
             self.add_text(text)?;
         } else if let Some(step) = event.get("step") {
@@ -180,7 +184,6 @@ impl<D: AnswerDisplay> AnswerReader<'_, D> {
         run.finish_reason = run.incomplete_reason().map(str::to_owned);
         run.steps.drain(..self.steps.min(run.steps.len()));
         self.answer.run = Some(run);
-        self.is_complete = true;
         Ok(())
     }
 }

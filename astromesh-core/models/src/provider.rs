@@ -9,6 +9,7 @@ mod description;
 pub(crate) mod give_up;
 mod header_allowlist;
 mod health_check;
+mod held_answer;
 mod lists;
 pub(crate) mod model_list;
 mod model_states;

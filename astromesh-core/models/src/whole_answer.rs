@@ -1,9 +1,11 @@
 //! Reads a streamed answer of a model, and assembles the answer that the server would have sent whole. Agents and batches read their
 //! answers here.
 
-use astromesh_core::http::{Body, chain};
+use astromesh_core::http::response::Response;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_reader::{TextAnswer, has_finish_reason};
+use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::streams::sse::Parser;
 use http_body_util::BodyExt;
 use serde_json::{Map, Value, json};
@@ -28,22 +30,19 @@ const PIECES: [&str; 2] = ["reasoning.text", "reasoning.summary"];
 pub struct WholeAnswer {
     /// The body that the server would have sent without a stream.
     pub body: Value,
-    /// Whether the answer itself says that it is complete. Some servers only end the stream with `[DONE]`.
-    pub is_finished: bool,
+    /// Whether it has the finish reasons or the usage of a whole answer. Some servers only end the stream with `[DONE]`.
+    pub has_all_fields: bool,
 }
 
 /// Why a stream has no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    /// The server has reported this error.
-    #[error("{}", AnswerFailure::Error(.0))]
-    Reported(Value),
     /// The stream ended before its first event.
     #[error("{0}")]
     Silent(String),
-    /// The stream broke off, or the server has aborted the answer.
+    /// The answer has ended in this way.
     #[error("{0}")]
-    Broken(String),
+    Incomplete(AnswerOutcome),
     /// The answer has more than so many bytes.
     #[error("the answer is longer than {0} bytes")]
     TooLong(usize),
@@ -59,47 +58,48 @@ impl WholeAnswer {
     /// If the answer is not complete, or has more than `max_bytes`.
     pub async fn read(
         api: ModelApi,
-        mut body: Body,
+        mut response: Response,
         max_bytes: usize,
         mut on_event: impl FnMut(&Value),
     ) -> Result<Self, StreamError> {
-        let (mut parser, mut answer) = (Parser::up_to(max_bytes), Answer::default());
+        let status = AnswerStatus::follow(&mut response, Some(TextAnswer::of(api)));
+        let mut parser = Parser::up_to(max_bytes);
+        let mut answer = Answer::default();
         let mut has_events = false;
-        let mut cause = "the stream ended without a finish_reason".to_owned();
-        while let Some(frame) = body.frame().await {
-            let data = match frame {
-                Ok(frame) => frame.into_data().unwrap_or_default(),
-                Err(error) => {
-                    cause = chain(&*error);
-                    break;
+        let mut is_over = false;
+        while !is_over {
+            let data = match response.frame().await {
+                Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+                // The last event may lack its line break.
+                _ => {
+                    is_over = true;
+                    "\n\n".into()
                 }
             };
+            let outcome = status.outcome();
+            is_over |= outcome.is_failure();
             for event in parser.take(&data).map_err(invalid)? {
                 has_events = true;
-                let mut event = match event.data.trim() {
-                    "" => continue,
-                    "[DONE]" => return Ok(answer.finish(api)),
-                    event => read_event(event)?,
+                let data = event.data.trim();
+                is_over |= data == "[DONE]";
+                let event = match serde_json::from_str(data) {
+                    Ok(event) => event,
+                    Err(_) if is_over || data.is_empty() => continue,
+                    Err(error) => return Err(invalid(error)),
                 };
                 on_event(&event);
-                if api != ModelApi::Responses {
-                    answer.add(event)?;
-                } else if let Some(response) = final_response(&mut event) {
-                    return Ok(response);
-                }
+                answer.add(api, event)?;
                 if answer.bytes > max_bytes {
                     return Err(StreamError::TooLong(max_bytes));
                 }
             }
+            // In the other APIs, the usage follows the end of the text.
+            is_over |= api == ModelApi::Responses && outcome == AnswerOutcome::Complete;
         }
-        if answer.is_finished() {
-            return Ok(answer.finish(api));
-        }
-        let reason = format!("the answer broke off: {cause}");
-        if has_events {
-            Err(StreamError::Broken(reason))
-        } else {
-            Err(StreamError::Silent(reason))
+        match status.outcome() {
+            AnswerOutcome::Complete => Ok(answer.finish(api)),
+            outcome if has_events => Err(StreamError::Incomplete(outcome)),
+            outcome => Err(StreamError::Silent(outcome.to_string())),
         }
     }
 }
@@ -108,32 +108,14 @@ fn invalid(error: impl Display) -> StreamError {
     StreamError::Unreadable(error.to_string())
 }
 
-/// Parses an event that reports no failure.
-fn read_event(text: &str) -> Result<Value, StreamError> {
-    let event = serde_json::from_str(text).map_err(invalid)?;
-    match AnswerFailure::of(&event) {
-        Some(AnswerFailure::Error(error)) => Err(StreamError::Reported(error.clone())),
-        Some(aborted) => Err(StreamError::Broken(aborted.to_string())),
-        None => Ok(event),
-    }
-}
-
-/// The whole response, if this is the last event of a stream of Responses.
-fn final_response(event: &mut Value) -> Option<WholeAnswer> {
-    if event["type"] != "response.completed" && event["type"] != "response.incomplete" {
-        return None;
-    }
-    let body = event.get_mut("response")?.take();
-    let is_finished = body.is_object();
-    Some(WholeAnswer { body, is_finished })
-}
-
-/// A chat completion or a completion, as far as its chunks have come.
+/// An answer, as far as its chunks have come.
 #[derive(Default)]
 struct Answer {
     /// The latest value of each field beside the choices.
     fields: Map<String, Value>,
     choices: Vec<Value>,
+    /// In the Responses API, the last event repeats all.
+    response: Value,
     /// Whether the last chunk has only the numbers of tokens, which servers send at the end.
     ends_with_usage: bool,
     /// About how long it is. The stream is some fifty times as long, because each event repeats the id and the model.
@@ -141,10 +123,14 @@ struct Answer {
 }
 
 impl Answer {
-    fn add(&mut self, chunk: Value) -> Result<(), StreamError> {
+    fn add(&mut self, api: ModelApi, chunk: Value) -> Result<(), StreamError> {
         let Value::Object(mut chunk) = chunk else {
             return Err(invalid("expected an object in each event"));
         };
+        if api == ModelApi::Responses {
+            self.response = chunk.remove("response").unwrap_or_default();
+            return Ok(());
+        }
         self.ends_with_usage = chunk.get("usage").is_some_and(Value::is_object);
         if let Some(Value::Array(choices)) = chunk.remove("choices") {
             self.ends_with_usage &= choices.is_empty();
@@ -169,13 +155,15 @@ impl Answer {
         Ok(())
     }
 
-    fn is_finished(&self) -> bool {
-        let has_ended = |choice: &Value| choice["finish_reason"].is_string();
-        !self.choices.is_empty() && (self.choices.iter().all(has_ended) || self.ends_with_usage)
-    }
-
     fn finish(mut self, api: ModelApi) -> WholeAnswer {
-        let is_finished = self.is_finished();
+        if api == ModelApi::Responses {
+            return WholeAnswer {
+                has_all_fields: self.response.is_object(),
+                body: self.response,
+            };
+        }
+        let has_all_fields = !self.choices.is_empty()
+            && (self.choices.iter().all(has_finish_reason) || self.ends_with_usage);
         self.choices.sort_by_key(|choice| choice["index"].as_u64());
         if api == ModelApi::ChatCompletions {
             let kind = "chat.completion".into();
@@ -188,7 +176,10 @@ impl Answer {
         let choices = self.choices.into();
         self.fields.insert("choices".to_owned(), choices);
         let body = self.fields.into();
-        WholeAnswer { body, is_finished }
+        WholeAnswer {
+            body,
+            has_all_fields,
+        }
     }
 }
 
@@ -310,8 +301,11 @@ mod tests {
     async fn read(api: ModelApi, events: &[Value], end: &str) -> Result<Value, StreamError> {
         let events = events.iter().map(|event| format!("data: {event}\n\n"));
         let body = full(events.collect::<String>() + end);
-        let answer = WholeAnswer::read(api, body, 1_000, |_| ()).await?;
-        Ok(if answer.is_finished {
+        let response = hyper::Response::builder()
+            .header("content-type", "text/event-stream")
+            .body(body);
+        let answer = WholeAnswer::read(api, response.expect("it is valid"), 1_000, |_| ()).await?;
+        Ok(if answer.has_all_fields {
             answer.body
         } else {
             "unfinished".into()
@@ -397,23 +391,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_part_of_an_answer_is_no_answer() {
+    async fn an_answer_may_lack_its_finish_reason_or_be_too_long() {
         let (api, text) = (ModelApi::ChatCompletions, json!({"content": "0123456789"}));
         let begun = chunk(0, text, None);
-        let found = read(api, std::slice::from_ref(&begun), "").await;
-        assert!(matches!(found, Err(StreamError::Broken(_))), "{found:?}");
         let found = read(api, std::slice::from_ref(&begun), "data: [DONE]\n\n").await;
         assert_eq!(found.expect("it has its end"), "unfinished");
-        let found = read(api, &vec![begun.clone(); 101], "data: [DONE]\n\n").await;
+        let found = read(api, &vec![begun; 101], "data: [DONE]\n\n").await;
         assert!(matches!(found, Err(StreamError::TooLong(_))), "{found:?}");
-        let events = [begun.clone(), chunk(0, json!({}), Some("abort"))];
-        let found = read(api, &events, "data: [DONE]\n\n").await;
-        assert!(matches!(found, Err(StreamError::Broken(_))), "{found:?}");
-        let events = [begun, json!({"error": {"code": 400}})];
-        let found = read(api, &events, "data: [DONE]\n\n").await;
-        assert!(matches!(found, Err(StreamError::Reported(error)) if error["code"] == 400));
-        let events = [json!({"type": "response.failed", "response": {"error": {}}})];
-        let found = read(ModelApi::Responses, &events, "").await;
-        assert!(matches!(found, Err(StreamError::Reported(_))));
     }
 }

@@ -3,15 +3,17 @@
 use crate::forward::CutOff;
 use crate::outcome::Outcome;
 use crate::retry_log::id_text;
-use crate::stream_end::StreamEnd;
 use crate::{Router, headers};
 use astromesh_core::api::{BROKEN_HEADER, REQUEST_ID_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_mesh::Phase;
 use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
 use astromesh_telemetry::traces::Span;
-use hyper::body::{Body as _, Bytes, Frame, SizeHint};
+use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::header::{HeaderMap, HeaderValue};
 use maia::NodeId;
 use maia::selector::{self, MemberLoad, ReplicaRequest};
@@ -82,20 +84,17 @@ impl AttemptRecord {
     }
 
     /// Records the outcome when the body of `response` has ended, unless there is one already. The span ends with the body.
-    pub(crate) fn end_with(mut self, mut response: Response) -> Response {
+    pub(crate) fn end_with(mut self, mut response: Response, text: Option<TextAnswer>) -> Response {
         self.run = ReplicaRun::take(&mut response);
-        if response.body().is_end_stream() {
-            self.end(&Outcome::Success);
-        }
         if self.has_ended {
             return take(&mut self.span).end_with(response);
         }
-        let stream_end = StreamEnd::new(response.headers());
+        let status = AnswerStatus::follow(&mut response, text);
         response.map(|body| {
             Body::new(RecordedBody {
                 body,
                 record: self,
-                stream_end,
+                status,
             })
         })
     }
@@ -208,41 +207,57 @@ pub(crate) fn record_connect_error(load: &MemberLoad, cause: &ConnectError) {
 struct RecordedBody {
     body: Body,
     record: AttemptRecord,
-    stream_end: StreamEnd,
+    status: AnswerStatus,
 }
 
 impl RecordedBody {
-    /// Records `outcome`, unless the last event says that the answer has failed.
-    fn end(&mut self, outcome: &Outcome) {
-        if !self.record.has_ended
-            && let Some(message) = self.stream_end.error()
-        {
-            let error = || format!("{}: {message}", Outcome::ErrorEvent);
-            self.record.end_run(&Outcome::ErrorEvent, error);
-            self.record.end(&Outcome::ErrorEvent);
+    /// Records the outcome of the answer. `error` is that of the body, if it has broken off.
+    fn end(&mut self, error: Option<&BoxError>) {
+        if self.record.has_ended {
+            return;
         }
-        self.record.end(outcome);
+        let outcome = match self.status.outcome() {
+            AnswerOutcome::Complete => Outcome::Success,
+            AnswerOutcome::Abandoned => Outcome::Abandoned,
+            AnswerOutcome::CutOff(reason) => self.broke_off(&reason, error),
+            AnswerOutcome::Refused(_) => {
+                if let Some(run) = self.record.run.take() {
+                    run.end(RunEnding::Refused);
+                }
+                Outcome::ErrorEvent
+            }
+            failure @ (AnswerOutcome::Failed(_) | AnswerOutcome::Aborted(_)) => {
+                self.record.end_run(&Outcome::ErrorEvent, || {
+                    format!("{}: {failure}", Outcome::ErrorEvent)
+                });
+                Outcome::ErrorEvent
+            }
+        };
+        if outcome == Outcome::Abandoned && !self.status.has_output() {
+            // The replica has shown neither that it works nor that it fails.
+            self.record.run = None;
+        }
+        self.record.end(&outcome);
     }
 
-    fn broke_off(&mut self, error: &BoxError) {
-        let reason = if self.record.is_local() {
-            // A node ends its answers itself when its machine sleeps or is needed. That is no fault of the replica.
-            if self.record.router.context.lifecycle.phase() != Phase::Running {
-                self.record.run = None;
+    fn broke_off(&mut self, reason: &str, error: Option<&BoxError>) -> Outcome {
+        // A node ends its answers itself when its machine sleeps or is needed. That is no fault of the replica.
+        if self.record.router.context.lifecycle.phase() != Phase::Running {
+            self.record.run = None;
+        }
+        Outcome::BrokeOff(match error {
+            Some(error) if error.is::<CutOff>() => error.to_string(),
+            Some(_) if !self.record.is_local() => {
+                "it closed the connection during a response".to_owned()
             }
-            format!("its answer broke off: {}", chain(&**error))
-        } else if error.is::<CutOff>() {
-            error.to_string()
-        } else {
-            "it closed the connection during a response".to_owned()
-        };
-        self.record.end(&Outcome::BrokeOff(reason));
+            _ => format!("its answer broke off: {reason}"),
+        })
     }
 }
 
 impl Drop for RecordedBody {
     fn drop(&mut self) {
-        self.end(&Outcome::Abandoned);
+        self.end(None);
     }
 }
 
@@ -263,15 +278,9 @@ impl hyper::body::Body for RecordedBody {
             poll()
         });
         match &frame {
-            Some(Ok(frame)) => {
-                this.stream_end.add(frame);
-                // Nobody polls a body again that says that it has ended.
-                if this.body.is_end_stream() {
-                    this.end(&Outcome::Success);
-                }
-            }
-            Some(Err(error)) => this.broke_off(error),
-            None => this.end(&Outcome::Success),
+            Some(Err(error)) => this.end(Some(error)),
+            Some(Ok(_)) if !this.body.is_end_stream() => {}
+            _ => this.end(None),
         }
         Poll::Ready(frame)
     }

@@ -1,6 +1,6 @@
 //! How an attempt at a request ended. Health, the log, the metrics, the span and `X-Astromesh-Explain` all get it from here.
 
-use astromesh_core::api::{NODE_HEADER, PROVIDER_HEADER, ROUTED_TO_HEADER};
+use astromesh_core::api::{NODE_HEADER, PROVIDER_HEADER, ROUTED_TO_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{full, peeked_body};
 use astromesh_core::text::excerpt;
@@ -185,8 +185,14 @@ pub(crate) fn is_refusal(response: &Response) -> bool {
     match response.status().as_u16() {
         400 | 413 | 422 => true,
         ..400 | 404 | 408 | 429 | 503 => false,
-        _ => response.headers().contains_key(PROVIDER_HEADER),
+        _ => response.headers().contains_key(PROVIDER_HEADER) && !is_server_error(response),
     }
+}
+
+/// Whether this is the 500 of a model server, which the client gets unless another server does better.
+pub fn is_server_error(response: &Response) -> bool {
+    response.status() == StatusCode::INTERNAL_SERVER_ERROR
+        && response.headers().contains_key(SERVER_ERROR_HEADER)
 }
 
 /// Whether the node that responded ran nothing: it does not have the target, or is full or leaving. Our nodes name the node
@@ -200,7 +206,11 @@ pub(crate) fn ran_nothing(response: &Response) -> bool {
         StatusCode::REQUEST_TIMEOUT
         | StatusCode::SERVICE_UNAVAILABLE
         | StatusCode::TOO_MANY_REQUESTS => has(NODE_HEADER) && !has(ROUTED_TO_HEADER),
-        _ => is_refusal(response) && has(NODE_HEADER) && !has(ROUTED_TO_HEADER),
+        _ => {
+            (is_refusal(response) || is_server_error(response))
+                && has(NODE_HEADER)
+                && !has(ROUTED_TO_HEADER)
+        }
     }
 }
 

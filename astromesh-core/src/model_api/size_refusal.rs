@@ -46,19 +46,13 @@ pub fn is_refused(status: StatusCode, text: &str) -> bool {
         413 => true,
         // These are about time or load, whatever their words.
         408 | 429 | 502..=504 | 524 | 529 => false,
-        // A server that runs out of memory has failed, and other requests should avoid it.
-        500.. if has_any(&["memory", "alloc"]) => false,
+        // A server that runs out of memory or time has failed, and other requests should avoid it.
+        500.. if has_any(&["memory", "alloc", "deadline"]) => false,
         400.. => {
             is_too_long(text) || has_any(&TOO_LARGE) || has_any(&QUANTITIES) && has_any(&EXCESSES)
         }
         _ => false,
     }
-}
-
-/// The same for error events of a stream. Some servers, such as LM Studio, send the status 200 before they look at the request.
-pub fn is_refused_in(events: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(events).to_lowercase();
-    is_refused(StatusCode::BAD_REQUEST, &text)
 }
 
 #[cfg(test)]
@@ -119,6 +113,7 @@ mod tests {
                 "cannot allocate a buffer: its size exceeds the free memory",
             ),
             (504, "the request took too long"),
+            (500, "context deadline exceeded"),
         ] {
             assert!(!is_size(status, text), "{status} {text}");
         }

@@ -54,6 +54,8 @@ pub enum RunEnding {
     Refused,
     /// The replica has failed with this error.
     Failed(String),
+    /// The same for a retry of a request that may itself be the reason. That says nothing new about the state.
+    FailedAgain(String),
     /// Its server could not be reached. That is an error, but the health check decides the state, because it also notices the recovery.
     NotSent(String),
 }
@@ -146,7 +148,9 @@ impl ReplicaRun {
                 record.add_error(&error);
                 record.failed(error);
             }
-            RunEnding::NotSent(error) => record.add_error(&excerpt(&error)),
+            RunEnding::FailedAgain(error) | RunEnding::NotSent(error) => {
+                record.add_error(&excerpt(&error));
+            }
         }
     }
 }

@@ -74,37 +74,6 @@ async fn an_answer_goes_on_while_tokens_come() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_the_server_has_aborted_is_no_result() {
-    for (reason, is_stream) in [("abort", true), ("error", true), ("abort", false)] {
-        let model = MockServer::new(move |_, earlier| {
-            if earlier > 0 {
-                return text_response("whole");
-            }
-            let field = if is_stream { "delta" } else { "message" };
-            let choice = json!({"index": 0, field: {"content": "half"}, "finish_reason": reason});
-            let answer = json!({ "choices": [choice] });
-            if is_stream {
-                return reply(
-                    200,
-                    "text/event-stream",
-                    format!("data: {answer}\n\ndata: [DONE]\n\n"),
-                );
-            }
-            reply_json(200, &answer)
-        });
-        let mesh = Mesh::new(model.await);
-        let home = TempDir::new().unwrap();
-        let node = mesh.start("desk", &home, &[]).await;
-        let batch = mesh.hand_in("ana", &node, 1).await;
-        let state = mesh.wait_until_completed("ana", &node, &batch).await;
-        let line = lines_of(&mesh.output("ana", &node, &state).await).remove(0);
-        let message = &line["response"]["body"]["choices"][0]["message"];
-        assert_eq!(message["content"], "whole", "{reason}");
-        node.kill().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_server_that_refuses_streams_gets_the_request_as_it_is() {
     let model = MockServer::new(|request, _| {
         if request.json()["stream"] == true {

@@ -80,56 +80,6 @@ async fn an_answer_with_an_unfinished_choice_ends_with_an_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_is_closed_early_ends_with_an_error_in_each_api() {
-    let text = json!({"choices": [{"delta": {"content": "One"}}]});
-    let checks = [
-        (CHAT, format!("data: {text}\n\ndata: {{\"choi")),
-        (
-            "/v1/completions",
-            "data: {\"choices\":[{\"text\":\"One\"}]}\n\n".to_owned(),
-        ),
-        (
-            "/v1/messages",
-            "data: {\"type\":\"message_start\"}\n\n".to_owned(),
-        ),
-        (
-            "/v1/responses",
-            "data: {\"type\":\"response.created\"}\n\n".to_owned(),
-        ),
-        (
-            "/api/chat",
-            "{\"message\":{\"content\":\"One\"},\"done\":false}\n".to_owned(),
-        ),
-        (
-            "/api/generate",
-            "{\"response\":\"One\",\"done\":false}\n".to_owned(),
-        ),
-    ]
-    .map(async |(path, events)| {
-        let server = Mock::with(&["m"]).await;
-        // Without chunks, the death of a server looks like the end of its answer.
-        let response =
-            format!("HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\n{events}");
-        server.respond_with(vec![Step::Say(response.into_bytes()), Step::Cut]);
-        let address = server.address;
-        let provider =
-            format!("{{name: a, type: ollama, base_url: 'http://{address}', continues: false}}");
-        let node = node(&[provider], &[]).await;
-        let body = post(&node, path, r#"{"model":"m","stream":true}"#)
-            .await
-            .body;
-        let body = String::from_utf8(body).unwrap();
-        let last = body.trim().lines().last().unwrap();
-        let last: Value = serde_json::from_str(last.trim_start_matches("data: ")).unwrap();
-        assert!(
-            last["error"].to_string().contains("broke off"),
-            "{path}: {body}"
-        );
-    });
-    join_all(checks).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_last_event_without_its_line_break_is_no_error() {
     let server = Mock::with(&["m"]).await;
     let node = node(&[provider("a", &server)], &[]).await;

@@ -122,7 +122,10 @@ mod tests {
     fn rest(api: ModelApi, body: &str, events: &str) -> Result<Value, &'static str> {
         let read = ModelRequest::read(api, None, &HeaderMap::new(), body.to_owned().into());
         let mut sent = SentAnswer::new(api);
-        sent.take(Bytes::copy_from_slice(events.as_bytes()));
+        sent.take(
+            Bytes::copy_from_slice(events.as_bytes()),
+            &Default::default(),
+        );
         sent.read();
         let rest = request(&read.expect("it names a model"), &sent)?;
         Ok(serde_json::from_slice(&rest.body).expect("JSON"))

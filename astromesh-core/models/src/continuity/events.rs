@@ -2,7 +2,9 @@
 
 use astromesh_core::http::{Body, BoxError};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::streams::event_splitter::{Delimiter, EventEnds, EventSplitter, SplitEvents};
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter, SplitEvents};
 use astromesh_core::streams::sse::Parser;
 use futures_util::stream::{self, Stream, StreamExt};
 use http_body_util::{BodyExt, StreamBody};
@@ -67,10 +69,7 @@ pub(crate) struct Framing {
 
 impl Framing {
     pub(crate) fn new(api: ModelApi) -> Self {
-        let delimiter = match api.is_ollama() {
-            true => Delimiter::Newline,
-            false => Delimiter::EmptyLine,
-        };
+        let delimiter = TextAnswer::of(api).delimiter();
         Self {
             api,
             delimiter,
@@ -90,10 +89,7 @@ impl Framing {
 
     /// At the end of a stream: the last event with its end, if only that is missing. Half an event is dropped.
     pub(crate) fn last_event(&mut self) -> Option<Bytes> {
-        let end: &[u8] = match self.delimiter {
-            Delimiter::Newline => b"\n",
-            Delimiter::EmptyLine => b"\n\n",
-        };
+        let end = self.delimiter.as_str().as_bytes();
         let rest = self.finish();
         let event = [rest.trim_ascii_end(), end].concat();
         let is_whole = has_done(&event) || !self.read(&event).is_empty();
@@ -107,26 +103,27 @@ impl Framing {
 
     /// What ends an event whose beginning has passed on. It cannot be taken back, and would hide the next one.
     pub(crate) fn end_of_half_event(&self) -> &'static str {
-        match self.delimiter {
-            _ if !self.is_inside_event() => "",
-            Delimiter::Newline => "\n",
-            Delimiter::EmptyLine => "\n\n",
+        if self.is_inside_event() {
+            self.delimiter.as_str()
+        } else {
+            ""
         }
     }
 
-    /// Where the last whole event ends.
-    pub(crate) fn end(&self, data: &[u8]) -> usize {
-        let ends = EventEnds::new(self.delimiter).find(data);
-        ends.map_or(0, |(_, last)| last)
-    }
-
-    /// The last two of whole events: an error, or the end, is among them.
-    pub(crate) fn last<'a>(&self, events: &'a [u8]) -> &'a [u8] {
-        let mut start = events.len();
-        for _ in 0..2 {
-            start = self.end(&events[..start.saturating_sub(1)]);
+    /// Where the first of these whole events begins that reports a failure.
+    pub(crate) fn start_of_failure(&self, events: &[u8]) -> Option<usize> {
+        let mut start = 0;
+        for event in self.delimiter.split(events) {
+            if self
+                .read(event)
+                .iter()
+                .any(|it| AnswerOutcome::failure_in(it).is_some())
+            {
+                return Some(start);
+            }
+            start += event.len();
         }
-        &events[start..]
+        None
     }
 
     /// The JSON of whole events. Others, such as comments and the last one of OpenAI, are left out.

@@ -12,20 +12,16 @@ pub(super) use follow::has_value;
 use super::events::{Framing, has_done};
 use crate::ApiFormat;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_api::answer_failure::AnswerFailure;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::streams::event_splitter::SplitEvents;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use items::Items;
 use memchr::memmem;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
 
 /// Received events are read when there are so many bytes, or when the answer breaks off.
 const MAX_UNREAD_BYTES: usize = 64 * 1_024;
-
-/// An event names its type within so many bytes.
-const TYPE_BYTES: usize = 256;
 
 /// A longer answer cannot go on.
 const MAX_TEXT_BYTES: usize = 256 * 1_024;
@@ -36,9 +32,6 @@ const REPEATED_CHARS: usize = 40;
 /// If the text is shorter, a repetition of it may be meant.
 const MIN_REPEATED_CHARS: usize = 10;
 
-/// The event that reports a failure is among so many last ones: the usage and `[DONE]` may follow it.
-const LAST_EVENTS: usize = 3;
-
 /// An answer, as far as the client has it.
 #[derive(Debug)]
 pub(super) struct SentAnswer {
@@ -46,8 +39,6 @@ pub(super) struct SentAnswer {
     framing: Framing,
     unread: Vec<Bytes>,
     unread_bytes: usize,
-    /// The last events that passed.
-    last: Bytes,
     /// What is said so far.
     pub(super) text: String,
     pub(super) thoughts: String,
@@ -57,12 +48,6 @@ pub(super) struct SentAnswer {
     pub(super) has_call: bool,
     /// Whether there is more than text and thoughts, such as a picture or a sound: the next server would begin it anew.
     pub(super) has_media: bool,
-    /// Whether the last event that passed was too long to be read, and may be the end of the answer.
-    may_have_ended: bool,
-    is_finished: bool,
-    /// How many choices a completion has, and the indices of those that have ended.
-    choices: u64,
-    ended_choices: BTreeSet<u16>,
     /// Whether the client has the event that begins an answer: the one with the role, or `message_start`.
     has_start: bool,
     /// The fields that name the answer, from its first server.
@@ -99,15 +84,6 @@ struct Seam {
     held: String,
 }
 
-/// How received events end an answer early.
-enum Failure {
-    Error,
-    /// With the event that begins at this byte.
-    Aborted {
-        at: usize,
-    },
-}
-
 /// What becomes of received data.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Passed {
@@ -128,28 +104,17 @@ impl SentAnswer {
             framing: Framing::new(api),
             unread: Vec::new(),
             unread_bytes: 0,
-            last: Bytes::new(),
             text: String::new(),
             thoughts: String::new(),
             tokens: 0,
             has_call: false,
             has_media: false,
-            may_have_ended: false,
-            is_finished: false,
-            choices: 1,
-            ended_choices: BTreeSet::new(),
             has_start: false,
             identity: Map::new(),
             seam: None,
             blocks: Blocks::default(),
             items: Items::default(),
         }
-    }
-
-    /// The answer is complete only when so many choices have ended.
-    pub(super) fn with_choices(mut self, choices: u64) -> Self {
-        self.choices = choices;
-        self
     }
 
     /// An answer of which the client has this text.
@@ -195,29 +160,27 @@ impl SentAnswer {
         self.text.len() + self.thoughts.len() > MAX_TEXT_BYTES
     }
 
-    /// Takes data of the server, and returns what the client gets.
-    pub(super) fn take(&mut self, data: Bytes) -> Passed {
-        let was_inside_event = self.framing.is_inside_event();
+    /// Takes data of the server, and returns what the client gets. `outcome` is what the reader says with this data.
+    pub(super) fn take(&mut self, data: Bytes, outcome: &AnswerOutcome) -> Passed {
         let SplitEvents { long, mut whole } = self.framing.take(data);
-        let stop = match self.failure(&whole) {
-            Some(Failure::Error) => return Passed::Failure(SplitEvents { long, whole }.joined()),
-            Some(Failure::Aborted { at }) => Some(at),
-            None => None,
-        };
-        whole.truncate(stop.unwrap_or(whole.len()));
+        let mut stop = None;
+        if outcome.is_failure() {
+            stop = self.framing.start_of_failure(&whole);
+        }
+        if let Some(stop) = stop {
+            if outcome.reported_error().is_some() {
+                return Passed::Failure(SplitEvents { long, whole }.joined());
+            }
+            whole.truncate(stop);
+        }
         // No text is as long as that.
         self.has_media |= !long.is_empty();
-        if !long.is_empty() && !was_inside_event {
-            self.may_have_ended = self.may_be_end(&long);
-        }
-        self.may_have_ended &= whole.trim_ascii().is_empty();
         if self.seam.is_some() {
-            match self.fit(&whole) {
+            match self.fit(&whole, *outcome == AnswerOutcome::Complete) {
                 Passed::Events(fitted) => whole = fitted,
                 other => return other,
             }
         } else if !whole.trim_ascii().is_empty() {
-            self.last = whole.clone();
             self.unread_bytes += whole.len();
             self.unread.push(whole.clone());
             if self.unread_bytes > MAX_UNREAD_BYTES {
@@ -231,36 +194,6 @@ impl SentAnswer {
         }
     }
 
-    /// Whether an event that begins like this can end the answer. The last events of the other APIs are short.
-    fn may_be_end(&self, beginning: &[u8]) -> bool {
-        let beginning = &beginning[..beginning.len().min(TYPE_BYTES)];
-        let has = |kind: &str| memmem::find(beginning, kind.as_bytes()).is_some();
-        match self.api {
-            ModelApi::Responses => has("response.completed") || has("response.incomplete"),
-            api => api.is_ollama(),
-        }
-    }
-
-    /// Whether the last of these whole events say that the answer has failed.
-    fn failure(&self, mut events: &[u8]) -> Option<Failure> {
-        if !AnswerFailure::may_be_in(events) {
-            return None;
-        }
-        let mut found = None;
-        for _ in 0..LAST_EVENTS {
-            let at = self.framing.end(&events[..events.len().saturating_sub(1)]);
-            for event in self.framing.read(&events[at..]) {
-                match AnswerFailure::of(&event) {
-                    Some(AnswerFailure::Error(_)) => return Some(Failure::Error),
-                    Some(AnswerFailure::Aborted(_)) => found = Some(Failure::Aborted { at }),
-                    None => {}
-                }
-            }
-            events = &events[..at];
-        }
-        found
-    }
-
     /// The events that the client has not got yet.
     pub(super) fn take_held(&mut self) -> String {
         let seam = self.seam.as_mut();
@@ -270,30 +203,6 @@ impl SentAnswer {
     /// At the end of a stream: its last event, if the server has left out the line break behind it. Pass it to [`Self::take`].
     pub(super) fn end_of_last_event(&mut self) -> Option<Bytes> {
         self.framing.last_event()
-    }
-
-    /// Whether the answer is complete, after its stream has ended. `is_orderly`: the server has ended it, and the connection has not broken.
-    pub(super) fn is_finished(&mut self, is_orderly: bool) -> bool {
-        if self.framing.is_inside_event() {
-            return false;
-        }
-        if self.may_have_ended {
-            return is_orderly;
-        }
-        // Most streams end like this, and need not be read.
-        let last = self.framing.last(&self.last);
-        let has = |end: &str| memmem::find(last, end.as_bytes()).is_some();
-        let has_end = match self.api {
-            ModelApi::Messages => has(r#""type":"message_stop""#),
-            ModelApi::Responses => has(r#""type":"response.completed""#),
-            ModelApi::OllamaChat | ModelApi::OllamaGenerate => has(r#""done":true,"done_reason""#),
-            _ => false,
-        };
-        if self.seam.is_none() && (has_end || has_done(last)) {
-            return true;
-        }
-        self.read();
-        self.is_finished
     }
 
     /// The event that tells the client why the answer ends early.
@@ -323,7 +232,7 @@ impl SentAnswer {
     }
 
     /// Makes events of the rest a part of the answer.
-    fn fit(&mut self, events: &[u8]) -> Passed {
+    fn fit(&mut self, events: &[u8], is_complete: bool) -> Passed {
         let mut fitted = String::new();
         for mut event in self.framing.read(events) {
             let has_text = !self.text.is_empty();
@@ -342,13 +251,11 @@ impl SentAnswer {
         }
         if matches!(self.api, ModelApi::ChatCompletions | ModelApi::Completions) && has_done(events)
         {
-            self.is_finished = true;
             fitted += "data: [DONE]\n\n";
         }
-        let is_finished = self.is_finished;
         if let Some(seam) = &mut self.seam {
             seam.held += &fitted;
-            fitted = match seam.beginning.is_none() || is_finished {
+            fitted = match seam.beginning.is_none() || is_complete {
                 true => std::mem::take(&mut seam.held),
                 false => String::new(),
             };
@@ -436,11 +343,18 @@ impl SentAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
+
+    fn pass(sent: &mut SentAnswer, data: Bytes) -> Passed {
+        let mut reader = AnswerReader::of_stream(TextAnswer::of(sent.api));
+        reader.read(&data);
+        sent.take(data, reader.outcome())
+    }
 
     pub(super) fn take(sent: &mut SentAnswer, events: &[Value]) -> Vec<Value> {
         let framing = Framing::new(sent.api);
         let text: String = events.iter().map(|event| framing.write(event)).collect();
-        match sent.take(text.into()) {
+        match pass(sent, text.into()) {
             Passed::Events(events) => framing.read(&events),
             other => panic!("{other:?}"),
         }
@@ -455,11 +369,9 @@ mod tests {
     ) -> Vec<Value> {
         let mut sent = SentAnswer::new(api);
         assert_eq!(take(&mut sent, beginning), beginning, "they pass unchanged");
-        assert!(!sent.is_finished(true));
+        sent.read();
         sent.begin_rest(is_trimmed, None);
-        let rest = take(&mut sent, rest);
-        assert!(sent.is_finished(true));
-        rest
+        take(&mut sent, rest)
     }
 
     #[test]
@@ -582,38 +494,6 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_complete_when_all_its_choices_have_ended() {
-        let end =
-            |index| json!({"choices": [{"index": index, "delta": {}, "finish_reason": "stop"}]});
-        let mut sent = SentAnswer::new(ModelApi::ChatCompletions).with_choices(2);
-        take(&mut sent, &[end(0), end(0)]);
-        assert!(!sent.is_finished(true));
-        take(&mut sent, &[end(1)]);
-        assert!(sent.is_finished(false));
-    }
-
-    #[test]
-    fn a_text_about_the_end_of_a_stream_is_not_its_end() {
-        let mut sent = SentAnswer::new(ModelApi::ChatCompletions);
-        take(
-            &mut sent,
-            &[json!({"choices": [{"delta": {"content": "data: [DONE]"}}]})],
-        );
-        assert!(!sent.is_finished(true));
-    }
-
-    #[test]
-    fn a_long_picture_in_the_middle_is_not_the_end() {
-        let picture = "iVBORw0KGgoA".repeat(200_000);
-        for api in [ModelApi::ChatCompletions, ModelApi::Responses] {
-            let mut sent = SentAnswer::new(api);
-            sent.take(format!("data: {{\"partial_image\":\"{picture}").into());
-            sent.take("\"}\n\n".into());
-            assert!(!sent.is_finished(true), "{api:?}");
-        }
-    }
-
-    #[test]
     fn each_api_has_its_own_event_for_an_error() {
         for (api, start) in [
             (ModelApi::ChatCompletions, "data: {\"error\":{"),
@@ -631,41 +511,27 @@ mod tests {
             let messages = [&read["error"], &read["error"]["message"]];
             assert!(messages.contains(&&json!("it is gone")), "{api:?}: {text}");
             // Another node in front of this one recognises it.
-            assert!(matches!(sent.take(event), Passed::Failure(_)), "{api:?}");
+            assert!(
+                matches!(pass(&mut sent, event), Passed::Failure(_)),
+                "{api:?}"
+            );
         }
     }
 
     #[test]
-    fn a_long_event_passes_unread_and_may_be_the_last_one() {
+    fn a_long_event_passes_unread() {
         let mut sent = SentAnswer::new(ModelApi::Responses);
         let picture = "iVBORw0KGgoA".repeat(200_000);
         let event = format!("event: response.completed\ndata: {{\"a\":\"{picture}\"}}\n\n");
         let (first, last) = event.split_at(event.len() / 2);
-        for (part, is_whole) in [(first, false), (last, true)] {
+        for part in [first, last] {
             let part = Bytes::copy_from_slice(part.as_bytes());
-            assert_eq!(sent.take(part.clone()), Passed::Events(part));
-            assert_eq!(sent.is_finished(true), is_whole);
-            assert!(!sent.is_finished(false), "the connection broke");
+            assert_eq!(pass(&mut sent, part.clone()), Passed::Events(part));
         }
         assert!(sent.has_media);
-        sent.take(Bytes::copy_from_slice(first.as_bytes()));
+        pass(&mut sent, Bytes::copy_from_slice(first.as_bytes()));
         let error = sent.error_event("it is gone");
         assert!(error.starts_with(b"\n\nevent: error\n"), "{error:?}");
-    }
-
-    #[test]
-    fn the_end_of_a_long_answer_is_seen() {
-        let mut sent = SentAnswer::new(ModelApi::ChatCompletions);
-        let text = "word ".repeat(MAX_TEXT_BYTES / 4);
-        let text = json!({"choices": [{"delta": {"content": text}}]});
-        let end = json!({"choices": [{"delta": {}, "finish_reason": "stop"}]});
-        let usage = json!({"choices": [], "usage": {"completion_tokens": 9}});
-        take(&mut sent, std::slice::from_ref(&text));
-        assert!(!sent.is_finished(true));
-        take(&mut sent, &[text]);
-        take(&mut sent, &[end]);
-        take(&mut sent, &[usage]);
-        assert!(sent.is_too_long() && sent.is_finished(true));
     }
 
     #[test]
@@ -731,10 +597,9 @@ mod tests {
         let stop =
             "data: {\"choices\":[{\"delta\":{},\"finish_reason\":\"abort\"}]}\n\ndata: [DONE]\n\n";
         let mut sent = SentAnswer::new(ModelApi::ChatCompletions);
-        assert_eq!(sent.take(text.into()), Passed::Events(text.into()));
+        assert_eq!(pass(&mut sent, text.into()), Passed::Events(text.into()));
         let both = format!("{text}{stop}").into();
-        assert_eq!(sent.take(both), Passed::Stopped(text.into()));
-        assert!(!sent.is_finished(true));
+        assert_eq!(pass(&mut sent, both), Passed::Stopped(text.into()));
     }
 
     #[test]
@@ -751,7 +616,7 @@ mod tests {
         sent.begin_rest(false, None);
         assert!(take(&mut sent, &[event("The ")]).is_empty());
         let repeated = format!("data: {}\n\n", event(&(begun[4..].to_owned() + more)));
-        assert_eq!(sent.take(repeated.into()), Passed::Repetition);
+        assert_eq!(pass(&mut sent, repeated.into()), Passed::Repetition);
         assert!(sent.take_held().is_empty());
         // The same word may follow by chance.
         sent.begin_rest(false, Some(30));

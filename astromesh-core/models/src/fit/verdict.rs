@@ -32,6 +32,8 @@ pub(crate) enum Ending {
     NotSent,
     /// The connection closed before an answer.
     Broken,
+    /// The status was 200, but the server has not finished the text.
+    Aborted,
     /// There was no answer in time. The model may still be working.
     Late,
 }
@@ -55,6 +57,8 @@ pub(crate) enum Now {
     NextOrDeliver,
     /// The next server gets the request. The answer is not for the client, because it is about the server or this node.
     Next,
+    /// The next server gets the request. If none does better, the client gets this error of the server.
+    NextOrError,
     /// The next server that offers the API gets the request.
     NextWithApi,
     /// One more server gets the request, which may itself be the reason.
@@ -92,7 +96,7 @@ impl Verdict {
         is_listed: bool,
         took: Duration,
     ) -> Self {
-        use Now::{Acted, Deliver, Late, Next, NextOrDeliver, NextWithApi, OneMore};
+        use Now::{Acted, Deliver, Late, Next, NextOrDeliver, NextOrError, NextWithApi, OneMore};
         let wanted = request.wanted();
         let everything = PauseScope::default();
         let model = PauseScope {
@@ -127,8 +131,13 @@ impl Verdict {
                 let pause = pause(&same, Cause::Failure, ERROR);
                 return Self::new(after_run(OneMore), pause, "failed");
             }
+            Ending::Aborted => {
+                let pause = pause(&model, Cause::Failure, FAILURE);
+                return Self::new(after_run(Next), pause, "failed");
+            }
             Ending::Late => (504, ErrorSubject::Unknown, None),
         };
+        let has_message = matches!(ending, Ending::Answer(_, body, _) if !ErrorWords::read(body).message.is_empty());
         let until = |cause| {
             (
                 wait.map_or(Cause::Failure, |_| cause),
@@ -153,6 +162,12 @@ impl Verdict {
             (_, ErrorSubject::Size | ErrorSubject::Conversation | ErrorSubject::Ability) => {
                 (NextOrDeliver, None, "refused")
             }
+            // llama.cpp names the option that it lacks.
+            (501, _) if has_message && is_listed => (
+                NextOrDeliver,
+                pause(&same, Cause::Unfit, LONGEST),
+                "lacks_api",
+            ),
             (404, ErrorSubject::Unknown) | (405 | 501, _) => (
                 NextWithApi,
                 pause(&same, Cause::Unfit, LONGEST),
@@ -175,6 +190,12 @@ impl Verdict {
             (504 | 524, _) | (408, _) if status != 408 || took > Duration::from_secs(1) => {
                 (Late, pause(&same, Cause::Failure, LONGEST), "failed")
             }
+            // Ollama and llama.cpp answer so for bad requests, too.
+            (500, _) if has_message => (
+                after_run(NextOrError),
+                pause(&same, Cause::Failure, ERROR),
+                "failed",
+            ),
             (400..=407 | 409..=499, _) => (Deliver, None, "refused"),
             _ => {
                 let pause = pause(&same, Cause::Failure, ERROR);
@@ -504,14 +525,20 @@ mod tests {
             (
                 501,
                 error("This server does not support embeddings."),
-                no_api,
+                "NextOrDeliver lacks_api, Unfit for 60s: responses m",
             ),
+            (501, String::new(), no_api),
             (429, error("slow down"), limited),
             (529, error("Overloaded"), busy),
             (503, error("Loading model"), busy),
             (302, String::new(), failed),
             (408, String::new(), failed),
-            (500, error("out of memory"), failed),
+            (
+                500,
+                error("out of memory"),
+                "NextOrError failed, Failure for 1s: responses m",
+            ),
+            (500, String::new(), failed),
             (502, String::new(), failed),
             (
                 400,

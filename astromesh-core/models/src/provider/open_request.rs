@@ -7,6 +7,7 @@ use crate::fit::names::NameMatch;
 use crate::fit::verdict::{self, Ending, Now, Verdict};
 use crate::provider::client::ProviderClient;
 use crate::provider::give_up::HasOtherServer;
+use crate::provider::held_answer::hold;
 use crate::provider::prefill::Prefill;
 use crate::provider::replicas::end_run;
 use crate::provider::slots::Slot;
@@ -19,6 +20,9 @@ use astromesh_core::http::response::{Response, retry_after};
 use astromesh_core::http::{Body, BoxError, empty};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
+use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_telemetry::usage::ModelUse;
 use futures_util::future::{BoxFuture, FutureExt};
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
@@ -101,23 +105,38 @@ impl OpenRequest {
         }
     }
 
-    /// The next part of the answer has come, or its end.
-    fn received(&mut self, frame: Option<&Frame<Bytes>>, is_last: bool) {
-        self.answered();
-        if let Some(data) = frame.and_then(Frame::data_ref) {
-            if let Some(progress) = &self.progress {
-                progress.received(data);
-            }
-            if let Some(prefill) = self.prefill.take_if(|it| it.ends_with(data)) {
+    /// The next part of the answer has come.
+    fn received(&mut self, part: &[u8], is_output: bool) {
+        if let Some(progress) = &self.progress {
+            progress.received(is_output);
+        }
+        if is_output {
+            self.answered();
+            if let Some(prefill) = self.prefill.take() {
                 prefill.finish();
             }
-            let is_cut = |rest: &mut Wanted| {
-                rest.continues && rest.has_tools() && has_tool_call(rest.api, data)
-            };
-            self.rest.take_if(is_cut);
         }
-        if let Some(progress) = self.progress.take_if(|_| is_last) {
-            progress.finished();
+        self.rest
+            .take_if(|rest| rest.continues && rest.has_tools() && has_tool_call(rest.api, part));
+    }
+
+    /// Records what the reader says of the answer so far.
+    fn record(&mut self, outcome: &AnswerOutcome) {
+        match outcome {
+            AnswerOutcome::Abandoned => {}
+            AnswerOutcome::Complete => {
+                self.answered();
+                if let Some(progress) = self.progress.take() {
+                    progress.finished();
+                }
+            }
+            AnswerOutcome::Refused(_) => {
+                self.is_over = true;
+                self.progress = None;
+            }
+            AnswerOutcome::Failed(_) | AnswerOutcome::Aborted(_) | AnswerOutcome::CutOff(_) => {
+                self.broke_off();
+            }
         }
     }
 
@@ -309,7 +328,13 @@ impl Provider {
                     let rest = self.exchange_rest(client, request, headers, tokens);
                     rest.boxed().await
                 }
-                None => self.exchange(client, request, headers).await,
+                None => {
+                    let response = self.exchange(client, request, headers).await?;
+                    match request.text_answer() {
+                        Some(text) if !request.is_stream => hold(response, text).await,
+                        _ => Ok(response),
+                    }
+                }
             }
         };
         let answer = tokio::select! {
@@ -338,6 +363,7 @@ impl Provider {
                 }
                 return Ok(AnswerBody::around(
                     response,
+                    request.text_answer(),
                     client,
                     open,
                     claim.in_flight,
@@ -349,7 +375,7 @@ impl Provider {
         };
         let verdict = Verdict::of(&ending, request, is_listed, now.elapsed());
         self.counters.count(verdict.outcome);
-        end_run(run, &ending, &verdict, &reason);
+        end_run(run, headers, &ending, &verdict, &reason);
         open.failed(&verdict, &reason);
         let now = match verdict.now {
             Now::Deliver => return Ok(response),
@@ -359,7 +385,9 @@ impl Provider {
         };
         let may_be_at_fault = matches!(
             ending,
-            Ending::Broken | Ending::Answer(StatusCode::INTERNAL_SERVER_ERROR, ..)
+            Ending::Broken
+                | Ending::Aborted
+                | Ending::Answer(StatusCode::INTERNAL_SERVER_ERROR, ..)
         );
         Err(NoAnswer {
             now,
@@ -426,6 +454,8 @@ impl Provider {
 /// is [down](Provider::wait_until_down), or this node stops to run models.
 struct AnswerBody {
     body: Body,
+    reader: AnswerReader,
+    status: AnswerStatus,
     /// `None` when this node has stopped to run models.
     open: Option<OpenRequest>,
     /// How long each pause may last.
@@ -446,20 +476,28 @@ struct AnswerBody {
 
 impl AnswerBody {
     fn around(
-        response: Response,
+        mut response: Response,
+        text: Option<TextAnswer>,
         client: &ProviderClient,
         mut open: OpenRequest,
         in_flight: RequestGuard,
         slot: Option<Permit>,
     ) -> Response {
         let (local, halt) = (response.extensions().get().cloned(), client.halt.clone());
+        let mut reader = AnswerReader::new(response.headers(), text);
+        let status = AnswerStatus::default();
+        response.extensions_mut().insert(status.clone());
         // Nobody reads an empty body.
         if response.body().is_end_stream() {
-            open.received(None, true);
+            reader.end();
+            open.record(reader.outcome());
+            status.update(&reader);
         }
         response.map(|body| {
             Body::new(Self {
                 body,
+                reader,
+                status,
                 open: Some(open),
                 limit: client.idle_timeout,
                 local: local.unwrap_or_default(),
@@ -549,7 +587,10 @@ impl hyper::body::Body for AnswerBody {
                 if let Poll::Ready(reason) = this.halted.as_mut().poll(context) {
                     // The model server notices at once that nobody waits for the rest.
                     (this.body, this.open) = (empty(), None);
-                    return Poll::Ready(Some(Err(reason.into())));
+                    let error = Err(reason.into());
+                    this.reader.read_frame(Some(&error), true);
+                    this.status.update(&this.reader);
+                    return Poll::Ready(Some(error));
                 }
                 let start = *this.paused.get_or_insert_with(|| {
                     open.progress.iter().for_each(ProgressReporter::awaits);
@@ -565,10 +606,18 @@ impl hyper::body::Body for AnswerBody {
             }
         };
         (this.paused, this.long_pause) = (None, None);
-        match &frame {
-            Some(Ok(frame)) => open.received(Some(frame), this.body.is_end_stream()),
-            Some(Err(_)) => open.broke_off(),
-            None => open.received(None, true),
+        let had_failed = this.reader.outcome().is_failure();
+        let is_output = this
+            .reader
+            .read_frame(frame.as_ref(), this.body.is_end_stream());
+        if let Some(Ok(frame)) = &frame
+            && let Some(part) = frame.data_ref()
+        {
+            open.received(part, is_output);
+        }
+        if !had_failed {
+            open.record(this.reader.outcome());
+            this.status.update(&this.reader);
         }
         Poll::Ready(frame)
     }

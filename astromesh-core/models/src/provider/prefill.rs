@@ -2,9 +2,6 @@
 //! waits for this backlog. The first token of a stream shows that its prompt has been read.
 
 use crate::ModelRequest;
-use crate::provider::stall::progress::has_only_comments;
-use astromesh_core::model_api::ModelApi;
-use memchr::memmem;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -42,8 +39,6 @@ struct Unread {
 pub(super) struct Prefill {
     prefills: Arc<Prefills>,
     id: u64,
-    /// Whether the stream has events before the server has read the prompt.
-    begins_early: bool,
     /// The model, the uncached bytes and the start, if the time will show the speed.
     sample: Option<(String, usize, Instant)>,
 }
@@ -72,8 +67,6 @@ impl Prefills {
         Prefill {
             prefills: Arc::clone(self),
             id,
-            begins_early: request.is_stream
-                && matches!(request.api, ModelApi::Messages | ModelApi::Responses),
             sample: is_sample.then(|| (request.model.clone(), new, now)),
         }
     }
@@ -106,14 +99,6 @@ impl State {
 }
 
 impl Prefill {
-    /// Whether this part of the answer shows that the server has read the prompt.
-    pub(super) fn ends_with(&self, part: &[u8]) -> bool {
-        if self.begins_early {
-            return memmem::find(part, b"delta").is_some();
-        }
-        !has_only_comments(part)
-    }
-
     /// The server has read the prompt.
     pub(super) fn finish(mut self) {
         let Some((model, bytes, start)) = self.sample.take() else {
@@ -194,7 +179,6 @@ mod tests {
         assert_eq!(prefills.backlog(), 50 * KIB);
         sleep(Duration::from_millis(200)).await;
         assert_eq!(prefills.backlog(), 20 * KIB);
-        assert!(!first.ends_with(b": ping\n\n") && first.ends_with(b": ping\n\ndata: {}"));
         drop(first);
         assert_eq!(prefills.backlog(), 0);
     }

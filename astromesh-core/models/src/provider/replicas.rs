@@ -1,9 +1,10 @@
 //! The health of each model of one server, by how its requests have ended.
 
 use crate::fit::names::{self, NameMatch};
-use crate::fit::verdict::{Ending, Verdict};
+use crate::fit::verdict::{Ending, Now, Verdict};
 use astromesh_core::api::{ModelServer, ReplicaReport};
 use astromesh_telemetry::replica_log::{ReplicaLog, ReplicaRun, RunEnding};
+use hyper::HeaderMap;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,11 +47,22 @@ impl ModelLogs {
 }
 
 /// Counts a request that the server has not answered. `reason` continues after the name of the server.
-pub(super) fn end_run(run: Option<ReplicaRun>, ending: &Ending, verdict: &Verdict, reason: &str) {
+pub(super) fn end_run(
+    run: Option<ReplicaRun>,
+    headers: &HeaderMap,
+    ending: &Ending,
+    verdict: &Verdict,
+    reason: &str,
+) {
     let Some(run) = run else { return };
     let reason = format!("the server {reason}");
+    // The SDKs of OpenAI and Anthropic send a request three times that gets a 500.
+    let is_retry = headers
+        .get("x-stainless-retry-count")
+        .is_some_and(|count| count != "0");
     run.end(match ending {
         Ending::NotSent => RunEnding::NotSent(reason),
+        _ if verdict.now == Now::NextOrError && is_retry => RunEnding::FailedAgain(reason),
         _ if verdict.is_failure() => RunEnding::Failed(reason),
         // A mistyped name is no replica.
         _ if verdict.outcome == "lacks_model" => return,

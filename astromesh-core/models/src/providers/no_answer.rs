@@ -34,6 +34,8 @@ pub(crate) struct Obstacles {
     refusals: Vec<String>,
     /// The first response of a provider that refused the request. One whose rate limit is reached is preferred.
     refusal: Option<Response>,
+    /// The first 500 of a provider that has a message.
+    server_error: Option<Response>,
     /// A provider that keeps refusing such requests, and its response to this one.
     doubted_refusal: Option<(Arc<Provider>, Response)>,
     /// The providers whose model may lack an ability that the request needs.
@@ -94,6 +96,12 @@ impl Obstacles {
                 if self.refusal.is_none() || is_rate_limited(&response) && !self.is_rate_limited() {
                     self.refusal = Some(with_provider(name, response));
                 }
+            }
+            Now::NextOrError => {
+                self.add_failure(format!("{name} {reason}"));
+                self.has_server_error = true;
+                self.server_error
+                    .get_or_insert_with(|| with_provider(name, answer.response));
             }
             Now::Next => {
                 self.has_server_error |= answer.may_be_at_fault;
@@ -184,7 +192,9 @@ impl Obstacles {
                 false => format!("has model {model:?}"),
             };
             let message = format!("No available provider {missing} ({reasons})");
-            let mut response = format.unavailable(&message, RETRY_AFTER);
+            let mut response = self
+                .server_error
+                .unwrap_or_else(|| format.unavailable(&message, RETRY_AFTER));
             if self.broken > 0 {
                 let broken = HeaderValue::from(self.broken);
                 response.headers_mut().insert(BROKEN_HEADER, broken);
@@ -193,6 +203,12 @@ impl Obstacles {
                 let headers = response.headers_mut();
                 headers.insert(SERVER_ERROR_HEADER, HeaderValue::from_static("true"));
             }
+            return response;
+        }
+        if let Some(response) = self
+            .refusal
+            .take_if(|it| it.status() == StatusCode::NOT_IMPLEMENTED)
+        {
             return response;
         }
         if !self.without_api.is_empty() {

@@ -9,6 +9,7 @@ use crate::replica_log::{ReplicaLog, ReplicaRun};
 use crate::traces::Span;
 use crate::usage::ModelUse;
 use astromesh_core::http::response::{Response, is_stream};
+use astromesh_core::model_api::answer_status::AnswerStatus;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame};
 use prometheus_client::encoding::EncodeLabelSet;
@@ -70,7 +71,7 @@ impl Default for ModelMetrics {
 }
 
 impl ModelMetrics {
-    /// Counts the tokens of a response while it is forwarded, and measures the time from `start` to its first event. `model_use` and
+    /// Counts the tokens of a response while it is forwarded, and measures the time from `start` to its first output. `model_use` and
     /// `span` get the tokens too, and end with the response.
     pub fn observe(
         &self,
@@ -88,6 +89,7 @@ impl ModelMetrics {
             families: Arc::clone(&self.0),
             model: model.to_owned(),
             start: is_stream.then_some(start),
+            status: response.extensions().get().cloned(),
             estimate: is_stream.then(EstimatedTokens::default),
             reported: ReportedTokens::new(is_stream),
             first: Vec::new(),
@@ -132,8 +134,10 @@ impl ModelMetrics {
 struct ObservedAnswer {
     families: Arc<Families>,
     model: String,
-    /// Start of the request, until the first event of a stream arrives.
+    /// Start of the request, until the first output of a stream arrives.
     start: Option<Instant>,
+    /// `None` for the built-in model.
+    status: Option<AnswerStatus>,
     /// `None` if the answer is no stream.
     estimate: Option<EstimatedTokens>,
     reported: ReportedTokens,
@@ -146,7 +150,10 @@ struct ObservedAnswer {
 
 impl ObservedAnswer {
     fn read(&mut self, data: &[u8]) {
-        if let Some(start) = self.start.take() {
+        if let Some(start) = self
+            .start
+            .take_if(|_| self.status.as_ref().is_none_or(AnswerStatus::has_output))
+        {
             let seconds = start.elapsed().as_secs_f64();
             let labels = [("model", self.model.clone())];
             let first_token = &self.families.first_token;
@@ -243,6 +250,7 @@ mod tests {
             families: Arc::clone(&models.0),
             model: "m".to_owned(),
             start: None,
+            status: None,
             estimate: None,
             reported: ReportedTokens::new(false),
             first: Vec::new(),

@@ -82,12 +82,7 @@ impl SentAnswer {
         let mut has_news = !event["usage"].is_null();
         let choices = event.get_mut("choices").and_then(Value::as_array_mut);
         for choice in choices.into_iter().flatten() {
-            if has_value(&choice["finish_reason"]) {
-                has_news = true;
-                let index = choice["index"].as_u64().unwrap_or_default();
-                self.ended_choices.extend(u16::try_from(index));
-                self.is_finished |= self.ended_choices.len() as u64 >= self.choices;
-            }
+            has_news |= has_value(&choice["finish_reason"]);
             if let Some(text) = choice.get_mut("text") {
                 self.add(Some(text));
                 has_news |= text != "";
@@ -118,7 +113,6 @@ impl SentAnswer {
     /// An event of Ollama's own API.
     fn follow_ollama(&mut self, event: &mut Value) -> bool {
         self.identify(event, &["model"]);
-        self.is_finished |= event["done"] == true;
         if let Some(message) = event["message"].as_object() {
             self.look_for_media(message);
         }

@@ -41,7 +41,6 @@ impl SentAnswer {
             "message_delta" => {
                 self.count(event.get_mut("usage"), "input_tokens", "output_tokens");
             }
-            "message_stop" => self.is_finished = true,
             _ => {}
         }
         let shift = self.seam.as_ref().and_then(|seam| seam.shift);

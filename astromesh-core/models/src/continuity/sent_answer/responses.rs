@@ -17,7 +17,6 @@ impl SentAnswer {
             "response.reasoning_text.delta" | "response.reasoning_summary_text.delta" => {
                 self.think(event.get_mut("delta"));
             }
-            "response.completed" | "response.incomplete" => self.is_finished = true,
             kind => self.has_media |= kind.ends_with(".delta") && subject != Subject::Thoughts,
         }
         if self.items.is_repeated(subject, &kind) {

@@ -215,17 +215,6 @@ impl OpenRequests {
     }
 }
 
-/// Whether a part of an answer has only what the HTTP front of a server sends to keep the connection open. For a long part without
-/// comments, this looks at the first byte.
-pub(crate) fn has_only_comments(part: &[u8]) -> bool {
-    let mut rest = part.trim_ascii_start();
-    while rest.starts_with(b":") {
-        let end = memchr::memchr(b'\n', rest).unwrap_or(rest.len());
-        rest = rest[end..].trim_ascii_start();
-    }
-    rest.is_empty()
-}
-
 /// About how many tokens a body has. Words have few, but each digit or sign may be one, and so may each byte of another script.
 fn estimate_tokens(body: &[u8]) -> usize {
     let step = body.len() / SAMPLE_BYTES + 1;
@@ -283,10 +272,10 @@ impl Progress {
 
 impl ProgressReporter {
     /// A part of the answer has come.
-    pub(crate) fn received(&self, part: &[u8]) {
+    pub(crate) fn received(&self, is_output: bool) {
         let mut progress = self.progress.lock();
         progress.is_awaited = false;
-        if has_only_comments(part) {
+        if !is_output {
             return;
         }
         let now = Instant::now();

@@ -1,0 +1,214 @@
+//! How an answer has ended that began with the status 200, and how the model APIs report a failure after that status.
+
+use super::error_reason::error_reason;
+use super::size_refusal;
+use hyper::StatusCode;
+use memchr::memmem::Finder;
+use serde_json::Value;
+use std::fmt;
+use std::sync::LazyLock;
+
+/// The values of `finish_reason` with which servers end an answer that the model has not finished: those of vLLM and SGLang, of OpenRouter
+/// and Mistral, and of DeepSeek.
+const ABORTED: [&str; 3] = ["abort", "error", "insufficient_system_resource"];
+
+/// The status of a response of vLLM that it has aborted.
+const CANCELLED: &str = "cancelled";
+
+/// Each failure contains one of these.
+static FAILURE_MARKERS: LazyLock<Markers> =
+    LazyLock::new(|| Markers::new(&["error\"", "\"abort\"", "\"insufficient_", "\"cancelled\""]));
+
+/// How an answer has ended. The [`AnswerReader`](super::answer_reader::AnswerReader) decides that.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AnswerOutcome {
+    /// All of it has arrived.
+    Complete,
+    /// The server reports this error about the request. LM Studio, for example, sends the status 200 before it looks at a request.
+    Refused(Value),
+    /// The server reports this error of its own, which is a text or an object.
+    Failed(Value),
+    /// The server has ended the answer early, with this field and value. vLLM does that when it is stopped.
+    Aborted(String),
+    /// The body ended or broke off before the answer was complete, for this reason.
+    CutOff(String),
+    /// Its client has left before the end.
+    #[default]
+    Abandoned,
+}
+
+/// Texts of which an event must have one to be worth parsing. Preparing a search takes longer than searching an event.
+#[derive(Debug)]
+pub(super) struct Markers(Vec<Finder<'static>>);
+
+impl AnswerOutcome {
+    /// The outcome of an answer that is no stream, and has arrived with this body.
+    pub fn of_whole(body: &[u8]) -> Self {
+        if FAILURE_MARKERS.are_in(body)
+            && let Ok(answer) = serde_json::from_slice(body)
+            && let Some(failure) = Self::failure_in(&answer)
+        {
+            return failure;
+        }
+        // Without a length or chunks, the death of a server looks like the end of its answer.
+        let body = body.trim_ascii();
+        if body.starts_with(b"{") && !body.ends_with(b"}") {
+            return Self::CutOff("it ends in the middle of its JSON".to_owned());
+        }
+        Self::Complete
+    }
+
+    /// The failure that an event or a whole answer reports, in the format of any model API.
+    pub fn failure_in(event: &Value) -> Option<Self> {
+        let error = &event["error"];
+        let has_error = error.is_object() || error.is_string();
+        let cancelled = || Self::Aborted(format!("status {CANCELLED}"));
+        match event["type"].as_str() {
+            Some(kind) if kind.ends_with("error") && !has_error => {
+                return Some(Self::of_error(event));
+            }
+            Some(kind) if kind.ends_with("error") => return Some(Self::of_error(error)),
+            Some("response.failed") => return Some(Self::of_error(&event["response"]["error"])),
+            Some("response.completed") if event["response"]["status"] == CANCELLED => {
+                return Some(cancelled());
+            }
+            // The error of a step, such as a call of a tool, does not end the answer.
+            Some(_) => return None,
+            None if has_error => return Some(Self::of_error(error)),
+            None => {}
+        }
+        if event["object"] == "response" && event["status"] == CANCELLED {
+            return Some(cancelled());
+        }
+        let choices = event["choices"].as_array()?.iter();
+        let mut reasons = choices.filter_map(|choice| choice["finish_reason"].as_str());
+        let reason = reasons.find(|reason| ABORTED.contains(reason))?;
+        Some(Self::Aborted(format!("finish_reason {reason}")))
+    }
+
+    fn of_error(error: &Value) -> Self {
+        let status = named_status(error).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        if matches!(status.as_u16(), 400 | 422)
+            || size_refusal::is_refused(status, &error.to_string().to_lowercase())
+        {
+            Self::Refused(error.clone())
+        } else {
+            Self::Failed(error.clone())
+        }
+    }
+
+    /// The error that the server has reported, and the status that it would have had before the answer began.
+    pub fn reported_error(&self) -> Option<(StatusCode, &Value)> {
+        let (usual, error) = match self {
+            Self::Refused(error) => (StatusCode::BAD_REQUEST, error),
+            Self::Failed(error) => (StatusCode::INTERNAL_SERVER_ERROR, error),
+            _ => return None,
+        };
+        Some((named_status(error).unwrap_or(usual), error))
+    }
+
+    /// Whether the server will not complete the answer.
+    pub fn is_failure(&self) -> bool {
+        !matches!(self, Self::Complete | Self::Abandoned)
+    }
+
+    /// Whether other requests should avoid the server.
+    pub fn is_server_fault(&self) -> bool {
+        matches!(self, Self::Failed(_) | Self::Aborted(_) | Self::CutOff(_))
+    }
+}
+
+fn named_status(error: &Value) -> Option<StatusCode> {
+    match error["code"].as_u64() {
+        Some(code @ 400..=599) => StatusCode::from_u16(code as u16).ok(),
+        _ if error["type"] == "invalid_request_error" => Some(StatusCode::BAD_REQUEST),
+        _ => None,
+    }
+}
+
+/// The message of the server's error, or what has happened. The text is not escaped.
+impl fmt::Display for AnswerOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Complete => f.write_str("the answer is complete"),
+            Self::Refused(error) | Self::Failed(error) => match error {
+                Value::String(message) => f.write_str(message),
+                _ => f.write_str(&error_reason(error.to_string().as_bytes())),
+            },
+            Self::Aborted(reason) => write!(f, "the answer broke off ({reason})"),
+            Self::CutOff(reason) => write!(f, "the answer broke off: {reason}"),
+            Self::Abandoned => f.write_str("the client has left"),
+        }
+    }
+}
+
+impl Markers {
+    pub(super) fn new(markers: &[&'static str]) -> Self {
+        Self(markers.iter().map(|marker| Finder::new(*marker)).collect())
+    }
+
+    /// A field without a value does not count: each token comes with `"finish_reason": null` or `"done": false`.
+    pub(super) fn are_in(&self, text: &[u8]) -> bool {
+        for marker in &self.0 {
+            let mut rest = text;
+            while let Some(start) = marker.find(rest) {
+                rest = &rest[start + marker.needle().len()..];
+                let value = rest
+                    .strip_prefix(b":")
+                    .unwrap_or_default()
+                    .trim_ascii_start();
+                if !matches!(value, [b'n' | b'f', ..] | [b'"', b'"', ..]) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn each_api_reports_a_failure_in_its_own_way() {
+        let ending = |reason: &str| json!({"choices": [{}, {"finish_reason": reason}]});
+        let broke_off = |reason: &str| format!("the answer broke off ({reason})");
+        let no = || Some("no".to_owned());
+        for (event, expected) in [
+            (json!({"error": {"message": "no"}}), no()),
+            (json!({"error": "no"}), no()),
+            (json!({"error": {"message": "no"}, "choices": []}), no()),
+            (json!({"type": "error", "error": {"message": "no"}}), no()),
+            (json!({"type": "error", "message": "no"}), no()),
+            (
+                json!({"type": "response.failed", "response": {"error": {"message": "no"}}}),
+                no(),
+            ),
+            (ending("abort"), Some(broke_off("finish_reason abort"))),
+            (ending("error"), Some(broke_off("finish_reason error"))),
+            (
+                ending(ABORTED[2]),
+                Some(broke_off("finish_reason insufficient_system_resource")),
+            ),
+            (
+                json!({"type": "response.completed", "response": {"status": "cancelled"}}),
+                Some(broke_off("status cancelled")),
+            ),
+            (
+                json!({"object": "response", "status": "cancelled"}),
+                Some(broke_off("status cancelled")),
+            ),
+            (ending("stop"), None),
+            (ending("length"), None),
+            (json!({"choices": [], "error": null}), None),
+            (json!({"type": "tool", "error": "a step failed"}), None),
+            (json!(["error"]), None),
+        ] {
+            let failure = AnswerOutcome::failure_in(&event).map(|it| it.to_string());
+            assert_eq!(failure, expected, "{event}");
+            assert!(expected.is_none() || FAILURE_MARKERS.are_in(event.to_string().as_bytes()));
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! The one reader of answers. It says for each part whether that is output, and gives one [`AnswerOutcome`]. It changes nothing, and
+//! parses only the few events that may end an answer.
+
+use super::ModelApi;
+use super::answer_outcome::{AnswerOutcome, Markers};
+use super::error_reason::error_reason;
+use crate::http::response::{is_event_stream, is_stream};
+use crate::http::{BoxError, chain};
+use crate::streams::event_splitter::{Delimiter, EventSplitter, MAX_HELD_BYTES, SplitEvents};
+use hyper::body::{Bytes, Frame};
+use hyper::header::{CONTENT_ENCODING, HeaderMap};
+use memchr::memmem;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::mem::replace;
+use std::sync::LazyLock;
+
+/// An event names its type within so many bytes.
+const TYPE_BYTES: usize = 256;
+
+/// The events that complete a stream of Responses.
+const RESPONSE_ENDS: [&str; 2] = ["response.completed", "response.incomplete"];
+
+/// What a client expects who has asked a model for text. Other answers have no last event that a node knows.
+#[derive(Clone, Copy, Debug)]
+pub struct TextAnswer {
+    /// The API of the request.
+    pub api: ModelApi,
+    /// How many choices must end.
+    pub choices: u64,
+}
+
+/// Reads the body of a successful response while it passes.
+#[derive(Debug)]
+pub struct AnswerReader {
+    text: Option<TextAnswer>,
+    form: Form,
+    outcome: AnswerOutcome,
+    has_output: bool,
+    ended_choices: BTreeSet<u16>,
+    /// Whether the last event was too long to be read, and began like the end of an answer.
+    may_have_ended: bool,
+}
+
+#[derive(Debug)]
+enum Form {
+    Stream(Delimiter, EventSplitter),
+    /// A text in one JSON value: its parts so far, and their length.
+    Whole(Vec<Bytes>, usize),
+    /// Any other body. It is complete unless it breaks off.
+    Opaque,
+    Ended,
+}
+
+impl TextAnswer {
+    /// An answer with one choice.
+    pub const fn of(api: ModelApi) -> Self {
+        Self { api, choices: 1 }
+    }
+
+    /// What ends each event of its stream.
+    pub fn delimiter(self) -> Delimiter {
+        if self.api.is_ollama() {
+            Delimiter::Newline
+        } else {
+            Delimiter::EmptyLine
+        }
+    }
+}
+
+impl AnswerReader {
+    /// For the response with these headers.
+    pub fn new(headers: &HeaderMap, text: Option<TextAnswer>) -> Self {
+        let stream = |delimiter| Form::Stream(delimiter, EventSplitter::new(delimiter));
+        let form = match text {
+            _ if headers
+                .get(CONTENT_ENCODING)
+                .is_some_and(|it| it != "identity") =>
+            {
+                Form::Opaque
+            }
+            Some(text) if is_stream(headers) => stream(text.delimiter()),
+            Some(_) => Form::Whole(Vec::new(), 0),
+            None if is_event_stream(headers) => stream(Delimiter::EmptyLine),
+            None if is_stream(headers) => stream(Delimiter::Newline),
+            None => Form::Opaque,
+        };
+        Self::with(form, text)
+    }
+
+    /// For a stream of this text.
+    pub fn of_stream(text: TextAnswer) -> Self {
+        let delimiter = text.delimiter();
+        Self::with(
+            Form::Stream(delimiter, EventSplitter::new(delimiter)),
+            Some(text),
+        )
+    }
+
+    fn with(form: Form, text: Option<TextAnswer>) -> Self {
+        Self {
+            text,
+            form,
+            outcome: AnswerOutcome::Abandoned,
+            has_output: false,
+            ended_choices: BTreeSet::new(),
+            may_have_ended: false,
+        }
+    }
+
+    /// The outcome if nobody reads on. It is [`AnswerOutcome::Abandoned`] while the answer is under way.
+    pub fn outcome(&self) -> &AnswerOutcome {
+        &self.outcome
+    }
+
+    /// Whether any part was output.
+    pub fn has_output(&self) -> bool {
+        self.has_output
+    }
+
+    /// Reads what a body has returned. `is_last` is its `is_end_stream`, after which nobody polls it again. Returns whether that is output.
+    pub fn read_frame(
+        &mut self,
+        frame: Option<&Result<Frame<Bytes>, BoxError>>,
+        is_last: bool,
+    ) -> bool {
+        let mut is_output = false;
+        match frame {
+            Some(Ok(frame)) => is_output = frame.data_ref().is_some_and(|part| self.read(part)),
+            Some(Err(error)) => self.cut_off(chain(&**error)),
+            None => {}
+        }
+        if is_last || frame.is_none() {
+            self.end();
+        }
+        is_output
+    }
+
+    /// Reads the next part of the body. Returns whether it has output, and not only signs of life, progress reports or a failure.
+    pub fn read(&mut self, part: &Bytes) -> bool {
+        let is_output = match &mut self.form {
+            Form::Stream(delimiter, splitter) => {
+                let delimiter = *delimiter;
+                let was_inside_event = splitter.is_inside_event();
+                let SplitEvents { long, whole } = splitter.take(part.clone());
+                if !long.is_empty() && !was_inside_event {
+                    self.may_have_ended = self.may_be_end(&long);
+                }
+                self.may_have_ended &= whole.trim_ascii().is_empty();
+                self.read_events(delimiter, &whole);
+                !long.is_empty() || self.is_output(if whole.is_empty() { part } else { &whole })
+            }
+            Form::Whole(parts, bytes) => {
+                parts.push(part.clone());
+                *bytes += part.len();
+                if *bytes > MAX_HELD_BYTES {
+                    self.form = Form::Opaque;
+                }
+                // OpenRouter and DeepSeek keep the connection open with empty lines.
+                !part.trim_ascii_start().is_empty()
+            }
+            Form::Opaque | Form::Ended => !part.is_empty(),
+        };
+        let is_output = is_output && !self.outcome.is_failure();
+        self.has_output |= is_output;
+        is_output
+    }
+
+    /// The body has ended in good order. Without chunks, so does that of a server which has died.
+    pub fn end(&mut self) {
+        let mut is_complete = true;
+        match replace(&mut self.form, Form::Ended) {
+            Form::Stream(delimiter, mut splitter) => {
+                // Some servers leave out the last line break.
+                self.read_events(delimiter, &splitter.finish());
+                is_complete =
+                    self.text.is_none() || self.may_have_ended && !splitter.is_inside_event();
+            }
+            Form::Whole(parts, _) => {
+                self.outcome = match &parts[..] {
+                    [only] => AnswerOutcome::of_whole(only),
+                    _ => AnswerOutcome::of_whole(&parts.concat()),
+                };
+            }
+            Form::Opaque | Form::Ended => {}
+        }
+        if is_complete {
+            self.complete();
+        } else if self.outcome == AnswerOutcome::Abandoned {
+            self.cut_off("the stream ended before its last event".to_owned());
+        }
+    }
+
+    /// Reads the data of one event, for a caller that splits the stream itself.
+    pub fn read_event(&mut self, data: &[u8]) {
+        if data.trim_ascii() == b"[DONE]" {
+            return self.complete();
+        }
+        let Ok(event) = serde_json::from_slice::<Value>(data) else {
+            return;
+        };
+        let Some(text) = self.text else {
+            return self.read_other_event(&event, data);
+        };
+        if self.outcome.is_failure() {
+            return;
+        }
+        if let Some(failure) = AnswerOutcome::failure_in(&event) {
+            self.outcome = failure;
+        } else if self.is_last(text, &event) {
+            self.complete();
+        }
+    }
+
+    /// An agent may go on after an error, so only its last event counts.
+    fn read_other_event(&mut self, event: &Value, data: &[u8]) {
+        // MCP sends the errors of its callers with the status 200, too.
+        if !event.is_object()
+            || !event["jsonrpc"].is_null()
+            || matches!(self.outcome, AnswerOutcome::Aborted(_))
+        {
+            return;
+        }
+        self.outcome = match AnswerOutcome::failure_in(event) {
+            // The words of an agent do not say who is at fault.
+            Some(AnswerOutcome::Refused(error)) => AnswerOutcome::Failed(error),
+            Some(failure) => failure,
+            None if event["type"].is_null() && !event["detail"].is_null() => {
+                AnswerOutcome::Failed(error_reason(data).into())
+            }
+            None => AnswerOutcome::Abandoned,
+        };
+    }
+
+    fn read_events(&mut self, delimiter: Delimiter, events: &[u8]) {
+        let markers = end_markers(self.text);
+        if !self.outcome.is_failure() && !markers.are_in(events) {
+            return;
+        }
+        for event in delimiter.split(events) {
+            if !self.outcome.is_failure() && !markers.are_in(event) {
+                continue;
+            }
+            if delimiter == Delimiter::Newline {
+                self.read_event(event);
+                continue;
+            }
+            let lines: Vec<_> = Delimiter::Newline
+                .split(event)
+                .filter_map(|line| line.strip_prefix(b"data:"))
+                .collect();
+            // Several lines are one value, or the server has left out the empty lines between its events.
+            if lines.len() > 1 {
+                self.read_event(&lines.concat());
+            }
+            for line in lines {
+                self.read_event(line);
+            }
+        }
+    }
+
+    fn is_last(&mut self, text: TextAnswer, event: &Value) -> bool {
+        match text.api {
+            ModelApi::Messages => event["type"] == "message_stop",
+            ModelApi::Responses => RESPONSE_ENDS.iter().any(|end| event["type"] == *end),
+            ModelApi::OllamaChat | ModelApi::OllamaGenerate => event["done"] == true,
+            _ => {
+                for choice in event["choices"].as_array().into_iter().flatten() {
+                    if has_finish_reason(choice) {
+                        let index = choice["index"].as_u64().unwrap_or_default();
+                        self.ended_choices.extend(u16::try_from(index));
+                    }
+                }
+                self.ended_choices.len() as u64 >= text.choices.max(1)
+            }
+        }
+    }
+
+    /// Whether a long event that begins like this can end the answer. The last events of the other APIs are short.
+    fn may_be_end(&self, beginning: &[u8]) -> bool {
+        let beginning = &beginning[..beginning.len().min(TYPE_BYTES)];
+        match self.text.map(|text| text.api) {
+            Some(ModelApi::Responses) => RESPONSE_ENDS
+                .iter()
+                .any(|end| memmem::find(beginning, end.as_bytes()).is_some()),
+            Some(api) => api.is_ollama(),
+            None => false,
+        }
+    }
+
+    fn is_output(&self, events: &[u8]) -> bool {
+        static DELTA: LazyLock<Markers> = LazyLock::new(|| Markers::new(&["delta"]));
+        // llama.cpp sends this after each step of a prompt, if the request has `return_progress`.
+        static PROGRESS: LazyLock<Markers> =
+            LazyLock::new(|| Markers::new(&["\"prompt_progress\""]));
+        if self
+            .text
+            .is_some_and(|text| matches!(text.api, ModelApi::Messages | ModelApi::Responses))
+        {
+            // These streams begin before the server has read the prompt.
+            return DELTA.are_in(events);
+        }
+        let is_data = |line: &[u8]| {
+            !matches!(line.trim_ascii_start(), [] | [b':', ..]) && !PROGRESS.are_in(line)
+        };
+        !events.starts_with(b"event: ping\n") && Delimiter::Newline.split(events).any(is_data)
+    }
+
+    fn complete(&mut self) {
+        if self.outcome == AnswerOutcome::Abandoned {
+            self.outcome = AnswerOutcome::Complete;
+        }
+    }
+
+    /// What breaks after the last event takes nothing from the answer.
+    fn cut_off(&mut self, reason: String) {
+        self.form = Form::Ended;
+        if self.outcome == AnswerOutcome::Abandoned {
+            self.outcome = AnswerOutcome::CutOff(reason);
+        }
+    }
+}
+
+/// Whether a choice has ended. Older releases of SGLang and Ollama send an empty reason with each token.
+pub fn has_finish_reason(choice: &Value) -> bool {
+    choice["finish_reason"]
+        .as_str()
+        .is_some_and(|reason| !reason.is_empty())
+}
+
+/// What each event has that may end such an answer.
+fn end_markers(text: Option<TextAnswer>) -> &'static Markers {
+    const ERROR: &str = "error\"";
+    const FINISH: &str = "\"finish_reason\"";
+    const FAILED: &str = "response.failed";
+    const DONE: &str = "[DONE]";
+    static COMPLETIONS: LazyLock<Markers> = LazyLock::new(|| Markers::new(&[ERROR, FINISH, DONE]));
+    static MESSAGES: LazyLock<Markers> =
+        LazyLock::new(|| Markers::new(&[ERROR, "message_stop", DONE]));
+    static RESPONSES: LazyLock<Markers> =
+        LazyLock::new(|| Markers::new(&[ERROR, FAILED, RESPONSE_ENDS[0], RESPONSE_ENDS[1], DONE]));
+    static OLLAMA: LazyLock<Markers> = LazyLock::new(|| Markers::new(&[ERROR, "\"done\""]));
+    static OTHERS: LazyLock<Markers> =
+        LazyLock::new(|| Markers::new(&[ERROR, FINISH, FAILED, "\"detail\""]));
+    match text.map(|text| text.api) {
+        Some(ModelApi::Messages) => &MESSAGES,
+        Some(ModelApi::Responses) => &RESPONSES,
+        Some(ModelApi::OllamaChat | ModelApi::OllamaGenerate) => &OLLAMA,
+        Some(_) => &COMPLETIONS,
+        None => &OTHERS,
+    }
+}
+
+#[cfg(test)]
+mod tests;
