@@ -2,43 +2,27 @@
 //!
 //! The provider's key is sent to the provider only, and is removed from what it says.
 
-mod busy_watch;
 mod capacity;
 pub(crate) mod client;
-mod description;
-pub(crate) mod give_up;
 mod header_allowlist;
-mod health_check;
-mod held_answer;
-mod lists;
-pub(crate) mod model_list;
-mod model_states;
-pub(crate) mod open_request;
-mod prefill;
-mod probe;
-mod progress_check;
-mod replicas;
-pub(crate) mod rest_of_answer;
-mod slot_report;
-pub(crate) mod slots;
-mod stall;
-pub(crate) mod stream_usage;
+pub(crate) mod prefill;
+pub(crate) mod status;
 pub(crate) mod trace_names;
 
-use crate::fit::history::{Cause, NewPause, ServerHistory};
-use crate::fit::names::NameMatch;
-use crate::fit::verdict::{self, Ending, ErrorWords};
-use crate::fit::{REPLACING, ServerFit};
-use crate::provider::busy_watch::BusyWatch;
+use crate::catalog::model_list::KnownModels;
+use crate::catalog::model_states::ModelStates;
+use crate::catalog::names::NameMatch;
+use crate::health::busy_watch::BusyWatch;
+use crate::health::record::{Cause, NewPause, ServerHistory};
+use crate::health::replicas::ModelLogs;
+use crate::health::verdict::{self, Ending, ErrorWords};
 use crate::provider::client::ProviderClient;
 use crate::provider::header_allowlist::{request_headers, response_headers};
-use crate::provider::model_list::KnownModels;
-use crate::provider::model_states::ModelStates;
 use crate::provider::prefill::Prefills;
-use crate::provider::replicas::ModelLogs;
-use crate::provider::slots::Slots;
-use crate::provider::stall::StallDetector;
 use crate::request::{ModelRequest, Wanted};
+use crate::routing::fit::{REPLACING, ServerFit};
+use crate::slots::Slots;
+use crate::stall::StallDetector;
 use arc_swap::ArcSwap;
 use astromesh_core::api::ModelServer;
 use astromesh_core::config::settings::{self, ProviderKind};
@@ -72,32 +56,32 @@ pub(crate) struct Provider {
     /// Without `parallel`, which can change: the slots have that.
     pub(crate) settings: settings::ProviderSettings,
     /// The key and the other secrets that the provider gets.
-    secrets: SecretFilter,
+    pub(crate) secrets: SecretFilter,
     /// Its health.
     pub(crate) history: ServerHistory,
     /// Watches whether its engine makes progress.
-    stalls: StallDetector,
+    pub(crate) stalls: StallDetector,
     /// Whether it knows the option for the tokens of streams. Empty until an answer says it.
-    knows_usage_option: OnceLock<bool>,
+    pub(crate) knows_usage_option: OnceLock<bool>,
     /// The requests that it runs, and those that wait for it.
     pub(crate) slots: Arc<Slots>,
     /// The prompts that it has got.
-    prompts: Mutex<PromptCache>,
-    prefills: Arc<Prefills>,
+    pub(crate) prompts: Mutex<PromptCache>,
+    pub(crate) prefills: Arc<Prefills>,
     /// What it has, by the settings and its last lists.
-    server: ArcSwap<ModelServer>,
-    known_models: KnownModels,
-    states: ModelStates,
+    pub(crate) server: ArcSwap<ModelServer>,
+    pub(crate) known_models: KnownModels,
+    pub(crate) states: ModelStates,
     /// Notified when an Ollama server has said which models are in its memory.
-    loaded_changed: Notify,
+    pub(crate) loaded_changed: Notify,
     /// Held while its list is requested.
-    refreshing: tokio::sync::Mutex<()>,
+    pub(crate) refreshing: tokio::sync::Mutex<()>,
     /// Whether the server has a private address, once its name has been resolved.
     pub(crate) is_private: OnceLock<bool>,
     /// Whether the server has answered a health check during a request. A later check without an answer is then a failure.
-    busy: BusyWatch,
-    counters: Arc<NamedCounters>,
-    logs: ModelLogs,
+    pub(crate) busy: BusyWatch,
+    pub(crate) counters: Arc<NamedCounters>,
+    pub(crate) logs: ModelLogs,
 }
 
 impl Provider {
@@ -159,7 +143,7 @@ impl Provider {
     }
 
     /// The name by which the server knows `model`.
-    fn own_name<'a>(&'a self, model: &'a str) -> &'a str {
+    pub(crate) fn own_name<'a>(&'a self, model: &'a str) -> &'a str {
         self.settings.aliases.get(model).map_or(model, |name| name)
     }
 
@@ -169,7 +153,7 @@ impl Provider {
     }
 
     /// The request as the server's history knows it: by the server's own name of the model.
-    fn own_request<'a>(&self, wanted: &'a Wanted) -> Cow<'a, Wanted> {
+    pub(crate) fn own_request<'a>(&self, wanted: &'a Wanted) -> Cow<'a, Wanted> {
         match self.settings.aliases.get(&wanted.model) {
             Some(name) => Cow::Owned(Wanted {
                 model: name.clone(),
@@ -268,7 +252,7 @@ impl Provider {
 
     /// Reads a response that is no success. Returns how the request ended, the response for the client if nobody answers better, and a
     /// text that continues after the name of the provider.
-    async fn read_error(
+    pub(crate) async fn read_error(
         &self,
         client: &ProviderClient,
         response: Response,
@@ -305,7 +289,7 @@ impl Provider {
         }
     }
 
-    fn request(&self, request: &ModelRequest, headers: &HeaderMap) -> Request<Bytes> {
+    pub(crate) fn request(&self, request: &ModelRequest, headers: &HeaderMap) -> Request<Bytes> {
         let mut forwarded = Request::new(request.body.clone());
         *forwarded.method_mut() = match request.api.only_reads() {
             true => Method::GET,
@@ -366,7 +350,7 @@ impl Provider {
     }
 
     /// A success, whose body passes unread.
-    fn success(&self, mut response: Response) -> Response {
+    pub(crate) fn success(&self, mut response: Response) -> Response {
         let mut headers = response_headers(response.headers(), &self.secrets);
         if is_event_stream(&headers) {
             disable_buffering(&mut headers);
@@ -376,7 +360,7 @@ impl Provider {
     }
 
     /// Why a response with this status is the fault of the provider or of this node's settings.
-    fn describe_error(&self, status: StatusCode, message: &str) -> String {
+    pub(crate) fn describe_error(&self, status: StatusCode, message: &str) -> String {
         match status.as_u16() {
             401 | 403 if self.settings.key.is_none() => {
                 format!("wants a key, and this node has none for it ({status})")
@@ -391,7 +375,7 @@ impl Provider {
     }
 
     /// The body of an error, without the key; `None` if it is too long or breaks off.
-    async fn error_body(&self, body: Body) -> Option<Bytes> {
+    pub(crate) async fn error_body(&self, body: Body) -> Option<Bytes> {
         let body = read_bounded(body, MAX_ERROR_BYTES).await.ok()?;
         Some(self.secrets.remove(body))
     }

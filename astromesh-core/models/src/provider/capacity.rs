@@ -1,9 +1,10 @@
 //! What routing needs to know of a model server: its slots, by its product and its address, and the prompts that it has got.
 
 use super::Provider;
-use crate::fit::{SlotWeight, names};
-use crate::provider::slots::Places;
+use crate::catalog::names;
 use crate::request::{Wanted, runs_model};
+use crate::routing::fit::SlotWeight;
+use crate::slots::Places;
 use astromesh_core::api::PromptQuote;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 impl Provider {
     /// What the server does with more requests than it can run.
-    pub(super) fn queue(&self) -> Queue {
+    pub(crate) fn queue(&self) -> Queue {
         match self.is_private.get() {
             Some(true) => self.product().queue,
             Some(false) | None => Queue::None,
@@ -52,7 +53,7 @@ impl Provider {
     }
 
     /// How many requests the server gets at once, if there is a limit, and whether that is what it really runs.
-    pub(super) fn slot_count(&self) -> (Option<usize>, bool) {
+    pub(crate) fn slot_count(&self) -> (Option<usize>, bool) {
         let (limit, is_known) = self.slots.count(self.queue());
         let is_judged = self.is_private.get().is_some() || limit.is_some();
         (limit, is_known && is_judged)

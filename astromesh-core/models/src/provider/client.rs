@@ -1,7 +1,7 @@
 //! Sends requests to providers, with timeouts.
 
 use crate::Halt;
-use crate::fit::verdict::Ending;
+use crate::health::verdict::Ending;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;

@@ -17,7 +17,7 @@ const MIN_SAMPLES: usize = 4;
 
 /// The prefills of one server.
 #[derive(Debug, Default)]
-pub(super) struct Prefills(Mutex<State>);
+pub(crate) struct Prefills(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -36,7 +36,7 @@ struct Unread {
 
 /// A prompt in the backlog, until this is dropped.
 #[derive(Debug)]
-pub(super) struct Prefill {
+pub(crate) struct Prefill {
     prefills: Arc<Prefills>,
     id: u64,
     /// The model, the uncached bytes and the start, if the time will show the speed.
@@ -45,7 +45,7 @@ pub(super) struct Prefill {
 
 impl Prefills {
     /// The server gets a request whose prompt has so many `cached` and `new` bytes, as far as this node knows.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         self: &Arc<Self>,
         request: &ModelRequest,
         cached: usize,
@@ -72,12 +72,12 @@ impl Prefills {
     }
 
     /// How many bytes the server still has to read.
-    pub(super) fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         self.0.lock().backlog(Instant::now())
     }
 
     /// How many bytes the server reads in a second with this model. `None` until there are enough samples.
-    pub(super) fn speed(&self, model: &str) -> Option<u64> {
+    pub(crate) fn speed(&self, model: &str) -> Option<u64> {
         self.0.lock().speed(model)
     }
 }
@@ -100,7 +100,7 @@ impl State {
 
 impl Prefill {
     /// The server has read the prompt.
-    pub(super) fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         let Some((model, bytes, start)) = self.sample.take() else {
             return;
         };

@@ -3,11 +3,11 @@
 use super::baseline::Plainest;
 use super::ledger::Ledger;
 use super::servers::{Kind, Line, Servers};
-use crate::fit::names::NameMatch;
+use crate::catalog::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::client::{ProviderClient, SimulatedNetwork};
-use crate::providers::{Terms, selection};
 use crate::request::conversation::makes_text;
+use crate::routing::providers::{Terms, selection};
 use crate::{Halt, ModelRequest, Providers};
 use astromesh_core::config::settings::{HttpLimits, ProviderKind, ProviderSettings};
 use astromesh_core::http::read_bounded;

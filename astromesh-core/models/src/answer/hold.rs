@@ -1,0 +1,59 @@
+//! Holds an answer that is no stream until it has arrived. If it has failed, the client has no status 200 yet, and another server can
+//! take the request.
+
+use crate::health::verdict::Ending;
+use astromesh_core::http::full;
+use astromesh_core::http::peeked_body;
+use astromesh_core::http::response::{Response, is_stream};
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
+use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Frame};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Most servers send the body with the status. Others keep the connection open with empty lines, which proxies have to see.
+const MAX_HOLD: Duration = Duration::from_secs(5);
+
+/// Returns the response with the status that its body stands for. An error has a text that continues after the name of the provider.
+pub(crate) async fn hold(
+    response: Response,
+    text: TextAnswer,
+) -> Result<Response, (Ending, String)> {
+    if !response.status().is_success() || is_stream(response.headers()) {
+        return Ok(response);
+    }
+    let (mut head, mut body) = response.into_parts();
+    let mut reader = AnswerReader::new(&head.headers, Some(text));
+    let mut held = Vec::new();
+    let read = async {
+        while *reader.outcome() == AnswerOutcome::Abandoned && held.len() <= MAX_HELD_BYTES {
+            let frame = body.frame().await;
+            reader.read_frame(frame.as_ref(), body.is_end_stream());
+            if let Some(Ok(frame)) = frame
+                && let Some(data) = frame.data_ref()
+            {
+                held.extend_from_slice(data);
+            }
+        }
+    };
+    drop(timeout(MAX_HOLD, read).await);
+    let outcome = reader.outcome();
+    if let Some((status, _)) = outcome.reported_error() {
+        head.status = status;
+    }
+    let body = match outcome {
+        AnswerOutcome::Aborted(reason) => {
+            return Err((Ending::Aborted, format!("broke off its answer ({reason})")));
+        }
+        AnswerOutcome::CutOff(reason) => {
+            return Err((Ending::Broken, format!("broke off its answer: {reason}")));
+        }
+        AnswerOutcome::Abandoned => peeked_body::with(Frame::data(held.into()), body),
+        AnswerOutcome::Complete | AnswerOutcome::Refused(_) | AnswerOutcome::Failed(_) => {
+            full(held)
+        }
+    };
+    Ok(Response::from_parts(head, body))
+}

@@ -1,0 +1,176 @@
+//! The tokens of streams. OpenAI's API reports them only if the request has `stream_options.include_usage`, which most chat programs do
+//! not set. So the node sets it, and removes the event that the client did not ask for.
+
+use crate::answer::events::with_changed_events;
+use crate::request::ModelRequest;
+use crate::request::json_reader::place_of_field;
+use astromesh_core::http::response::Response;
+use astromesh_core::model_api::ModelApi;
+use astromesh_core::streams::event_splitter::Delimiter;
+use hyper::body::Bytes;
+use hyper::header::CONTENT_LENGTH;
+use memchr::memmem::Finder;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+/// Marks a response whose last event the client did not ask for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnwantedUsage;
+
+const FIELD: &str = "stream_options";
+const OPTION: &str = "include_usage";
+
+/// A request with the option.
+pub(crate) struct AskingForUsage {
+    pub(crate) request: ModelRequest,
+    /// Whether the client did not ask for it.
+    pub(crate) is_unwanted: bool,
+}
+
+/// The same request with the option. `None` if the answer reports its tokens anyway.
+pub(crate) fn asking_for_usage(request: &ModelRequest) -> Option<AskingForUsage> {
+    let has_option = matches!(
+        request.api,
+        ModelApi::ChatCompletions | ModelApi::Completions
+    );
+    if !request.is_stream || !has_option || request.form.is_some() {
+        return None;
+    }
+    let (place, text) = match request.includes_usage {
+        Some(true) => {
+            return Some(AskingForUsage {
+                request: request.clone(),
+                is_unwanted: false,
+            });
+        }
+        Some(false) => {
+            let place = place_of_field(&request.body, FIELD)?;
+            let fields = serde_json::from_slice::<Option<Map<_, _>>>(&request.body[place.clone()]);
+            let mut fields = fields.ok()?.unwrap_or_default();
+            fields.insert(OPTION.to_owned(), true.into());
+            (place, Value::from(fields).to_string())
+        }
+        None => {
+            let start = request.body.iter().position(|byte| *byte == b'{')? + 1;
+            let text = format!(r#""{FIELD}":{{"{OPTION}":true}},"#);
+            (start..start, text)
+        }
+    };
+    Some(AskingForUsage {
+        request: request.with_text(place, &text),
+        is_unwanted: true,
+    })
+}
+
+/// The same request for a server that does not know the option.
+pub(crate) fn without_option(request: &ModelRequest) -> ModelRequest {
+    let fields = serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(&request.body);
+    let mut request = request.clone();
+    if let Ok(mut fields) = fields
+        && fields.remove(FIELD).is_some()
+    {
+        let body = serde_json::to_vec(&fields).expect("text keys always make JSON");
+        request.body = body.into();
+    }
+    request
+}
+
+/// The response without the event, if it is marked.
+pub(crate) fn without_unwanted_usage(mut response: Response) -> Response {
+    if response
+        .extensions_mut()
+        .remove::<UnwantedUsage>()
+        .is_none()
+    {
+        return response;
+    }
+    response.headers_mut().remove(CONTENT_LENGTH);
+    response.map(|body| with_changed_events(body, ModelApi::ChatCompletions, without_usage))
+}
+
+/// These whole events without the one that has only the number of tokens.
+fn without_usage(events: Bytes) -> Bytes {
+    static USAGE: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"usage\""));
+    if USAGE.find(&events).is_none() {
+        return events;
+    }
+    let mut kept = Vec::with_capacity(events.len());
+    for event in Delimiter::EmptyLine.split(&events) {
+        if !is_usage(event) {
+            kept.extend_from_slice(event);
+        }
+    }
+    kept.into()
+}
+
+fn is_usage(event: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Chunk {
+        choices: Vec<Value>,
+        usage: Map<String, Value>,
+    }
+    let data = event.trim_ascii().strip_prefix(b"data:");
+    let chunk = data.and_then(|data| serde_json::from_slice::<Chunk>(data).ok());
+    chunk.is_some_and(|chunk| chunk.choices.is_empty() && !chunk.usage.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hyper::HeaderMap;
+    use memchr::memmem;
+
+    #[test]
+    fn only_the_option_changes_in_a_request() {
+        for (before, after) in [
+            (
+                r#" { "model":"m", "stream":true,"a":[1.50]}"#,
+                Some(
+                    r#" {"stream_options":{"include_usage":true}, "model":"m", "stream":true,"a":[1.50]}"#,
+                ),
+            ),
+            (
+                r#"{"stream_options": {"include_obfuscation":false} ,"model":"m","stream":true}"#,
+                Some(
+                    r#"{"stream_options": {"include_obfuscation":false,"include_usage":true} ,"model":"m","stream":true}"#,
+                ),
+            ),
+            (
+                r#"{"model":"m","stream":true,"stream_options":{"include_usage":true}}"#,
+                Some(r#"{"model":"m","stream":true,"stream_options":{"include_usage":true}}"#),
+            ),
+            (
+                r#"{"model":"m","stream":true,"stream_options":null}"#,
+                Some(r#"{"model":"m","stream":true,"stream_options":{"include_usage":true}}"#),
+            ),
+            (r#"{"model":"m","stream":true,"stream_options":7}"#, None),
+            (r#"{"model":"m"}"#, None),
+        ] {
+            let (api, headers) = (ModelApi::ChatCompletions, HeaderMap::new());
+            let request = ModelRequest::read(api, None, &headers, before.into());
+            let request = request.expect("it names a model");
+            let asking = asking_for_usage(&request);
+            let body = asking.as_ref().map(|asking| &asking.request.body[..]);
+            assert_eq!(body, after.map(str::as_bytes), "{before}");
+            let plain = without_option(&request);
+            assert!(memmem::find(&plain.body, FIELD.as_bytes()).is_none());
+        }
+    }
+
+    #[test]
+    fn only_the_event_that_was_not_wanted_is_removed() {
+        let text = r#"data: {"choices":[{"delta":{"content":"usage"}}],"usage":null}"#;
+        let last = r#"data: {"choices":[{"delta":{}}],"usage":{"prompt_tokens":1}}"#;
+        let first = r#"data: {"choices":[],"prompt_filter_results":[]}"#;
+        let usage = r#"data: {"choices":[],"usage":{"prompt_tokens":1}}"#;
+        for end in ["\n\n", "\r\n\r\n"] {
+            let join = |events: &[&str]| events.join(end) + end;
+            let all = join(&[first, text, last, usage, "data: [DONE]"]);
+            let kept = join(&[first, text, last, "data: [DONE]"]);
+            assert_eq!(without_usage(all.into()), kept);
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! What a server that loads models on request says of them beside its list: which are in memory, and their sizes and windows. It would
+//! have to load any other first, which takes seconds to minutes.
+//!
+//! Other servers need no such list: while vLLM loads its model, it rejects requests at once, and the next provider gets them.
+
+use crate::catalog::model_list::passed_on;
+use crate::catalog::names;
+use astromesh_core::api::ModelServer;
+use hyper::body::Bytes;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long it is used which models are in memory, before the server is asked again.
+const TTL: Duration = Duration::from_secs(5);
+
+/// The same while the server has requests. Some of them can go elsewhere if their model has left the memory.
+const BUSY_TTL: Duration = Duration::from_millis(500);
+
+/// The same while nobody uses it. The next request asks again.
+const IDLE_TTL: Duration = Duration::from_secs(20);
+
+/// How long its other answers are used.
+const DESCRIPTION_TTL: Duration = Duration::from_secs(60);
+
+/// Models by name, each with the fields that the server sends.
+type Entries = BTreeMap<String, Map<String, Value>>;
+
+/// The models of a server, by its last answers.
+#[derive(Debug, Default)]
+pub(crate) struct ModelStates(Mutex<LastAnswers>);
+
+#[derive(Debug, Default)]
+struct LastAnswers {
+    requested: Option<Instant>,
+    described: Option<Instant>,
+    version: Option<String>,
+    models: Entries,
+    /// The models in memory. `None`: unknown.
+    loaded: Option<Entries>,
+    /// Whether a request has loaded a model since `loaded` was stored.
+    is_loading: bool,
+    /// Counts the calls of [`ModelStates::finish_loading`].
+    finished_loads: u64,
+    /// The models that were loaded for a request with a window of its own.
+    own_windows: BTreeSet<String>,
+}
+
+impl ModelStates {
+    /// Whether the caller is to ask now which models are in memory. `is_busy` says whether the server has requests; `None`: one is to be
+    /// sent to it now.
+    pub(crate) fn begin_request(&self, is_busy: Option<bool>, now: Instant) -> bool {
+        let mut answers = self.0.lock();
+        let max_age = match is_busy {
+            Some(true) => BUSY_TTL,
+            _ if answers.is_loading => BUSY_TTL,
+            Some(false) => IDLE_TTL,
+            None => TTL,
+        };
+        begin(&mut answers.requested, max_age, now)
+    }
+
+    /// The next calls of the two `begin` functions ask the server: it was away, or a request has changed its models.
+    pub(crate) fn expire(&self) {
+        let mut answers = self.0.lock();
+        (answers.requested, answers.described) = (None, None);
+    }
+
+    /// Whether a request has loaded a model since the server last said what is in memory.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.0.lock().is_loading
+    }
+
+    /// Whether the caller is to ask now for the rest.
+    pub(crate) fn begin_description(&self, now: Instant) -> bool {
+        begin(&mut self.0.lock().described, DESCRIPTION_TTL, now)
+    }
+
+    /// Sends `GET /api/ps` with `request`, which returns `None` if it fails, and stores the response. If a model has finished loading
+    /// meanwhile, the response may lack it and is dropped.
+    pub(crate) async fn update_loaded(&self, request: impl Future<Output = Option<Bytes>>) {
+        let finished_loads = self.0.lock().finished_loads;
+        let list = request.await;
+        let mut answers = self.0.lock();
+        if answers.finished_loads == finished_loads {
+            (answers.loaded, answers.is_loading) = (list.as_deref().and_then(entries), false);
+        }
+    }
+
+    /// Stores which models another server has in memory that loads them on request.
+    pub(crate) fn store_names(&self, loaded: Vec<String>) {
+        let loaded = loaded.into_iter().map(|name| (name, Map::new()));
+        let mut answers = self.0.lock();
+        (answers.loaded, answers.is_loading) = (Some(loaded.collect()), false);
+    }
+
+    /// The server loads this model now, for a request with this window. Its next answer says the same.
+    pub(crate) fn begin_loading(&self, model: &str, window: Option<u64>) {
+        let mut answers = self.0.lock();
+        answers.is_loading = answers.loaded.is_some();
+        if let Some(loaded) = &mut answers.loaded {
+            let name = loaded
+                .keys()
+                .find(|name| names::is_same(name, model))
+                .cloned();
+            let entry = loaded
+                .entry(name.unwrap_or_else(|| model.to_owned()))
+                .or_default();
+            match window {
+                Some(window) => entry.insert("context_length".to_owned(), window.into()),
+                None => entry.remove("context_length"),
+            };
+        }
+        answers
+            .own_windows
+            .retain(|name| !names::is_same(name, model));
+        if window.is_some() {
+            answers.own_windows.insert(model.to_owned());
+        }
+    }
+
+    /// Marks a model as loaded after its first answer, and asks for a new list. Ollama does not list a model while it loads it, and an
+    /// idle server would not be asked again soon.
+    pub(crate) fn finish_loading(&self, model: &str, window: Option<u64>) {
+        self.0.lock().finished_loads += 1;
+        self.begin_loading(model, window);
+        self.expire();
+    }
+
+    /// Stores the response to `GET /api/tags`. After a failure the last one remains.
+    pub(crate) fn store_models(&self, list: Option<&[u8]>) {
+        if let Some(models) = list.and_then(entries) {
+            self.0.lock().models = models;
+        }
+    }
+
+    /// The same for `GET /api/version`.
+    pub(crate) fn store_version(&self, answer: Option<&[u8]>) {
+        let answer = answer.and_then(|answer| serde_json::from_slice::<Value>(answer).ok());
+        if let Some(answer) = answer {
+            self.0.lock().version = answer["version"].as_str().map(str::to_owned);
+        }
+    }
+
+    /// Whether the server says which models are in memory.
+    pub(crate) fn is_known(&self) -> bool {
+        self.0.lock().loaded.is_some()
+    }
+
+    /// Whether `model` is known not to be in memory.
+    pub(crate) fn must_load(&self, model: &str) -> bool {
+        self.0.lock().must_load(model)
+    }
+
+    /// Adds to the description of a server what it says of its models beside its list. `aliases` has its own names for some.
+    pub(crate) fn describe(&self, server: &mut ModelServer, aliases: &BTreeMap<String, String>) {
+        let answers = self.0.lock();
+        server.version.clone_from(&answers.version);
+        for model in &mut server.models {
+            let (id, name) = (&model.id, aliases.get(&model.id).unwrap_or(&model.id));
+            if let Some(entry) = find(&answers.models, name) {
+                let digest = entry.get("digest").and_then(Value::as_str);
+                model.digest = digest.filter(|text| is_digest(text)).map(str::to_owned);
+                model.size = entry.get("size").and_then(Value::as_u64);
+                model.more.extend(passed_on(entry));
+            }
+            if let Some(entry) = answers.loaded.as_ref().and_then(|all| find(all, name)) {
+                server.loaded.insert(id.clone(), entry.clone());
+            }
+            if answers.must_load(name) {
+                server.unloaded.insert(id.clone());
+            }
+            let mut own_windows = answers.own_windows.iter();
+            if own_windows.any(|other| names::is_same(other, name)) {
+                server.own_windows.insert(id.clone());
+            }
+        }
+    }
+}
+
+impl LastAnswers {
+    fn must_load(&self, model: &str) -> bool {
+        let loaded = self.loaded.as_ref();
+        loaded.is_some_and(|loaded| !loaded.keys().any(|name| names::is_same(name, model)))
+    }
+}
+
+/// Whether it is the digest of a file, which has 64 hexadecimal digits.
+fn is_digest(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|c| c.is_ascii_hexdigit())
+}
+
+/// Whether the last request is older than `max_age`. Then the next one begins now.
+fn begin(last: &mut Option<Instant>, max_age: Duration, now: Instant) -> bool {
+    let is_recent = |at: Instant| now.saturating_duration_since(at) <= max_age;
+    let is_due = !last.is_some_and(is_recent);
+    if is_due {
+        *last = Some(now);
+    }
+    is_due
+}
+
+fn entries(list: &[u8]) -> Option<Entries> {
+    #[derive(Deserialize)]
+    struct List {
+        models: Vec<Map<String, Value>>,
+    }
+    let list: List = serde_json::from_slice(list).ok()?;
+    let models = list.models.into_iter();
+    let named = models.filter_map(|model| Some((model.get("name")?.as_str()?.to_owned(), model)));
+    Some(named.collect())
+}
+
+/// A name without a tag means the tag `latest`. The model of a request may have been stored by either name.
+fn find<'a>(entries: &'a Entries, name: &str) -> Option<&'a Map<String, Value>> {
+    let same = || {
+        entries
+            .iter()
+            .find(|(other, _)| names::is_same(other, name))
+    };
+    entries.get(name).or_else(|| Some(same()?.1))
+}

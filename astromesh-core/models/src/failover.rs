@@ -1,0 +1,478 @@
+//! Answers outlive their server: if a streamed answer breaks off, another server continues the text, and the client gets one answer. If
+//! none can, an event tells the client why.
+
+mod continuing_request;
+pub(crate) mod prescribed_form;
+pub(crate) mod recent;
+pub(crate) mod rest_of_answer;
+mod sent_answer;
+
+use crate::answer::events::body_of;
+use crate::provider::error_message;
+use crate::request::read::ModelCall;
+use crate::{ApiFormat, ModelRequest, Models};
+use astromesh_core::api::{
+    BROKEN_HEADER, CONTINUES_HEADER, INFERENCE_NODE_HEADER, PROVIDER_HEADER, TOKENS_BEFORE_HEADER,
+};
+use astromesh_core::http::response::{Response, is_stream};
+use astromesh_core::http::{Body, BoxError, empty, read_bounded};
+use astromesh_core::model_api::SentText;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_router::{StreamWatch, log_decision};
+use futures_util::stream;
+use hyper::StatusCode;
+use hyper::body::{Bytes, Frame};
+use hyper::header::{CONTENT_LENGTH, HeaderMap};
+use sent_answer::{Passed, SentAnswer};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long another server is looked for. The only one may start again meanwhile.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The pauses between two looks. They double.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
+/// After such a time, the others know which models a node has that has started again.
+const LISTING: Duration = Duration::from_secs(1);
+
+/// How long the server of a broken answer still counts as busy with it. By then the request for the rest has chosen its first server.
+const BUSY_AFTER_BREAK: Duration = Duration::from_secs(1);
+
+/// Why nobody is asked for a while.
+const TOO_MANY: &str = "too many requests are being repeated";
+
+/// Why an answer cannot go on whose request was dropped.
+const NO_MEMORY: &str = "this node had no memory to keep the request (limits.all_bodies_bytes)";
+
+/// The longest error that is read for its reason.
+const MAX_ERROR_BYTES: usize = 64 * 1_024;
+
+/// A server that breaks off sooner after it has taken over ends the answer: the request may be the reason.
+const MIN_PROGRESS: usize = 20;
+
+/// Lets another server finish a streamed answer if this one breaks off.
+pub(crate) fn continued(response: Response, call: Arc<ModelCall>) -> Response {
+    if !is_stream(response.headers()) {
+        // Some servers answer in one piece although the client wants a stream.
+        return response;
+    }
+    let sent = SentAnswer::new(call.request.api);
+    with_continuation(response, sent, call)
+}
+
+/// For a client that asks again from the beginning, such as a batch: the stream of a silent node breaks off if another one can run it.
+pub(crate) fn restartable(mut response: Response, call: Arc<ModelCall>) -> Response {
+    if !is_stream(response.headers()) {
+        return response;
+    }
+    let watch = StreamWatch::of(&response);
+    let status = AnswerStatus::follow(&mut response, call.request.text_answer());
+    response.map(|body| {
+        body_of(stream::unfold(
+            (body, watch, status, call),
+            async |(mut body, watch, status, call)| {
+                let frame = watch
+                    .next_frame(&mut body, |silent| call.can_move(&call.request, silent))
+                    .await?;
+                // The reader does not see the error of the watch.
+                if let Err(error) = &frame
+                    && status.outcome() == AnswerOutcome::Abandoned
+                {
+                    status.set(false, &AnswerOutcome::CutOff(error.to_string()));
+                }
+                Some((frame, (body, watch, status, call)))
+            },
+        ))
+    })
+}
+
+/// The rest of an answer that broke off with its node. `None` if no server can continue it.
+pub(crate) async fn rest_of(text: SentText, call: &Arc<ModelCall>) -> Option<Response> {
+    let mut sent = SentAnswer::with_text(call.request.api, text.0.clone());
+    let request = continuing_request::request(&call.request, &sent).ok()?;
+    let response = call.ask_for_rest(&request).await.ok()?;
+    begin_rest(&mut sent, response.headers());
+    let mut response = with_continuation(response, sent, Arc::clone(call));
+    response.extensions_mut().insert(text);
+    Some(response)
+}
+
+fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCall>) -> Response {
+    let text = call.request.text_answer();
+    let of_server = AnswerStatus::follow(&mut response, text);
+    let of_client = AnswerStatus::default();
+    response.extensions_mut().insert(of_client.clone());
+    let source = source(response.headers());
+    let watch = StreamWatch::of(&response);
+    let (mut head, body) = response.into_parts();
+    head.headers.remove(CONTENT_LENGTH);
+    let answer = Box::new(ContinuedAnswer {
+        body,
+        watch,
+        text,
+        of_server,
+        of_client,
+        is_closed: false,
+        source,
+        sent,
+        models: Arc::clone(&call.models),
+        call: call.models.context.bodies.has_room().then_some(call),
+        is_at_seam: false,
+        failovers: Failovers::default(),
+        ending: None,
+        is_over: false,
+    });
+    let frames = stream::unfold(answer, async |mut answer| {
+        let frame = answer.next().await?;
+        Some((frame, answer))
+    });
+    Response::from_parts(head, body_of(frames))
+}
+
+/// The answer goes on with a response that has these headers.
+fn begin_rest(sent: &mut SentAnswer, headers: &HeaderMap) {
+    let tokens = headers.get(TOKENS_BEFORE_HEADER);
+    let tokens = tokens.and_then(|tokens| tokens.to_str().ok()?.parse().ok());
+    sent.begin_rest(headers.contains_key(CONTINUES_HEADER), tokens);
+}
+
+/// The server that answers: `inf-1/ollama`.
+fn source(headers: &HeaderMap) -> String {
+    let name = |header| headers.get(header).and_then(|name| name.to_str().ok());
+    let names = [name(INFERENCE_NODE_HEADER), name(PROVIDER_HEADER)];
+    let names: Vec<_> = names.into_iter().flatten().collect();
+    match names.is_empty() {
+        true => "its server".to_owned(),
+        false => names.join("/"),
+    }
+}
+
+/// An answer on its way to the client, from one server after the other.
+struct ContinuedAnswer {
+    body: Body,
+    watch: StreamWatch,
+    text: Option<TextAnswer>,
+    /// The status of the part that the present server sends, and that of the joined answer.
+    of_server: AnswerStatus,
+    of_client: AnswerStatus,
+    is_closed: bool,
+    source: String,
+    sent: SentAnswer,
+    models: Arc<Models>,
+    /// `None` if other requests need the memory of its body. The answer cannot go on then, but its end is still checked.
+    call: Option<Arc<ModelCall>>,
+    /// Whether the next events are the first ones of another server.
+    is_at_seam: bool,
+    failovers: Failovers,
+    /// How the stream of the last server ended, if another one is to go on.
+    ending: Option<Ending>,
+    is_over: bool,
+}
+
+/// The failovers of one answer so far: each server that has broken off, and how many tokens the client had then.
+#[derive(Default)]
+struct Failovers(Vec<(String, usize)>);
+
+impl Failovers {
+    /// Why there is no further one if `source` breaks off after so many `tokens`.
+    fn obstacle(&self, source: &str, tokens: usize) -> Option<&'static str> {
+        let (_, before) = self.0.last()?;
+        if tokens < before.saturating_add(MIN_PROGRESS) {
+            return Some("the next server broke off as well");
+        }
+        // Ollama ends the stream of a model that repeats itself, and would do so each time.
+        if self.0.iter().any(|(earlier, _)| earlier == source) {
+            return Some("the same server broke it off twice");
+        }
+        None
+    }
+}
+
+/// How a stream ended before its answer was complete.
+enum Ending {
+    /// The connection broke, or the server closed the stream. Without chunks, HTTP cannot tell one from the other.
+    Broken,
+    /// The server reported a failure with these events.
+    Failed(Bytes),
+}
+
+/// The search for a server that continues an answer.
+struct Search {
+    start: Instant,
+    /// How long until the next look.
+    pause: Duration,
+    was_known: bool,
+    has_broken: bool,
+}
+
+impl Search {
+    fn new() -> Self {
+        Self {
+            start: Instant::now(),
+            pause: FIRST_PAUSE,
+            was_known: false,
+            has_broken: false,
+        }
+    }
+
+    /// Whether a later look may succeed after one with this status. `is_blamed` says that the request may have broken servers.
+    fn goes_on(&mut self, status: StatusCode, is_blamed: bool) -> bool {
+        let elapsed = self.start.elapsed();
+        let may_succeed = match status {
+            StatusCode::INTERNAL_SERVER_ERROR
+            | StatusCode::SERVICE_UNAVAILABLE
+            | StatusCode::TOO_MANY_REQUESTS => true,
+            // A node that starts again has nothing at first, and may be back before the first look.
+            StatusCode::NOT_FOUND if !self.was_known => return elapsed < LISTING,
+            StatusCode::NOT_FOUND => true,
+            // The first time, the node may have died with its connections. If another one breaks, or a model server, the request may be
+            // the reason, and would break the next one as well.
+            StatusCode::BAD_GATEWAY => !std::mem::replace(&mut self.has_broken, true) && !is_blamed,
+            _ => false,
+        };
+        self.was_known |= may_succeed;
+        may_succeed && elapsed < PATIENCE
+    }
+
+    async fn pause(&mut self) {
+        sleep(self.pause).await;
+        self.pause = (2 * self.pause).min(LONGEST_PAUSE);
+    }
+}
+
+impl ModelCall {
+    /// Asks for the rest until a server takes over. An error says why none does.
+    async fn ask_for_rest(&self, request: &ModelRequest) -> Result<Response, String> {
+        let mut search = Search::new();
+        loop {
+            let response = match self.models.router.may_retry() {
+                true => self.route(request).await.response,
+                false => ApiFormat::of(request.api).unavailable(TOO_MANY, LONGEST_PAUSE),
+            };
+            let status = response.status();
+            if status.is_success() {
+                return Ok(response);
+            }
+            if !search.goes_on(status, response.headers().contains_key(BROKEN_HEADER)) {
+                return Err(match status {
+                    StatusCode::NOT_FOUND => {
+                        format!("none that has {:?} can continue an answer", request.model)
+                    }
+                    _ => reason(response).await,
+                });
+            }
+            search.pause().await;
+        }
+    }
+}
+
+/// What an error says.
+async fn reason(response: Response) -> String {
+    let (head, body) = response.into_parts();
+    let body = read_bounded(body, MAX_ERROR_BYTES).await;
+    let message = error_message(&body.unwrap_or_default());
+    match message.is_empty() {
+        true => head.status.to_string(),
+        false => message,
+    }
+}
+
+impl ContinuedAnswer {
+    /// The next frame for the client.
+    async fn next(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
+        while !self.is_over {
+            if let Some(ending) = self.ending.take() {
+                // Few answers get here, and the others need no memory for this.
+                match Box::pin(self.rest()).await {
+                    Ok(response) => self.go_on(response),
+                    Err(reason) => return self.lose(ending, &reason),
+                }
+            }
+            let frame = self.next_of_server().await;
+            let outcome = self.of_server.outcome();
+            if !outcome.is_failure() {
+                self.of_client.set(self.of_server.has_output(), &outcome);
+            }
+            let data = match frame {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => data,
+                    Err(trailers) => return Some(Ok(trailers)),
+                },
+                _ if outcome == AnswerOutcome::Complete => {
+                    self.is_over = true;
+                    return None;
+                }
+                _ => {
+                    self.ending = Some(Ending::Broken);
+                    continue;
+                }
+            };
+            let events = match self.sent.take(data, &outcome) {
+                Passed::Events(events) if self.is_at_seam && !events.is_empty() => {
+                    self.is_at_seam = false;
+                    SentAnswer::mark(&events, &self.source)
+                }
+                Passed::Events(events) => events,
+                Passed::Failure(events) => {
+                    self.ending = Some(Ending::Failed(events));
+                    continue;
+                }
+                Passed::Stopped(events) => {
+                    self.ending = Some(Ending::Broken);
+                    events
+                }
+                Passed::Repetition => {
+                    let reason = format!("{} began it anew instead of continuing it", self.source);
+                    return self.lose(Ending::Broken, &reason);
+                }
+            };
+            if !events.is_empty() {
+                return Some(Ok(Frame::data(events)));
+            }
+        }
+        None
+    }
+
+    /// The next frame of the present server, with a last event that lacks its line break.
+    async fn next_of_server(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
+        if self.is_closed {
+            return None;
+        }
+        let can_move = |silent: &_| {
+            let Some(call) = &self.call else {
+                return false;
+            };
+            self.sent.read();
+            self.failovers
+                .obstacle(&self.source, self.sent.tokens)
+                .is_none()
+                && continuing_request::request(&call.request, &self.sent)
+                    .is_ok_and(|rest| call.can_move(&rest, silent))
+        };
+        let frame = self.watch.next_frame(&mut self.body, can_move).await;
+        self.is_closed = frame.is_none();
+        frame.or_else(|| Some(Ok(Frame::data(self.sent.end_of_last_event()?))))
+    }
+
+    /// Asks another server for the rest, unless the answer cannot go on. An error says why there is none.
+    async fn rest(&mut self) -> Result<Response, String> {
+        self.sent.read();
+        let (source, tokens) = (&self.source, self.sent.tokens);
+        if let Some(obstacle) = self.failovers.obstacle(source, tokens) {
+            return Err(obstacle.to_owned());
+        }
+        let call = self.call.as_ref().ok_or(NO_MEMORY)?;
+        let is_refused = matches!(self.of_server.outcome(), AnswerOutcome::Refused(_));
+        let request = if is_refused && self.sent.is_empty() && !call.request.has_acting_tools {
+            // There is nothing to continue, so each server can take it.
+            call.request.clone()
+        } else {
+            continuing_request::request(&call.request, &self.sent)?
+        };
+        log::warn!("an answer of {source} broke off after {tokens} tokens: asking for the rest");
+        log_decision(
+            &call.head.headers,
+            format_args!("moves from {source} after {tokens} tokens"),
+        );
+        let mut asking = pin!(call.ask_for_rest(&request));
+        // While the broken body is kept, its server counts as busy, so the request for the rest goes elsewhere first.
+        if let Ok(result) = timeout(BUSY_AFTER_BREAK, &mut asking).await {
+            return result;
+        }
+        // The request may be waiting for the very slot that this body holds.
+        self.body = empty();
+        asking.await
+    }
+
+    /// Ends the answer, which nobody continues. An event tells the client why.
+    fn lose(&mut self, ending: Ending, reason: &str) -> Option<Result<Frame<Bytes>, BoxError>> {
+        self.is_over = true;
+        let (source, tokens) = (&self.source, self.sent.tokens);
+        let (events, outcome) = match ending {
+            Ending::Failed(events) => (events, self.of_server.outcome()),
+            Ending::Broken => {
+                let message = format!(
+                    "{source} broke off this answer, and no other server can finish it: {reason}; try again"
+                );
+                (
+                    self.sent.error_event(&message),
+                    AnswerOutcome::Failed(message.into()),
+                )
+            }
+        };
+        self.of_client.set(self.of_server.has_output(), &outcome);
+        log::warn!("an answer of {source} is lost after {tokens} tokens: {reason}");
+        if let Some(call) = &self.call {
+            log_decision(&call.head.headers, format_args!("is given up: {reason}"));
+        }
+        if outcome.is_server_fault() {
+            self.models.continued.add_lost(source, reason);
+        }
+        let held = self.sent.take_held();
+        let events = [held.as_bytes(), &events].concat();
+        Some(Ok(Frame::data(events.into())))
+    }
+
+    /// Takes over what another server answers.
+    fn go_on(&mut self, mut response: Response) {
+        let source = source(response.headers());
+        log::info!("the answer of {} goes on at {source}", self.source);
+        self.models.continued.add(&self.source, &source);
+        let before = std::mem::replace(&mut self.source, source);
+        begin_rest(&mut self.sent, response.headers());
+        self.failovers.0.push((before, self.sent.tokens));
+        self.of_server = AnswerStatus::follow(&mut response, self.text);
+        self.is_at_seam = true;
+        self.watch = StreamWatch::of(&response);
+        (self.body, self.is_closed) = (response.into_body(), false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With which status the search for another server ends if it gets these, the last of them again and again, and after how many
+    /// seconds.
+    async fn search(statuses: &[u16]) -> (u16, u64) {
+        let (mut search, mut looks) = (Search::new(), 0);
+        loop {
+            let status = statuses[looks.min(statuses.len() - 1)];
+            let code = StatusCode::from_u16(status).expect("a status");
+            if code.is_success() || !search.goes_on(code, false) {
+                return (status, search.start.elapsed().as_secs());
+            }
+            search.pause().await;
+            looks += 1;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_may_return_is_looked_for_during_half_a_minute() {
+        for (statuses, expected) in [
+            (&[200][..], 200),
+            (&[503, 503, 200], 200),
+            // The node is killed, starts again, and then finds its server.
+            (&[502, 503, 404, 503, 200], 200),
+            (&[429, 200], 200),
+            (&[404, 404, 200], 200),
+            // Nobody can continue it.
+            (&[404], 404),
+            (&[400, 200], 400),
+            // After the second failure, the request may be the cause.
+            (&[502, 502, 200], 502),
+        ] {
+            let (found, seconds) = search(statuses).await;
+            assert_eq!((found, seconds < 6), (expected, true), "{statuses:?}");
+        }
+        let (found, seconds) = search(&[502, 503]).await;
+        assert_eq!(found, 503);
+        assert!((30..33).contains(&seconds), "{seconds}");
+    }
+}

@@ -1,0 +1,776 @@
+//! The health record of a server: which requests go elsewhere first, and why. Failed requests, refusals, failed health checks and stalls
+//! are all causes of a pause.
+//!
+//! A server seldom fails as a whole. It fails for one model, by one API, or from one length on. So each pause names the requests that
+//! it is about. When a pause is over, one request tests the server, and the others continue to go elsewhere until it is answered.
+
+use crate::catalog::names;
+use crate::request::{ModelRequest, Wanted, runs_model};
+use astromesh_core::api::PauseScope;
+use maia::selector::Changes;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+use tokio::time::{Instant, sleep};
+
+/// Clients choose the names of models, so the number of pauses is limited. The oldest ends first.
+const MAX_PAUSES: usize = 256;
+
+/// The longest time between two tests of a server.
+pub(crate) const LONGEST: Duration = Duration::from_secs(60);
+
+/// Other nodes read of longer pauses only: the others are over when the list arrives.
+const PUBLISHED: Duration = Duration::from_secs(5);
+
+/// Requests wait for the end of a pause if that is at most so long after the first of the failures in a row. Otherwise their clients should
+/// learn of the error.
+const SHORT: Duration = Duration::from_secs(5);
+
+/// They wait so long for a pause that the server has not asked for, whose length is only a guess.
+const GUESSED_WAIT: Duration = Duration::from_secs(1);
+
+/// A server that takes longer for another model than before has loaded it.
+const LOADING: Duration = Duration::from_secs(2);
+
+/// How long a server gets no further requests for a model while it loads it again.
+const ALONE: Duration = Duration::from_secs(5);
+
+/// The length of a pause that only the stall detector ends.
+const UNTIL_LIFTED: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// How many clients are remembered that have left.
+const MAX_LEFT: usize = 64;
+
+/// What is known of one server, or of the servers of another node.
+#[derive(Debug, Default)]
+pub(crate) struct ServerHistory {
+    ended: Mutex<Ended>,
+    /// Notified by each sign of an [`Outage`].
+    outages: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Ended {
+    pauses: Vec<Pause>,
+    /// Since when its port has been closed at each health check.
+    closed_since: Option<Instant>,
+    /// When a model answered last.
+    last_answer: Option<Instant>,
+    /// The clients that have left without an answer since then.
+    left: Vec<LeftClient>,
+    /// The model of the last request.
+    model: Option<String>,
+    /// When it took the place of another one, until it answers.
+    changed: Option<Instant>,
+    /// Whether the last change took long, as if the server had to load the model.
+    loads: bool,
+}
+
+/// How a server can take a request. The best comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PauseState {
+    Ready,
+    /// Only if no other server can take the request.
+    Paused,
+    /// Not at all, because the server has said until when it wants no requests.
+    Excluded,
+}
+
+/// Why a server is paused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// It cannot be reached. A health check can end the pause.
+    Unreachable,
+    /// It failed, or is being tested.
+    Failure,
+    /// Its engine sends no tokens, and has not answered a probe yet.
+    Silent,
+    /// That has lasted so long that the engine counts as hanging.
+    Stalled,
+    /// It has refused such requests. The pause has no length unless another server has answered one of them.
+    Refusal,
+    /// It cannot run such requests.
+    Unfit,
+    /// It loads the model again for another request.
+    Alone,
+    /// It is overloaded, and has said until when.
+    Overloaded,
+    /// The rate limit is reached, and it has said until when.
+    RateLimited,
+}
+
+/// A pause that a request causes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NewPause {
+    pub(crate) scope: PauseScope,
+    pub(crate) cause: Cause,
+    pub(crate) lasts: Duration,
+}
+
+/// The signs that a server is down for some requests. They may end requests that it has already.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Outage {
+    /// Since when its engine counts as stalled, and the message for operators.
+    pub(crate) stall: Option<(Instant, String)>,
+    /// When it last could not be reached.
+    pub(crate) unreachable_at: Option<Instant>,
+    /// Since when its port is closed.
+    pub(crate) closed_since: Option<Instant>,
+}
+
+/// A client that has left before its answer began.
+#[derive(Debug)]
+struct LeftClient {
+    /// The [`ModelRequest::try_id`](crate::ModelRequest::try_id) of its request.
+    try_id: u64,
+    at: Instant,
+}
+
+#[derive(Debug)]
+struct Pause {
+    scope: PauseScope,
+    /// Only requests that need all of these are concerned. Other nodes do not read it.
+    needs: Vec<String>,
+    cause: Cause,
+    lasts: Duration,
+    /// When its cause happened.
+    since: Instant,
+    /// When the first one happened of those without an answer between them.
+    first: Instant,
+    until: Instant,
+    /// How many requests in a row were refused, if that is the cause.
+    refusals: u32,
+    /// What people are told.
+    reason: String,
+}
+
+impl LeftClient {
+    fn is_recent(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.at) < LONGEST
+    }
+}
+
+impl NewPause {
+    /// For the requests for the model by the same API.
+    pub(crate) fn of_api(wanted: &Wanted, cause: Cause, lasts: Duration) -> Self {
+        let mut pause = Self::of_model(wanted, cause, lasts);
+        pause.scope.api = Some(wanted.api.name().to_owned());
+        pause
+    }
+
+    /// For all requests for the model.
+    pub(crate) fn of_model(wanted: &Wanted, cause: Cause, lasts: Duration) -> Self {
+        let scope = PauseScope {
+            model: Some(wanted.model.clone()),
+            ..PauseScope::default()
+        };
+        Self {
+            scope,
+            cause,
+            lasts,
+        }
+    }
+}
+
+impl Cause {
+    fn excludes(self) -> bool {
+        matches!(self, Self::Overloaded | Self::RateLimited)
+    }
+
+    /// Whether only the stall detector ends the pause. The front of a server begins an answer also without its engine.
+    fn is_stall(self) -> bool {
+        matches!(self, Self::Silent | Self::Stalled)
+    }
+}
+
+impl Pause {
+    fn new(new: NewPause, now: Instant) -> Self {
+        Self {
+            scope: new.scope,
+            needs: Vec::new(),
+            cause: new.cause,
+            lasts: new.lasts,
+            since: now,
+            first: now,
+            until: now + new.lasts,
+            refusals: 0,
+            reason: String::new(),
+        }
+    }
+
+    fn covers(&self, wanted: &Wanted) -> bool {
+        let is_needed = |need| wanted.needs.contains(need);
+        covers(&self.scope, wanted) && self.needs.iter().all(is_needed)
+    }
+
+    /// How much longer a request waits that has no other server.
+    fn wait_left(&self, now: Instant) -> Duration {
+        let left = self.until.saturating_duration_since(now);
+        if self.cause.excludes() {
+            return left;
+        }
+        left.saturating_sub(self.lasts.saturating_sub(GUESSED_WAIT))
+    }
+
+    fn is_short(&self) -> bool {
+        (self.cause == Cause::Failure || self.cause.excludes())
+            && self.since + self.lasts <= self.first + SHORT
+    }
+
+    fn state(&self, now: Instant) -> PauseState {
+        match self.until > now {
+            true if self.cause.excludes() => PauseState::Excluded,
+            true => PauseState::Paused,
+            false => PauseState::Ready,
+        }
+    }
+}
+
+/// Tells waiting requests that a pause begins now, and later that it has ended. They learn of the end of a long one from the health checks.
+pub(crate) fn announce_pause(changes: &Changes, lasts: Duration) {
+    changes.notify();
+    if lasts <= SHORT {
+        let changes = changes.clone();
+        tokio::spawn(async move {
+            sleep(lasts).await;
+            changes.notify();
+        });
+    }
+}
+
+/// Whether a pause is about such requests.
+pub(crate) fn covers(scope: &PauseScope, wanted: &Wanted) -> bool {
+    let is_model = |model: &String| names::is_same(model, &wanted.model);
+    let is_api = match &scope.api {
+        Some(api) => api == wanted.api.name(),
+        None => scope.model.is_none() || runs_model(wanted.api),
+    };
+    is_api && scope.model.as_ref().is_none_or(is_model) && wanted.bytes >= scope.min_bytes
+}
+
+impl ServerHistory {
+    /// How the server can take such a request now.
+    pub(crate) fn state(&self, wanted: &Wanted, now: Instant) -> PauseState {
+        let ended = self.ended.lock();
+        let pauses = ended.pauses.iter().filter(|pause| pause.covers(wanted));
+        let states = pauses.map(|pause| pause.state(now));
+        states.max().unwrap_or(PauseState::Ready)
+    }
+
+    /// How much longer such requests wait for a pause. `None` if there is none, or if it is not worth waiting for the end.
+    pub(crate) fn short_pause(&self, wanted: &Wanted, now: Instant) -> Option<Duration> {
+        let mut left = None;
+        for pause in &self.ended.lock().pauses {
+            if pause.until > now && pause.covers(wanted) {
+                if !pause.is_short() {
+                    return None;
+                }
+                left = left.max(Some(pause.wait_left(now)));
+            }
+        }
+        left
+    }
+
+    /// Why the server takes no such request, and for how long.
+    pub(crate) fn exclusion(&self, wanted: &Wanted, now: Instant) -> Option<(Cause, Duration)> {
+        let ended = self.ended.lock();
+        let pauses = ended.pauses.iter().filter(|pause| pause.covers(wanted));
+        let mut excluding = pauses.filter(|pause| pause.state(now) == PauseState::Excluded);
+        let pause = excluding.next()?;
+        Some((pause.cause, pause.until - now))
+    }
+
+    /// Such a request begins. If a pause is over, this one is the test, and the pause begins again for the others. Returns whether such
+    /// requests have failed here and not worked since.
+    pub(crate) fn begin(&self, wanted: &Wanted, now: Instant) -> bool {
+        let mut ended = self.ended.lock();
+        if !ended.has_model(&wanted.model) {
+            let before = ended.model.replace(wanted.model.clone());
+            ended.changed = before.map(|_| now);
+        }
+        let pauses = ended.pauses.iter_mut();
+        let mut has_failed = false;
+        for pause in pauses.filter(|pause| pause.covers(wanted)) {
+            has_failed |= pause.cause.excludes()
+                || matches!(pause.cause, Cause::Unreachable | Cause::Failure);
+            if pause.until > now {
+                continue;
+            }
+            pause.until = now + pause.lasts;
+            if pause.cause.excludes() {
+                pause.cause = Cause::Failure;
+            }
+        }
+        has_failed
+    }
+
+    /// A request makes the server load its model again. Until it is answered, others for that model go elsewhere first. Returns `false` if
+    /// that is so already.
+    pub(crate) fn begin_alone(&self, wanted: &Wanted, now: Instant) -> bool {
+        let new = Pause::new(NewPause::of_model(wanted, Cause::Alone, ALONE), now);
+        let mut ended = self.ended.lock();
+        let is_same = |pause: &Pause| pause.cause == Cause::Alone && pause.scope == new.scope;
+        if ended
+            .pauses
+            .iter()
+            .any(|pause| is_same(pause) && pause.until > now)
+        {
+            return false;
+        }
+        ended.pauses.retain(|pause| !is_same(pause));
+        ended.add(new);
+        true
+    }
+
+    /// The server has begun to answer such a request. Returns whether people were told of a failure until now.
+    pub(crate) fn answered(&self, wanted: &Wanted, now: Instant) -> bool {
+        let mut ended = self.ended.lock();
+        let was_failing = ended.failure().is_some();
+        ended
+            .pauses
+            .retain(|pause| pause.cause.is_stall() || !pause.covers(wanted));
+        if runs_model(wanted.api) {
+            ended.last_answer = Some(now);
+            ended.left.clear();
+        }
+        if ended.has_model(&wanted.model)
+            && let Some(changed) = ended.changed.take()
+        {
+            ended.loads = now.saturating_duration_since(changed) >= LOADING;
+        }
+        was_failing && ended.failure().is_none()
+    }
+
+    /// A request has failed for this reason. Returns whether this is the first failure that people are told of.
+    pub(crate) fn pause(&self, new: NewPause, reason: String, now: Instant) -> bool {
+        let mut ended = self.ended.lock();
+        let was_failing = ended.failure().is_some();
+        let is_same =
+            |old: &Pause| old.scope == new.scope && old.needs.is_empty() && !old.cause.is_stall();
+        let same = ended.pauses.iter().position(is_same);
+        let (mut refusals, mut first) = (0, now);
+        if let Some(old) = same.map(|same| ended.pauses.remove(same)) {
+            refusals = old.refusals;
+            if old.cause != Cause::Refusal {
+                first = old.first;
+            }
+        }
+        if new.cause == Cause::Unreachable {
+            self.outages.notify_waiters();
+        }
+        ended.add(Pause {
+            reason,
+            refusals,
+            first,
+            ..Pause::new(new, now)
+        });
+        !was_failing && ended.failure().is_some()
+    }
+
+    /// The server has refused such a request, which may be the fault of the request. Returns how many it has refused in a row.
+    pub(crate) fn count_refusal(&self, wanted: &Wanted, now: Instant) -> u32 {
+        let new = NewPause::of_api(wanted, Cause::Refusal, Duration::ZERO);
+        let mut ended = self.ended.lock();
+        let is_same = |old: &&mut Pause| old.scope == new.scope && old.needs.is_empty();
+        if let Some(pause) = ended.pauses.iter_mut().find(is_same) {
+            pause.refusals = pause.refusals.saturating_add(1);
+            return pause.refusals;
+        }
+        ended.add(Pause {
+            refusals: 1,
+            ..Pause::new(new, now)
+        });
+        1
+    }
+
+    /// Takes what the stall detector says: which requests need the silent engine, and a reason if that counts as stalled. `None` if the
+    /// engine works. Returns whether that is news.
+    pub(crate) fn set_stall(
+        &self,
+        finding: Option<(PauseScope, Option<String>)>,
+        now: Instant,
+    ) -> bool {
+        let new = finding.map(|(scope, reason)| {
+            let cause = if reason.is_some() {
+                Cause::Stalled
+            } else {
+                Cause::Silent
+            };
+            let lasts = UNTIL_LIFTED;
+            Pause {
+                reason: reason.unwrap_or_default(),
+                ..Pause::new(
+                    NewPause {
+                        scope,
+                        cause,
+                        lasts,
+                    },
+                    now,
+                )
+            }
+        });
+        let mut ended = self.ended.lock();
+        let old = ended.pauses.iter().find(|pause| pause.cause.is_stall());
+        if old.map(|it| (it.cause, &it.scope)) == new.as_ref().map(|it| (it.cause, &it.scope)) {
+            return false;
+        }
+        ended.pauses.retain(|pause| !pause.cause.is_stall());
+        if let Some(new) = new {
+            ended.add(new);
+            self.outages.notify_waiters();
+        }
+        true
+    }
+
+    /// A health check has found the port of the server closed, or open.
+    pub(crate) fn set_closed(&self, is_closed: bool, now: Instant) {
+        let since = &mut self.ended.lock().closed_since;
+        if !is_closed {
+            *since = None;
+        } else if since.is_none() {
+            *since = Some(now);
+            self.outages.notify_waiters();
+        }
+    }
+
+    /// The signs that the server is down for such requests, if there are any.
+    pub(crate) fn outage(&self, wanted: &Wanted) -> Option<Outage> {
+        let ended = self.ended.lock();
+        let mut outage = Outage {
+            closed_since: ended.closed_since,
+            ..Outage::default()
+        };
+        for pause in ended.pauses.iter().filter(|pause| pause.covers(wanted)) {
+            match pause.cause {
+                Cause::Stalled => outage.stall = Some((pause.since, pause.reason.clone())),
+                Cause::Unreachable => outage.unreachable_at = Some(pause.since),
+                _ => {}
+            }
+        }
+        (outage != Outage::default()).then_some(outage)
+    }
+
+    /// Ends with the next sign of an outage after this call.
+    pub(crate) fn next_outage(&self) -> Notified<'_> {
+        self.outages.notified()
+    }
+
+    /// The server has refused a request that another one has answered: its model with this name lacks an ability.
+    pub(crate) fn lacks_ability(&self, wanted: &Wanted, now: Instant) {
+        let new = NewPause::of_model(wanted, Cause::Unfit, LONGEST);
+        self.ended.lock().add(Pause {
+            needs: wanted.needs.clone(),
+            ..Pause::new(new, now)
+        });
+    }
+
+    /// The client of a request that began at `start` has left before an answer. That is its own decision, and says nothing about the
+    /// server: only its next try goes elsewhere.
+    pub(crate) fn client_left(&self, try_id: u64, start: Instant, now: Instant) {
+        let mut ended = self.ended.lock();
+        if ended.last_answer.is_some_and(|answered| answered >= start) {
+            return;
+        }
+        let left = &mut ended.left;
+        left.retain(|client| client.try_id != try_id && client.is_recent(now));
+        if left.len() >= MAX_LEFT {
+            left.remove(0);
+        }
+        left.push(LeftClient { try_id, at: now });
+    }
+
+    /// Whether the client of this request has left here before, and now tries again.
+    pub(crate) fn has_left(&self, request: &ModelRequest, now: Instant) -> bool {
+        let ended = self.ended.lock();
+        if ended.left.is_empty() {
+            return false;
+        }
+        let try_id = request.try_id();
+        let mut left = ended.left.iter();
+        left.any(|client| client.try_id == try_id && client.is_recent(now))
+    }
+
+    /// Whether such requests have failed here and not worked since.
+    pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
+        let ended = self.ended.lock();
+        let has_failed = |pause: &Pause| {
+            (pause.cause == Cause::Failure || pause.cause.excludes()) && pause.covers(wanted)
+        };
+        ended.pauses.iter().any(has_failed)
+    }
+
+    /// The server answers health checks. Returns whether it could not be reached until now.
+    pub(crate) fn reached(&self) -> bool {
+        let mut ended = self.ended.lock();
+        let before = ended.pauses.len();
+        ended
+            .pauses
+            .retain(|pause| pause.cause != Cause::Unreachable);
+        ended.pauses.len() < before
+    }
+
+    /// Whether the server could not be reached last time.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        let ended = self.ended.lock();
+        let mut pauses = ended.pauses.iter();
+        pauses.any(|pause| pause.cause == Cause::Unreachable)
+    }
+
+    /// Whether a model of the server has answered since `start`.
+    pub(crate) fn has_answered_since(&self, start: Instant) -> bool {
+        let ended = self.ended.lock();
+        ended.last_answer.is_some_and(|answered| answered >= start)
+    }
+
+    /// What it may cost the server to answer for `model`: 0 if it did so last, 1 if nothing is known, and 2 if it would replace
+    /// another model in its memory.
+    pub(crate) fn swap(&self, model: &str) -> u8 {
+        let ended = self.ended.lock();
+        match ended.model {
+            None => 1,
+            Some(_) if ended.has_model(model) => 0,
+            Some(_) => 2,
+        }
+    }
+
+    /// Whether the server has to load `model`, by what it did before.
+    pub(crate) fn must_load(&self, model: &str) -> bool {
+        let ended = self.ended.lock();
+        ended.loads && !ended.has_model(model)
+    }
+
+    /// Why the last request failed, unless such requests have worked since. Requests may have avoided the server: with `is_recent`, an
+    /// old failure says nothing any more.
+    pub(crate) fn failure(&self, now: Instant, is_recent: bool) -> Option<String> {
+        let ended = self.ended.lock();
+        let pause = ended.failure()?;
+        let is_old = now.saturating_duration_since(pause.until) > PUBLISHED;
+        (!is_recent || !is_old).then(|| pause.reason.clone())
+    }
+
+    /// Whether the [failure](Self::failure) with this reason has only paused the requests for a model.
+    pub(crate) fn is_about_model(&self, reason: &str) -> bool {
+        let ended = self.ended.lock();
+        let pause = ended.failure().filter(|pause| pause.reason == reason);
+        pause.is_some_and(|pause| pause.scope.model.is_some())
+    }
+
+    /// The requests that other nodes should send elsewhere first.
+    pub(crate) fn published(&self, now: Instant) -> Vec<PauseScope> {
+        let ended = self.ended.lock();
+        let pauses = ended.pauses.iter();
+        let long = pauses.filter(|pause| {
+            pause.needs.is_empty() && pause.until > now && pause.lasts >= PUBLISHED
+        });
+        long.map(|pause| pause.scope.clone()).collect()
+    }
+
+    /// What `model` lacks, as its refusals say. One of a request that needed several abilities does not say which.
+    pub(crate) fn refused(&self, model: &str) -> BTreeSet<String> {
+        let ended = self.ended.lock();
+        let pauses = ended.pauses.iter().filter(|pause| {
+            let named = pause.scope.model.as_ref();
+            pause.needs.len() == 1 && named.is_some_and(|named| names::is_same(named, model))
+        });
+        pauses.flat_map(|pause| pause.needs.clone()).collect()
+    }
+
+    /// Whether the server takes no requests for `model` now.
+    pub(crate) fn excludes_model(&self, model: &str, now: Instant) -> bool {
+        let ended = self.ended.lock();
+        let mut pauses = ended.pauses.iter();
+        pauses.any(|pause| {
+            let named = pause.scope.model.as_ref();
+            named.is_some_and(|named| names::is_same(named, model))
+                && pause.state(now) == PauseState::Excluded
+        })
+    }
+}
+
+impl Ended {
+    fn add(&mut self, pause: Pause) {
+        if self.pauses.len() >= MAX_PAUSES {
+            // There is one stall at most.
+            let oldest = usize::from(self.pauses[0].cause.is_stall());
+            self.pauses.remove(oldest);
+        }
+        self.pauses.push(pause);
+    }
+
+    fn has_model(&self, model: &str) -> bool {
+        let last = self.model.as_ref();
+        last.is_some_and(|last| names::is_same(last, model))
+    }
+
+    /// The failure to show in the status. A stall takes precedence over later failures, unless the server is unreachable.
+    fn failure(&self) -> Option<&Pause> {
+        let with_cause = |cause| self.pauses.iter().find(|pause| pause.cause == cause);
+        if let Some(stall) = with_cause(Cause::Stalled) {
+            return with_cause(Cause::Unreachable).or(Some(stall));
+        }
+        let mut pauses = self.pauses.iter().rev();
+        pauses.find(|pause| !pause.reason.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use PauseState::{Excluded, Paused, Ready};
+    use astromesh_core::model_api::ModelApi;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn wanted(model: &str, bytes: usize) -> Wanted {
+        Wanted {
+            api: ModelApi::ChatCompletions,
+            model: model.to_owned(),
+            provider: None,
+            bytes,
+            continues: false,
+            digest: None,
+            needs: Vec::new(),
+            window: None,
+        }
+    }
+
+    fn pause(model: Option<&str>, min_bytes: usize, cause: Cause, lasts: Duration) -> NewPause {
+        let scope = PauseScope {
+            api: None,
+            model: model.map(str::to_owned),
+            min_bytes,
+        };
+        NewPause {
+            scope,
+            cause,
+            lasts,
+        }
+    }
+
+    #[test]
+    fn a_pause_is_about_requests_like_the_one_that_failed() {
+        let (history, now) = (ServerHistory::default(), Instant::now());
+        let new = pause(Some("a"), 1_024, Cause::RateLimited, 40 * SECOND);
+        assert!(history.pause(new, "answered 429".to_owned(), now));
+        for (model, bytes, expected) in [
+            ("a", 1_024, Excluded),
+            ("A:latest", 4_096, Excluded),
+            ("a", 512, Ready),
+            ("b", 4_096, Ready),
+        ] {
+            assert_eq!(history.state(&wanted(model, bytes), now), expected);
+        }
+        assert!(!history.answered(&wanted("a", 512), now));
+        assert_eq!(history.state(&wanted("a", 1_024), now), Excluded);
+        assert!(history.answered(&wanted("a", 1_024), now));
+        assert_eq!(history.state(&wanted("a", 1_024), now), Ready);
+    }
+
+    #[test]
+    fn one_request_at_a_time_tests_a_server() {
+        let (history, start) = (ServerHistory::default(), Instant::now());
+        let (request, failure) = (wanted("a", 64), pause(None, 0, Cause::Failure, SECOND));
+        history.pause(failure.clone(), "answered 500".to_owned(), start);
+        assert_eq!(history.state(&request, start), Paused);
+        let mut now = start + SECOND;
+        for _ in 0..3 {
+            assert_eq!(history.state(&request, now), Ready);
+            history.begin(&request, now);
+            assert_eq!(history.state(&request, now), Paused, "another one tests it");
+            history.pause(failure.clone(), "answered 500".to_owned(), now);
+            assert_eq!(history.state(&request, now), Paused);
+            now += SECOND;
+        }
+        history.begin(&request, now);
+        assert!(history.answered(&request, now));
+        assert_eq!(history.state(&request, now), Ready);
+        history.pause(failure, "answered 500".to_owned(), now);
+        assert_eq!(
+            history.state(&request, now + SECOND),
+            Ready,
+            "it begins anew"
+        );
+    }
+
+    #[test]
+    fn a_client_that_leaves_moves_only_its_own_next_try() {
+        let (history, start) = (ServerHistory::default(), Instant::now());
+        let ask = |text: &str| {
+            let body = format!(
+                r#"{{"model": "m", "messages": [{{"role": "user", "content": "{text}"}}]}}"#
+            );
+            ModelRequest::chat(&body)
+        };
+        let now = start + 3 * SECOND;
+        history.client_left(ask("a").try_id(), start, now);
+        assert!(history.has_left(&ask("a"), now));
+        assert!(!history.has_left(&ask("b"), now));
+        assert!(!history.has_left(&ask("a"), now + LONGEST));
+        assert_eq!(history.state(&wanted("m", 1), now), Ready);
+        history.answered(&wanted("m", 1), now);
+        assert!(!history.has_left(&ask("a"), now));
+        history.client_left(ask("a").try_id(), start, now);
+        assert!(
+            !history.has_left(&ask("a"), now),
+            "it has answered somebody meanwhile"
+        );
+    }
+
+    #[test]
+    fn a_health_check_ends_only_what_it_can_judge() {
+        let (history, now) = (ServerHistory::default(), Instant::now());
+        history.pause(
+            pause(None, 0, Cause::Unreachable, SECOND),
+            "a".to_owned(),
+            now,
+        );
+        history.pause(
+            pause(Some("m"), 0, Cause::Failure, SECOND),
+            "b".to_owned(),
+            now,
+        );
+        assert!(history.is_unreachable() && history.reached() && !history.reached());
+        assert_eq!(history.state(&wanted("m", 1), now), Paused);
+        assert_eq!(history.state(&wanted("n", 1), now), Ready);
+    }
+
+    #[test]
+    fn only_the_detector_ends_a_stall() {
+        let (history, now) = (ServerHistory::default(), Instant::now());
+        let stall = Some((PauseScope::default(), Some("has stalled".to_owned())));
+        assert!(history.set_stall(stall.clone(), now) && !history.set_stall(stall, now + SECOND));
+        history.answered(&wanted("m", 1), now);
+        history.reached();
+        for model in (0..2 * MAX_PAUSES).map(|model| model.to_string()) {
+            let failure = pause(Some(&model), 0, Cause::Failure, SECOND);
+            history.pause(failure, "broke off".to_owned(), now);
+        }
+        history.pause(
+            pause(None, 0, Cause::Failure, SECOND),
+            "failed".to_owned(),
+            now,
+        );
+        let later = now + 100 * LONGEST;
+        assert_eq!(history.state(&wanted("m", 1), later), Paused);
+        assert_eq!(history.failure(later, true).as_deref(), Some("has stalled"));
+        assert!(history.set_stall(None, later));
+        assert_eq!(history.state(&wanted("m", 1), later), Ready);
+    }
+
+    #[test]
+    fn names_of_models_do_not_fill_the_memory() {
+        let (history, now) = (ServerHistory::default(), Instant::now());
+        for model in 0..2 * MAX_PAUSES {
+            let model = model.to_string();
+            history.pause(
+                pause(Some(&model), 0, Cause::Unfit, SECOND),
+                String::new(),
+                now,
+            );
+        }
+        assert_eq!(history.ended.lock().pauses.len(), MAX_PAUSES);
+        assert_eq!(history.state(&wanted("511", 1), now), Paused);
+    }
+}

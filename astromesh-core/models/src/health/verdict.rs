@@ -1,0 +1,607 @@
+//! What the result of a request to a provider means, for this request and for later ones.
+//!
+//! An answer is about its own request, unless it says that it is about the account or the server.
+
+use crate::health::record::{Cause, LONGEST, NewPause};
+use crate::request::ModelRequest;
+use astromesh_core::api::PauseScope;
+use astromesh_core::clock;
+use astromesh_core::model_api::size_refusal;
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
+use jiff::fmt::rfc2822::DateTimeParser;
+use serde_json::Value;
+use std::time::Duration;
+
+/// How long a server that is full or cannot be reached is paused, if it does not say it.
+pub(crate) const FAILURE: Duration = Duration::from_secs(5);
+
+/// The same after an error, which may be about the request.
+const ERROR: Duration = Duration::from_secs(1);
+
+/// The longest `Retry-After` that is honoured. After that time one request finds out.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(5 * 60);
+
+/// How a request to a server ended.
+#[derive(Clone, Debug)]
+pub(crate) enum Ending {
+    /// With this status and body, and this `Retry-After`. The body of a success is not read.
+    Answer(StatusCode, Bytes, Option<Duration>),
+    /// There was no connection.
+    NotSent,
+    /// The connection closed before an answer.
+    Broken,
+    /// The status was 200, but the server has not finished the text.
+    Aborted,
+    /// There was no answer in time. The model may still be working.
+    Late,
+}
+
+/// What follows from an [`Ending`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    pub(crate) now: Now,
+    /// Later requests that go elsewhere first.
+    pub(crate) pause: Option<NewPause>,
+    /// The name in the counters of the provider.
+    pub(crate) outcome: &'static str,
+}
+
+/// What happens to the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Now {
+    /// The client gets the answer.
+    Deliver,
+    /// The next server gets the request. If all refuse it, the client gets this answer.
+    NextOrDeliver,
+    /// The next server gets the request. The answer is not for the client, because it is about the server or this node.
+    Next,
+    /// The next server gets the request. If none does better, the client gets this error of the server.
+    NextOrError,
+    /// The next server that offers the API gets the request.
+    NextWithApi,
+    /// One more server gets the request, which may itself be the reason.
+    OneMore,
+    /// No other server gets the request: it would take as long there.
+    Late,
+    /// No other server gets the request: its tools may have acted.
+    Acted,
+}
+
+/// What an error is about, by its own words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ErrorSubject {
+    /// The key, the credit or the permissions of this node's account.
+    Account,
+    /// The model, which the server lacks.
+    Model,
+    /// An earlier response or conversation, or thoughts that only the account can read which they are of. Another server may.
+    Conversation,
+    /// The size of the request, or of the answer that it asks for. Another server may have higher limits.
+    Size,
+    /// Something that the request needs, such as eyes. Another server with the model may have it.
+    Ability,
+    /// Something else in the request.
+    Request,
+    /// The error has no words, as if the path does not exist.
+    Unknown,
+}
+
+impl Verdict {
+    /// Judges how a request ended after so long. `is_listed` says whether the server lists the model.
+    pub(crate) fn of(
+        ending: &Ending,
+        request: &ModelRequest,
+        is_listed: bool,
+        took: Duration,
+    ) -> Self {
+        use Now::{Acted, Deliver, Late, Next, NextOrDeliver, NextOrError, NextWithApi, OneMore};
+        let wanted = request.wanted();
+        let everything = PauseScope::default();
+        let model = PauseScope {
+            model: Some(wanted.model),
+            ..PauseScope::default()
+        };
+        let same = PauseScope {
+            api: Some(request.api.name().to_owned()),
+            ..model.clone()
+        };
+        let pause = |scope: &PauseScope, cause, lasts| {
+            let scope = scope.clone();
+            Some(NewPause {
+                scope,
+                cause,
+                lasts,
+            })
+        };
+        // The server may have run the request, or a part of it.
+        let after_run = |now| if request.has_acting_tools { Acted } else { now };
+        let (status, subject, wait) = match ending {
+            Ending::Answer(status, body, wait) => (
+                status.as_u16(),
+                ErrorSubject::of(*status, body, request),
+                *wait,
+            ),
+            Ending::NotSent => {
+                let pause = pause(&everything, Cause::Unreachable, FAILURE);
+                return Self::new(Next, pause, "failed");
+            }
+            Ending::Broken => {
+                let pause = pause(&same, Cause::Failure, ERROR);
+                return Self::new(after_run(OneMore), pause, "failed");
+            }
+            Ending::Aborted => {
+                let pause = pause(&model, Cause::Failure, FAILURE);
+                return Self::new(after_run(Next), pause, "failed");
+            }
+            Ending::Late => (504, ErrorSubject::Unknown, None),
+        };
+        let has_message = matches!(ending, Ending::Answer(_, body, _) if !ErrorWords::read(body).message.is_empty());
+        let until = |cause| {
+            (
+                wait.map_or(Cause::Failure, |_| cause),
+                wait.unwrap_or(FAILURE),
+            )
+        };
+        let (now, pause, outcome) = match (status, subject) {
+            (200..=299, _) => (Deliver, None, "answered"),
+            // The account may have other models.
+            (_, ErrorSubject::Account) => (Next, pause(&model, Cause::Failure, LONGEST), "failed"),
+            (404, ErrorSubject::Request) if !is_listed => (
+                NextOrDeliver,
+                pause(&model, Cause::Unfit, FAILURE),
+                "lacks_model",
+            ),
+            (_, ErrorSubject::Model) => (
+                NextOrDeliver,
+                pause(&model, Cause::Unfit, FAILURE),
+                "lacks_model",
+            ),
+            (500.., ErrorSubject::Size) => (after_run(NextOrDeliver), None, "refused"),
+            (_, ErrorSubject::Size | ErrorSubject::Conversation | ErrorSubject::Ability) => {
+                (NextOrDeliver, None, "refused")
+            }
+            // llama.cpp names the option that it lacks.
+            (501, _) if has_message && is_listed => (
+                NextOrDeliver,
+                pause(&same, Cause::Unfit, LONGEST),
+                "lacks_api",
+            ),
+            (404, ErrorSubject::Unknown) | (405 | 501, _) => (
+                NextWithApi,
+                pause(&same, Cause::Unfit, LONGEST),
+                "lacks_api",
+            ),
+            (429, _) => {
+                // Shorter requests may still fit into the limit.
+                let (cause, lasts) = until(Cause::RateLimited);
+                let longer = PauseScope {
+                    min_bytes: wanted.bytes,
+                    ..same
+                };
+                (NextOrDeliver, pause(&longer, cause, lasts), "rate_limited")
+            }
+            (503 | 529, _) => {
+                let (cause, lasts) = until(Cause::Overloaded);
+                (Next, pause(&same, cause, lasts), "failed")
+            }
+            // The next one would take as long. Some servers answer 408 at once, for a connection that was idle.
+            (504 | 524, _) | (408, _) if status != 408 || took > Duration::from_secs(1) => {
+                (Late, pause(&same, Cause::Failure, LONGEST), "failed")
+            }
+            // Ollama and llama.cpp answer so for bad requests, too.
+            (500, _) if has_message => (
+                after_run(NextOrError),
+                pause(&same, Cause::Failure, ERROR),
+                "failed",
+            ),
+            (400..=407 | 409..=499, _) => (Deliver, None, "refused"),
+            _ => {
+                let pause = pause(&same, Cause::Failure, ERROR);
+                (after_run(Next), pause, "failed")
+            }
+        };
+        Self::new(now, pause, outcome)
+    }
+
+    fn new(now: Now, pause: Option<NewPause>, outcome: &'static str) -> Self {
+        Self {
+            now,
+            pause,
+            outcome,
+        }
+    }
+
+    /// Whether the server failed, in contrast to a request that it refused.
+    pub(crate) fn is_failure(&self) -> bool {
+        self.outcome == "failed"
+    }
+}
+
+impl ErrorSubject {
+    fn of(status: StatusCode, body: &[u8], request: &ModelRequest) -> Self {
+        /// Words of a 403 about the account. Others are about the request, such as moderation or the licence of a model.
+        const ACCOUNT_WORDS: [&str; 13] = [
+            "account",
+            "balance",
+            "billing",
+            "country",
+            "credit",
+            "credits",
+            "key",
+            "organization",
+            "permission",
+            "permissions",
+            "project",
+            "quota",
+            "region",
+        ];
+        /// What Anthropic and Google report with the status 400. Google's reasons for a rejected key vary, and end with one of two
+        /// requests.
+        const ACCOUNT_PHRASES: [&str; 5] = [
+            "credit balance is too low",
+            "api usage limits",
+            "pass a valid api key",
+            "renew the api key",
+            "user location is not supported",
+        ];
+        let error = ErrorWords::read(body);
+        let text = error.message.to_lowercase();
+        let has_word = |word: &&str| {
+            let mut words = text.split(|letter: char| !letter.is_alphanumeric());
+            words.any(|found| found == *word)
+        };
+        let is_about_account = match status.as_u16() {
+            401 | 402 => true,
+            403 => text.is_empty() || ACCOUNT_WORDS.iter().any(has_word),
+            400 => ACCOUNT_PHRASES.iter().any(|phrase| text.contains(phrase)),
+            _ => false,
+        };
+        let mut conversation = request.conversation.stored.iter();
+        // Servers have many words for what they cannot do. With a 500, as llama.cpp says it, they must say it.
+        let is_about_ability = !request.needs.is_empty()
+            && match status.as_u16() {
+                400 | 415 | 422 => true,
+                500 | 501 => text.contains("not support"),
+                _ => false,
+            };
+        if is_about_account {
+            Self::Account
+        } else if size_refusal::is_refused(status, &error.text(body)) {
+            Self::Size
+        } else if is_about_ability && !error.lacks_model(status, &request.model) {
+            Self::Ability
+        } else if !matches!(status.as_u16(), 400 | 404) {
+            Self::Request
+        } else if error.lacks_model(status, &request.model) {
+            Self::Model
+        } else if conversation.any(|id| error.message.contains(id))
+            || error.codes[0] == "invalid_encrypted_content"
+        {
+            Self::Conversation
+        } else if matches!(text.as_str(), "" | "not found" | "file not found") {
+            Self::Unknown
+        } else {
+            Self::Request
+        }
+    }
+}
+
+/// The error in the body of an answer, in the format of any server.
+pub(crate) struct ErrorWords {
+    /// Empty if there is no error in a known format.
+    pub(crate) message: String,
+    /// The fields `code` and `type`.
+    codes: [String; 2],
+}
+
+impl ErrorWords {
+    pub(crate) fn read(body: &[u8]) -> Self {
+        let json: Value = serde_json::from_slice(body).unwrap_or_default();
+        // Google sends a list with one object.
+        let json = json.get(0).unwrap_or(&json);
+        // Mistral sends the fields without an object around them.
+        let error = json.get("error").unwrap_or(json);
+        let text = |value: &Value| match value {
+            Value::String(text) => text.clone(),
+            Value::Array(_) | Value::Object(_) => value.to_string(),
+            _ => String::new(),
+        };
+        let messages = [error.get("message"), json.get("error"), json.get("detail")];
+        Self {
+            message: messages
+                .into_iter()
+                .flatten()
+                .next()
+                .map_or_else(String::new, text),
+            codes: [&error["code"], &error["type"]].map(text),
+        }
+    }
+
+    /// The message and the codes in lower case, or the whole `body` if it has no known format.
+    fn text(&self, body: &[u8]) -> String {
+        let [code, kind] = &self.codes;
+        if self.message.is_empty() {
+            String::from_utf8_lossy(body).to_lowercase()
+        } else {
+            format!("{} {code} {kind}", self.message).to_lowercase()
+        }
+    }
+
+    /// Whether the server says that it lacks `model`. A 404 names the model for this: in quotes, after a colon as Anthropic does,
+    /// or as `models/NAME` as Google does. llama.cpp answers 400. (`router_validate_model` and `proxy_request` in its
+    /// `server-models.cpp`)
+    fn lacks_model(&self, status: StatusCode, model: &str) -> bool {
+        let has_code = |code: &String| code == "model_not_found" || code == "invalid_model";
+        let is_named = || {
+            let mut parts = self.message.match_indices(model);
+            parts.any(|(start, _)| {
+                let (before, after) =
+                    (&self.message[..start], &self.message[start + model.len()..]);
+                let quote = before
+                    .chars()
+                    .next_back()
+                    .filter(|last| "'\"`".contains(*last));
+                quote.is_some_and(|quote| after.starts_with(quote)) || before.ends_with("model: ")
+            })
+        };
+        let google_name = || format!("models/{} ", model.trim_start_matches("models/"));
+        let sentences = [
+            format!("{model} is not a valid model ID"),
+            format!("model '{model}' not found"),
+            "model is not loaded".to_owned(),
+        ];
+        // It may name the model otherwise, if the request has an alias.
+        let ends = [" is not running", " is not found"];
+        let is_absent = self.message.starts_with("model name=")
+            && ends.iter().any(|end| self.message.ends_with(end));
+        self.codes.iter().any(has_code)
+            || sentences.contains(&self.message)
+            || is_absent
+            || status == StatusCode::NOT_FOUND
+                && (is_named() || self.message.contains(&google_name()))
+    }
+}
+
+/// How long a server wants no requests: a number of seconds, which may have a fraction, or a date.
+pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let date = |text: &str| DateTimeParser::new().parse_timestamp(text).ok();
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let seconds = match text.parse() {
+        Ok(seconds) => seconds,
+        Err(_) => {
+            // The clock of the server may differ from the one here.
+            let sent = headers.get(DATE).and_then(|sent| date(sent.to_str().ok()?));
+            let wait = date(text)?.duration_since(sent.unwrap_or_else(clock::timestamp));
+            wait.as_secs_f64().max(0.0)
+        }
+    };
+    let wait = Duration::try_from_secs_f64(seconds).ok()?;
+    Some(wait.min(MAX_RETRY_AFTER))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use astromesh_core::model_api::ModelApi;
+    use hyper::header::HeaderValue;
+
+    /// A verdict in one line: what happens now, the outcome, and the pause with its scope.
+    fn describe(verdict: &Verdict) -> String {
+        let mut text = format!("{:?} {}", verdict.now, verdict.outcome);
+        if let Some(NewPause {
+            scope,
+            cause,
+            lasts,
+        }) = &verdict.pause
+        {
+            text += &format!(", {cause:?} for {}s:", lasts.as_secs());
+            let parts = [scope.api.as_deref(), scope.model.as_deref()];
+            parts
+                .iter()
+                .flatten()
+                .for_each(|part| text += &format!(" {part}"));
+            if scope.min_bytes > 0 {
+                text += &format!(" from {}", scope.min_bytes);
+            }
+        }
+        text
+    }
+
+    #[test]
+    fn the_table_says_what_an_answer_means() {
+        let body = br#"{"model": "m", "previous_response_id": "resp_0"}"#;
+        let request = ModelRequest::read(
+            ModelApi::Responses,
+            None,
+            &HeaderMap::new(),
+            body.as_slice().into(),
+        );
+        let (request, second) = (request.expect("it names a model"), Duration::from_secs(1));
+        let error = |message: &str| format!(r#"{{"error":{{"message":"{message}"}}}}"#);
+        // Google's compatible API sends a list, and its other one the object alone.
+        let google = |message: &str| format!("[{}\n]", error(message));
+        let unfit = error("the picture is broken");
+        let account = "Next failed, Failure for 60s: m";
+        let refused = "Deliver refused";
+        let no_model = "NextOrDeliver lacks_model, Unfit for 5s: m";
+        let no_api = "NextWithApi lacks_api, Unfit for 60s: responses m";
+        let failed = "Next failed, Failure for 1s: responses m";
+        let busy = "Next failed, Failure for 5s: responses m";
+        let late = "Late failed, Failure for 60s: responses m";
+        let limited = "NextOrDeliver rate_limited, Failure for 5s: responses m from 32";
+        let long = "NextOrDeliver refused";
+        for (status, body, expected) in [
+            (200, String::new(), "Deliver answered"),
+            (400, unfit.clone(), refused),
+            (409, unfit.clone(), refused),
+            (400, error("This model's maximum context length is 8"), long),
+            (500, error("input is too long"), long),
+            (413, error("input is too long"), long),
+            (413, String::new(), long),
+            (400, "Request body is too large".into(), long),
+            (
+                400,
+                r#"{"error":{"code":"context_length_exceeded","message":"no"}}"#.into(),
+                long,
+            ),
+            (504, error("the request took too long"), late),
+            (400, error("model 'm' not found"), no_model),
+            (400, error("model name=m is not running"), no_model),
+            (400, error("model is not loaded"), no_model),
+            (400, error("tool 'm' not found"), refused),
+            (415, unfit, refused),
+            (422, r#"{"detail":[]}"#.into(), refused),
+            (401, error("Incorrect API key provided"), account),
+            (402, error("Insufficient Balance"), account),
+            (
+                400,
+                error("Your credit balance is too low to access the Anthropic API."),
+                account,
+            ),
+            (
+                400,
+                google("API key not valid. Please pass a valid API key."),
+                account,
+            ),
+            (400, google("Please pass a valid API key."), account),
+            (
+                400,
+                google("API key expired. Please renew the API key."),
+                account,
+            ),
+            (
+                400,
+                google("User location is not supported for the API use."),
+                account,
+            ),
+            (400, google("Invalid value at 'temperature'"), refused),
+            (403, String::new(), account),
+            (403, error("Your API key does not have permission"), account),
+            (403, error("Your input was flagged by moderation"), refused),
+            (403, error("Accept the licence of the model first"), refused),
+            (
+                404,
+                r#"{"error":{"code":"model_not_found","message":"no"}}"#.into(),
+                no_model,
+            ),
+            (404, error("The model `m` does not exist."), no_model),
+            (404, error("model 'm' not found"), no_model),
+            (404, error("model: m"), no_model),
+            (
+                404,
+                google("models/m is not found for API version v1main, or is not supported"),
+                no_model,
+            ),
+            (
+                404,
+                google("This model models/m is no longer available."),
+                no_model,
+            ),
+            (404, r#"{"error":"model 'm' not found"}"#.into(), no_model),
+            (
+                400,
+                r#"{"object":"error","message":"Invalid model: m","type":"invalid_model"}"#.into(),
+                no_model,
+            ),
+            (400, error("m is not a valid model ID"), no_model),
+            (
+                404,
+                error("Response with id 'resp_0' not found."),
+                "NextOrDeliver refused",
+            ),
+            (
+                404,
+                error("No endpoints found that support tool use."),
+                refused,
+            ),
+            (404, error("no file 'f'"), refused),
+            (404, String::new(), no_api),
+            (404, "404 page not found".into(), no_api),
+            (404, r#"{"detail":"Not Found"}"#.into(), no_api),
+            (404, error("File Not Found"), no_api),
+            (405, String::new(), no_api),
+            (
+                501,
+                error("This server does not support embeddings."),
+                "NextOrDeliver lacks_api, Unfit for 60s: responses m",
+            ),
+            (501, String::new(), no_api),
+            (429, error("slow down"), limited),
+            (529, error("Overloaded"), busy),
+            (503, error("Loading model"), busy),
+            (302, String::new(), failed),
+            (408, String::new(), failed),
+            (
+                500,
+                error("out of memory"),
+                "NextOrError failed, Failure for 1s: responses m",
+            ),
+            (500, String::new(), failed),
+            (502, String::new(), failed),
+            (
+                400,
+                r#"{"error":{"code":"invalid_encrypted_content","message":"no"}}"#.into(),
+                "NextOrDeliver refused",
+            ),
+            (504, String::new(), late),
+            (524, String::new(), late),
+        ] {
+            let code = StatusCode::from_u16(status).expect("a status");
+            let ending = Ending::Answer(code, body.clone().into(), None);
+            let verdict = Verdict::of(&ending, &request, true, second);
+            assert_eq!(describe(&verdict), expected, "{status} {body}");
+        }
+        let wait = Some(40 * second);
+        let vague = error("no such thing");
+        for (ending, expected) in [
+            (
+                Ending::Answer(StatusCode::TOO_MANY_REQUESTS, Bytes::new(), wait),
+                "NextOrDeliver rate_limited, RateLimited for 40s: responses m from 32",
+            ),
+            (
+                Ending::Answer(StatusCode::SERVICE_UNAVAILABLE, Bytes::new(), wait),
+                "Next failed, Overloaded for 40s: responses m",
+            ),
+            // A server that does not list the model may only mean that it lacks it.
+            (
+                Ending::Answer(StatusCode::NOT_FOUND, vague.into(), None),
+                no_model,
+            ),
+            (Ending::NotSent, "Next failed, Unreachable for 5s:"),
+            (
+                Ending::Broken,
+                "OneMore failed, Failure for 1s: responses m",
+            ),
+            (Ending::Late, late),
+        ] {
+            let verdict = Verdict::of(&ending, &request, false, second);
+            assert_eq!(describe(&verdict), expected);
+        }
+    }
+
+    #[test]
+    fn retry_after_is_seconds_a_fraction_or_a_date() {
+        let sent = "Sun, 06 Nov 1994 08:49:37 GMT";
+        for (text, expected) in [
+            ("30", Some(30_000)),
+            (" 29.5 ", Some(29_500)),
+            ("0", Some(0)),
+            ("Sun, 06 Nov 1994 08:50:07 GMT", Some(30_000)),
+            ("Sun, 06 Nov 1994 08:00:00 GMT", Some(0)),
+            ("99999999999", Some(300_000)),
+            ("-1", None),
+            ("NaN", None),
+            ("soon", None),
+            ("", None),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(DATE, HeaderValue::from_static(sent));
+            headers.insert(RETRY_AFTER, HeaderValue::from_static(text));
+            let wait = retry_after(&headers).map(|wait| wait.as_millis());
+            assert_eq!(wait, expected, "{text}");
+        }
+        assert_eq!(retry_after(&HeaderMap::new()), None);
+    }
+}

@@ -1,0 +1,5 @@
+//! Chooses a node for a request, and there a provider. Both go by how well their model servers fit.
+
+pub(crate) mod fit;
+pub(crate) mod nodes;
+pub(crate) mod providers;

@@ -1,0 +1,138 @@
+//! How well the other nodes fit a request, by their lists of servers, and by how earlier requests to them ended.
+//!
+//! The lists decide which node is tried first, not whether a model exists: a server may have gained or lost it since. A node that
+//! lacks it answers 404, and the next one gets the request.
+
+pub(crate) mod model_list;
+mod presence;
+pub(crate) mod reservations;
+pub(crate) mod route;
+
+use crate::catalog::names::{self, NameMatch};
+use crate::health::record::{PauseState, ServerHistory};
+use crate::request::Wanted;
+use crate::routing::fit::NodeFit;
+use crate::routing::fit::vectors::VectorSources;
+use astromesh_router::OtherNodes;
+use maia::NodeId;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// Clients choose the names of models, so the memory for them is limited.
+const MAX_REMEMBERED: usize = 1_024;
+
+/// How well the other nodes fit a request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeFits {
+    /// `None` for a node that lacks the model.
+    by_node: Arc<BTreeMap<NodeId, Option<NodeFit>>>,
+    /// The best name by which any server has the model, also of nodes that are down or were removed. `None` if nobody has it.
+    pub(crate) best_name: Option<NameMatch>,
+    /// What they have under the name, if the request is for vectors.
+    pub(crate) vectors: Arc<VectorSources>,
+}
+
+/// What is known of the other nodes.
+#[derive(Debug, Default)]
+pub(crate) struct ModelNodes {
+    recent: Mutex<Recent>,
+    histories: Remembered<NodeId, ServerHistory>,
+}
+
+/// What is remembered under names that others choose.
+#[derive(Debug)]
+struct Remembered<K, V>(Mutex<HashMap<K, Arc<V>>>);
+
+impl<K, V> Default for Remembered<K, V> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Eq + Hash, V: Default> Remembered<K, V> {
+    fn get(&self, key: K) -> Arc<V> {
+        let mut all = self.0.lock();
+        if all.len() >= MAX_REMEMBERED && !all.contains_key(&key) {
+            all.clear();
+        }
+        Arc::clone(all.entry(key).or_default())
+    }
+}
+
+/// The fits for recent requests, as long as the lists stay the same.
+#[derive(Debug, Default)]
+struct Recent {
+    /// The version of the lists.
+    version: u64,
+    fits: HashMap<Wanted, NodeFits>,
+}
+
+impl NodeFits {
+    /// The nodes with a list.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.by_node.keys()
+    }
+
+    fn new(others: &OtherNodes, wanted: &Wanted) -> Self {
+        let fits = others.lists().map(|(id, node, is_current)| {
+            let fit = NodeFit::of_list(node, is_current, wanted);
+            (id.clone(), fit)
+        });
+        let by_node: BTreeMap<_, _> = fits.collect();
+        let names = by_node.values().flatten().map(|fit| fit.best.name);
+        let removed = others.removed().flat_map(|node| &node.models);
+        let removed = removed.filter_map(|server| Some(names::find(server, &wanted.model)?.0));
+        Self {
+            best_name: names.chain(removed).min(),
+            vectors: match wanted.api.makes_vectors() {
+                true => {
+                    let servers = others.lists().flat_map(|(_, node, _)| &node.models);
+                    Arc::new(VectorSources::of(servers, wanted))
+                }
+                false => Arc::default(),
+            },
+            by_node: Arc::new(by_node),
+        }
+    }
+}
+
+impl ModelNodes {
+    /// How well the other nodes fit a request.
+    pub(crate) fn fits(&self, others: &OtherNodes, wanted: &Wanted) -> NodeFits {
+        let mut recent = self.recent.lock();
+        if recent.version != others.version() || recent.fits.len() >= MAX_REMEMBERED {
+            recent.version = others.version();
+            recent.fits.clear();
+        }
+        let fits = recent.fits.get(wanted).cloned();
+        fits.unwrap_or_else(|| {
+            let fits = NodeFits::new(others, wanted);
+            recent.fits.insert(wanted.clone(), fits.clone());
+            fits
+        })
+    }
+
+    /// How well a node fits now. A node without a list may have anything.
+    pub(crate) fn fit(&self, fits: &NodeFits, id: &NodeId, wanted: &Wanted) -> Option<NodeFit> {
+        let known = fits.by_node.get(id).copied();
+        let mut fit = known.unwrap_or(Some(NodeFit::UNKNOWN))?;
+        let history = self.history(id);
+        // Between nodes, nobody is excluded: another gateway may have caused the pause.
+        let pause = history
+            .state(wanted, Instant::now())
+            .min(PauseState::Paused);
+        fit.best.pause = fit.best.pause.max(pause);
+        if fit.best.swap > 0 {
+            fit.best.swap = history.swap(&wanted.model);
+        }
+        Some(fit)
+    }
+
+    /// How earlier requests to a node ended.
+    pub(crate) fn history(&self, id: &NodeId) -> Arc<ServerHistory> {
+        self.histories.get(id.clone())
+    }
+}

@@ -1,0 +1,97 @@
+//! The models of all servers in the mesh.
+
+use crate::catalog::names::{self, NameMatch};
+use crate::request::read::ListRequest;
+use crate::service::LIST_TIMEOUT;
+use crate::{Models, Providers};
+use astromesh_core::api::{ModelList, ModelServer, NodeServers};
+use astromesh_core::config::settings::Service;
+use astromesh_router::{Need, RequestOrigin};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Models {
+    /// Returns the models of this node and, unless another node asks, those of all others.
+    pub async fn list(&self, wanted: &ListRequest) -> ModelList {
+        let providers = self.providers_for(wanted.sender.is_local);
+        let nodes = self.nodes(wanted.sender.origin, &providers, Need::Routing);
+        let (nodes, is_complete) = nodes.await;
+        let servers = nodes.iter().flat_map(|node| &node.models);
+        let mut list = merge(&servers.collect::<Vec<_>>(), is_complete);
+        let models = |is_asleep| {
+            let nodes = nodes.iter().filter(move |node| node.asleep == is_asleep);
+            let servers = nodes.flat_map(|node| &node.models);
+            let models = servers.flat_map(|server| &server.models);
+            models.map(|model| &model.id).collect::<BTreeSet<_>>()
+        };
+        let asleep = models(true);
+        list.asleep = asleep
+            .difference(&models(false))
+            .map(|id| (*id).clone())
+            .collect();
+        list
+    }
+
+    /// The model servers of this node and, unless another node asks, those of all others. Also whether no list is missing.
+    pub(crate) async fn nodes(
+        &self,
+        origin: RequestOrigin,
+        providers: &Providers,
+        need: Need,
+    ) -> (Vec<Arc<NodeServers>>, bool) {
+        let mut nodes = Vec::new();
+        if self.has(Service::Inference) {
+            providers.refresh().await;
+            nodes.push(Arc::new(NodeServers {
+                models: providers.servers(),
+                ..NodeServers::default()
+            }));
+        }
+        let mut is_complete = true;
+        if !self.may_forward(origin) {
+            return (nodes, is_complete);
+        }
+        if self.context.mesh.is_none() && origin.is_node() {
+            let lists = self.router.servers_of_peers(origin.hops()).await;
+            is_complete = lists.iter().all(Option::is_some);
+            nodes.extend(lists.into_iter().flatten().map(Arc::new));
+        } else {
+            let need = match self.context.mesh {
+                Some(_) => need,
+                None => Need::Missing,
+            };
+            self.router.request_servers(need);
+            self.router.inventory.wait(LIST_TIMEOUT).await;
+            let others = self.router.inventory.others();
+            is_complete = others.is_complete();
+            let mesh = self.context.mesh.as_ref();
+            let lists = others.lists();
+            let lists = lists.filter(|(id, ..)| mesh.is_none_or(|mesh| !mesh.is_asleep(id)));
+            nodes.extend(lists.map(|(_, node, _)| Arc::clone(node)));
+            let asleep = mesh.filter(|_| !origin.is_node());
+            let asleep = asleep.map(|mesh| mesh.sleeping_servers());
+            nodes.extend(asleep.into_iter().flatten().map(Arc::new));
+        }
+        (nodes, is_complete)
+    }
+}
+
+/// The models of all servers.
+fn merge(servers: &[&ModelServer], is_complete: bool) -> ModelList {
+    let models = servers.iter().flat_map(|server| &server.models);
+    let mut list = ModelList::of(models.cloned().collect());
+    let prefixes = servers.iter().flat_map(|server| &server.prefixes);
+    list.prefixes = prefixes.cloned().collect();
+    list.prefixes.sort();
+    list.prefixes.dedup();
+    let is_ready = |server: &&ModelServer, model: &str| {
+        let listed = names::find(server, model);
+        let listed = listed.filter(|(name, _)| *name != NameMatch::Unlisted);
+        listed.is_some_and(|(_, name)| !server.unloaded.contains(name))
+    };
+    let unloaded = servers.iter().flat_map(|server| &server.unloaded);
+    let unloaded = unloaded.filter(|model| !servers.iter().any(|server| is_ready(server, model)));
+    list.unloaded = unloaded.cloned().collect();
+    list.incomplete = !is_complete || servers.iter().any(|server| server.incomplete);
+    list
+}

@@ -1,0 +1,57 @@
+//! Whether the mesh has the model of a request, for callers that must know it before the request runs.
+
+use crate::catalog::names::NameMatch;
+use crate::request::Wanted;
+use crate::request::read::ModelCall;
+use crate::routing::fit::ServerFit;
+use crate::{ApiFormat, Models};
+use astromesh_core::http::response::Response;
+use astromesh_router::Need;
+use std::time::Duration;
+
+/// When a client may ask again if servers that may have its model are absent.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+impl ModelCall {
+    /// Checks that a server in the mesh may have the model. Nothing is sent to that server.
+    ///
+    /// # Errors
+    /// The response for the client: 404 if no server has the model, and 503 if that is not known now.
+    pub async fn check_model(&self) -> Result<(), Response> {
+        if self.is_known() {
+            return Ok(());
+        }
+        let (models, request) = (&self.models, &self.request);
+        let (providers, wanted) = (models.providers_for(self.sender.is_local), request.wanted());
+        let nodes = models.nodes(self.sender.origin, &providers, Need::Missing);
+        let (nodes, is_complete) = nodes.await;
+        let mut servers = nodes.iter().flat_map(|node| &node.models);
+        if servers.any(|server| ServerFit::of(server, &wanted).is_some()) {
+            return Ok(());
+        }
+        let mut reasons = models.unavailable_nodes(&wanted);
+        if !is_complete {
+            reasons.push("some nodes have not sent the lists of their models yet".to_owned());
+        }
+        if reasons.is_empty() {
+            return Err(request.not_found(&models.names(&providers)));
+        }
+        let (model, reasons) = (&request.model, reasons.join("; "));
+        let message = format!("no available node has the model {model:?} ({reasons}): ask again");
+        Err(ApiFormat::of(request.api).unavailable(&message, RETRY_AFTER))
+    }
+}
+
+impl Models {
+    /// The other nodes that list the model or did so, each with the reason why it cannot run it now.
+    pub(crate) fn unavailable_nodes(&self, wanted: &Wanted) -> Vec<String> {
+        self.router.unavailable_nodes(|_, list| {
+            let mut servers = list.models.iter();
+            let server = servers.find(|server| {
+                let fit = ServerFit::of(server, wanted);
+                fit.is_some_and(|fit| fit.name != NameMatch::Unlisted)
+            })?;
+            Some(server.trouble.clone())
+        })
+    }
+}

@@ -1,0 +1,632 @@
+//! A request to a model goes to the best node. On that node, it goes to the [`Providers`].
+
+use crate::Models;
+use crate::answer::response_id;
+use crate::answer::stream_usage::without_unwanted_usage;
+use crate::catalog::names::NameMatch;
+use crate::health::record::{Cause, NewPause, announce_pause};
+use crate::health::verdict;
+use crate::request::Wanted;
+use crate::request::cost::LONG_BACKLOG;
+use crate::request::read::ModelCall;
+use crate::routing::fit::NodeFit;
+use crate::routing::nodes::{NodeFits, reservations};
+use crate::routing::providers::Terms;
+use crate::routing::providers::no_answer::{RetryCauses, may_lack_ability};
+use crate::service::LIST_TIMEOUT;
+use crate::{ApiFormat, ModelRequest, Providers};
+use astromesh_core::api::{
+    BROKEN_HEADER, CONTINUES_HEADER, DIGEST_HEADER, INFERENCE_NODE_HEADER, MATCH_HEADER,
+    PROVIDER_HEADER, PauseScope, PromptQuote, QuoteRequest, SlotTarget,
+};
+use astromesh_core::config::settings::Service;
+use astromesh_core::http::response::{Response, forbid_retry, header_text};
+use astromesh_core::http::{Body, full};
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::identity::session_id;
+use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_router::{
+    Admission, FindQueues, Job, Need, Routed, Session, Target, can_take_over, is_declined,
+    is_server_error, log_decision,
+};
+use astromesh_telemetry::traces::{Span, SpanKind};
+use astromesh_telemetry::usage::ModelUse;
+use hyper::header::{HeaderMap, HeaderValue};
+use hyper::{Request, StatusCode};
+use maia::NodeId;
+use maia::selector::{Candidate, LowestCost, Prompt, Selector};
+use maia::view::Capability;
+use parking_lot::Mutex;
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a node is tried last for a model after it had no server for it.
+const WITHOUT_SERVER: Duration = Duration::from_secs(1);
+
+/// For how long short prompts ask for quotes too, after a quote has shown a long backlog.
+const BACKLOG_MEMORY: Duration = Duration::from_secs(60);
+
+impl ModelCall {
+    /// Has the best node run `request`. It is the request of the call, or asks for the rest of the answer.
+    pub(crate) async fn route(&self, request: &ModelRequest) -> Routed {
+        let (models, origin) = (&self.models, self.sender.origin);
+        let target = match self.target(request).await {
+            Ok(target) => target,
+            Err(obstacle) => {
+                let response = ApiFormat::of(request.api).invalid_request("model", &obstacle);
+                return Routed::rejected(models.reject(response), "refused");
+            }
+        };
+        let (request, mut head) = (&target.request, self.head.clone());
+        if head.uri.path() != request.api.path() {
+            // The rest of an answer may need another API, and nodes of earlier releases know only one path for each.
+            let query = request.query.as_ref().map(|query| format!("?{query}"));
+            let uri = format!("{}{}", request.api.path(), query.unwrap_or_default());
+            head.uri = uri.parse().expect("a plain path and the query of a URL");
+        }
+        if !origin.is_node() {
+            set_wishes(request, &mut head.headers);
+        }
+        let worst_name = target.worst_name.as_header();
+        head.headers.insert(MATCH_HEADER, worst_name);
+        let service = Service::Inference.label();
+        let client = ClientName::of_request(&head.headers);
+        let job = Job {
+            capability: Capability::Service(&service),
+            service: Service::Inference,
+            session: match request.speaker(&client) {
+                Some(speaker) => target.speaker(speaker),
+                None => models.session(request),
+            },
+            body_limit: models.body_limit(),
+            // The whole body is in memory anyway.
+            replay_bytes: usize::MAX,
+            is_local: models.has(Service::Inference),
+            limits: [None, Some(&models.limit)],
+            queue_timeout: target
+                .providers()
+                .client
+                .queue_timeout(&client, Duration::ZERO),
+            may_forward: models.may_forward(origin),
+            is_rest: request.continues.is_some(),
+        };
+        let may_have_backlog =
+            || (models.last_backlog.lock()).is_some_and(|at| at.elapsed() < BACKLOG_MEMORY);
+        if job.may_forward
+            && models.context.mesh.is_some()
+            && request.may_need_quotes(may_have_backlog)
+        {
+            // Short requests need no memory for this.
+            Box::pin(target.ask_for_quotes(&job, &head.headers)).await;
+        }
+        let (client, body) = (self.sender.address.as_ref(), full(request.body.clone()));
+        let forwarded = Request::from_parts(head, body);
+        let routed = (models.router).route(origin, client, &job, &target, forwarded);
+        let mut routed = routed.await;
+        let node = routed.answered_by().cloned();
+        target.ended(node.as_ref());
+        if let Some(node) = node {
+            if job.is_rest && !origin.is_node() {
+                models.context.outcomes.count("continued");
+            }
+            target.avoid_after_fault(&node, &routed.response);
+            let last = &models.conversations;
+            routed.response = response_id::remember(last, request, node, routed.response);
+        }
+        routed
+    }
+
+    /// Whether a reachable server on another node than the `silent` one is ready for `request`.
+    pub(crate) fn can_move(&self, request: &ModelRequest, silent: &NodeId) -> bool {
+        let models = &self.models;
+        let wanted = request.wanted();
+        let is_ready = |fit: NodeFit| fit.best.is_ready() && fit.best.name != NameMatch::Unlisted;
+        let fits = models
+            .nodes
+            .fits(&models.router.inventory.others(), &wanted);
+        let has_other = models
+            .router
+            .nodes_with(Service::Inference)
+            .iter()
+            .any(|node| {
+                node.id() != silent
+                    && can_take_over(&node)
+                    && models
+                        .nodes
+                        .fit(&fits, node.id(), &wanted)
+                        .is_some_and(is_ready)
+            });
+        let can_move = has_other
+            || models
+                .providers_for(self.sender.is_local)
+                .fit(&wanted)
+                .is_some_and(is_ready);
+        if can_move {
+            log_decision(
+                &self.head.headers,
+                format_args!("leaves its silent node for another one"),
+            );
+        }
+        can_move
+    }
+
+    /// How well the nodes fit a request. An error says what keeps them from running it.
+    async fn target<'a>(&'a self, request: &'a ModelRequest) -> Result<ModelTarget<'a>, String> {
+        let (models, origin) = (&self.models, self.sender.origin);
+        let (mut request, mut wanted) = (Cow::Borrowed(request), request.wanted());
+        let providers = models.providers_for(self.sender.is_local);
+        let mut fits = match &models.context.mesh {
+            Some(_) if models.may_forward(origin) => models.node_fits(&providers, &wanted).await,
+            _ => NodeFits::default(),
+        };
+        let limit = match origin.is_node() {
+            true => NameMatch::from_header(&self.head.headers),
+            false => None,
+        };
+        let own = providers.fit(&wanted).map(|fit| fit.best.name);
+        let best = own.into_iter().chain(fits.best_name).min();
+        let mut worst_name = limit.or(best).unwrap_or(NameMatch::Unlisted);
+        if request.api.makes_vectors() && !origin.is_node() {
+            let sources = providers.vector_sources(&wanted).and(&fits.vectors);
+            if let Some(obstacle) = sources.obstacle(&wanted.model, worst_name) {
+                return Err(obstacle);
+            }
+            if let Some(digest) = sources.digest() {
+                request.to_mut().digest = Some(digest.clone());
+                wanted = request.wanted();
+                let others = models.router.inventory.others();
+                fits = models.nodes.fits(&others, &wanted);
+            }
+        }
+        if request.continues.is_some() {
+            // Another model would go on in another voice.
+            worst_name = worst_name.min(NameMatch::Variant);
+        }
+        Ok(ModelTarget {
+            models,
+            is_local: self.sender.is_local,
+            request,
+            wanted,
+            fits: Mutex::new(fits),
+            worst_name,
+            cost: OnceLock::new(),
+            open: Mutex::default(),
+            unable: Mutex::default(),
+        })
+    }
+}
+
+impl Models {
+    /// The conversation that a request belongs to, and the node that has it.
+    fn session(&self, request: &ModelRequest) -> Option<Session> {
+        let conversation = &request.conversation;
+        let key = conversation.affinity_key.as_deref()?;
+        Some(Session {
+            key: key.into(),
+            // No other node can continue a conversation that its server stores.
+            node: (conversation.stored.as_ref()).and_then(|id| self.conversations.get(id)),
+        })
+    }
+
+    /// How well the other nodes fit a request. If nobody is known to have the model, they are asked first.
+    async fn node_fits(&self, providers: &Providers, wanted: &Wanted) -> NodeFits {
+        let inventory = &self.router.inventory;
+        let fits = self.nodes.fits(&inventory.others(), wanted);
+        let own = providers.fit(wanted).map(|fit| fit.best.name);
+        let mut names = own.into_iter().chain(fits.best_name);
+        if names.any(|name| name != NameMatch::Unlisted) {
+            inventory.need();
+            return fits;
+        }
+        self.router.request_servers(Need::Missing);
+        inventory.wait(LIST_TIMEOUT).await;
+        self.nodes.fits(&inventory.others(), wanted)
+    }
+}
+
+/// Tells the next node what is wanted beside the request. Clients cannot set these headers.
+fn set_wishes(request: &ModelRequest, headers: &mut HeaderMap) {
+    for name in [CONTINUES_HEADER, BROKEN_HEADER, DIGEST_HEADER] {
+        headers.remove(name);
+    }
+    if let Some(tokens) = request.continues {
+        headers.insert(CONTINUES_HEADER, HeaderValue::from(tokens));
+        // One server has broken off already, and the request may be the reason.
+        headers.insert(BROKEN_HEADER, HeaderValue::from(1));
+    }
+    if let Some(digest) = &request.digest {
+        headers.insert(DIGEST_HEADER, header_text(digest));
+    }
+}
+
+/// A request to a model as the router's target.
+struct ModelTarget<'a> {
+    models: &'a Arc<Models>,
+    /// Whether the client is a program on this machine.
+    is_local: bool,
+    request: Cow<'a, ModelRequest>,
+    wanted: Wanted,
+    /// How well the other nodes fit.
+    fits: Mutex<NodeFits>,
+    /// Servers that list the model worse would answer with another one.
+    worst_name: NameMatch,
+    /// The cache-aware rule, if the nodes were asked about the prompt.
+    cost: OnceLock<LowestCost>,
+    /// The node that has the request now, and since when.
+    open: Mutex<Option<(NodeId, Instant)>>,
+    /// The nodes whose models may lack an ability that the request needs.
+    unable: Mutex<Vec<NodeId>>,
+}
+
+impl ModelTarget<'_> {
+    /// The servers of this node that the client may use. A reload may replace them while the request waits.
+    fn providers(&self) -> Arc<Providers> {
+        self.models.providers_for(self.is_local)
+    }
+
+    /// Has one of these servers run the request.
+    async fn forward(
+        &self,
+        headers: &HeaderMap,
+        mut admission: Admission,
+        model_use: &mut ModelUse,
+    ) -> Result<Response, Response> {
+        let models = self.models;
+        let may_decline = matches!(admission, Admission::IfFree);
+        let start = Instant::now();
+        let mut queued = Duration::ZERO;
+        loop {
+            let providers = self.providers();
+            let (all, own) = (Arc::clone(models), Arc::clone(&providers));
+            let terms = Terms {
+                worst: self.worst_name,
+                admission,
+                queued,
+                lifecycle: &models.context.lifecycle,
+                is_in_mesh: models.context.mesh.is_some(),
+                has_other_server: Arc::new(move |name, wanted| {
+                    all.has_other_server(&own, name, wanted)
+                }),
+            };
+            let names = || models.names(&providers);
+            match providers
+                .forward(
+                    &self.request,
+                    terms,
+                    headers,
+                    model_use,
+                    models.router.rng(),
+                    names,
+                )
+                .await
+            {
+                // These providers were replaced while it waited.
+                Err(response) if is_declined(&response) && !may_decline => {}
+                result => return result,
+            }
+            admission = Admission::Queue;
+            queued = start.elapsed();
+        }
+    }
+
+    /// How well a node fits now.
+    fn fit(&self, node: &Candidate<'_>) -> Option<NodeFit> {
+        if node.is_local {
+            self.providers().refresh_loaded_models();
+            self.providers().fit(&self.wanted)
+        } else {
+            self.models
+                .nodes
+                .fit(&self.fits.lock(), node.id(), &self.wanted)
+        }
+    }
+
+    /// Asks the available nodes what they have cached of the prompt, if there is a choice. With guessed slots it asks none: the cache
+    /// would draw requests into the queue inside of a server, from which nothing moves.
+    async fn ask_for_quotes(&self, job: &Job<'_>, headers: &HeaderMap) {
+        let router = &self.models.router;
+        let candidates = router.candidates(job, self);
+        let nodes = candidates.suitable(|node| self.suits(node));
+        let has_known_slots = |node| {
+            self.fit(node)
+                .and_then(|fit| fit.slots)
+                .is_some_and(|slots| slots.is_known)
+        };
+        if nodes.len() < 2 || !nodes.iter().all(has_known_slots) {
+            return;
+        }
+        let prefixes = self.request.prefixes();
+        let question = || QuoteRequest {
+            model: reservations::describe(&self.request, self.worst_name),
+            prefixes: prefixes.to_vec(),
+        };
+        let own = nodes.iter().any(|node| node.is_local).then(|| {
+            let (quote, _) = self
+                .providers()
+                .quote(&self.wanted, self.worst_name, prefixes);
+            (self.models.context.node.id.clone(), quote)
+        });
+        // Nobody has to look for the cache of a short prompt.
+        let bytes = self.request.prompt().map_or(0, Prompt::bytes);
+        let has_most = |quote: &PromptQuote| quote.cached_bytes >= bytes / 2;
+        let is_sought = self.request.conversation.has_answer()
+            && !own.as_ref().is_some_and(|(_, quote)| has_most(quote));
+        let is_enough = |quote: &PromptQuote| !is_sought || has_most(quote);
+        let mut quotes = router.quotes(&nodes, headers, question, is_enough).await;
+        if quotes.is_empty() && !own.as_ref().is_some_and(|(_, quote)| has_most(quote)) {
+            self.models.context.metrics.quote_fallbacks.inc();
+            return;
+        }
+        quotes.extend(own);
+        // A conversation should not lose its node because a quote is late.
+        let last = (self.request.conversation).last_server(&self.models.conversations);
+        let last = last.filter(|last| nodes.iter().any(|node| node.id() == last));
+        if let Some(last) = last.filter(|last| quotes.iter().all(|(node, _)| node != last)) {
+            let quote = PromptQuote {
+                cached_bytes: bytes,
+                ..PromptQuote::default()
+            };
+            quotes.push((last, quote));
+        }
+        if quotes.iter().any(|(_, it)| it.backlog_bytes > LONG_BACKLOG) {
+            *self.models.last_backlog.lock() = Some(Instant::now());
+        }
+        if let Some(cost) = self.request.lowest_cost(&quotes) {
+            self.cost.get_or_init(|| cost);
+        }
+    }
+
+    /// The node that speaks with a voice to a client, as [`Providers`] choose the server.
+    fn speaker(&self, speaker: u64) -> Option<Session> {
+        let (models, wanted) = (self.models, &self.wanted);
+        let own = self.providers().fit(wanted);
+        let own = own.map(|fit| (&models.context.node.id, fit));
+        let fits = self.fits.lock();
+        let others = fits.nodes().filter_map(|id| {
+            let fit = models.nodes.fit(&fits, id, wanted)?;
+            Some((id, fit))
+        });
+        let ready = others.chain(own).filter(|(_, fit)| fit.best.is_ready());
+        let rank = |(id, fit): &(&NodeId, NodeFit)| {
+            let hash = session_id::hash(id.as_str(), speaker);
+            (Reverse(fit.best.name), hash)
+        };
+        let (node, _) = ready.max_by_key(rank)?;
+        Some(Session {
+            key: format!("{speaker:016x}").into(),
+            node: Some(node.clone()),
+        })
+    }
+
+    /// The request is over. `answered` is the node whose model answers.
+    fn ended(&self, answered: Option<&NodeId>) {
+        *self.open.lock() = None;
+        if let Some(node) = answered {
+            let (nodes, now) = (&self.models.nodes, Instant::now());
+            nodes.history(node).answered(&self.wanted, now);
+            for unable in &*self.unable.lock() {
+                nodes.history(unable).lacks_ability(&self.wanted, now);
+            }
+        }
+    }
+
+    /// If this answer of another node fails, the request for its rest and the next ones go elsewhere first. The pause of the server itself
+    /// takes a moment to arrive here, and earlier releases publish none.
+    fn avoid_after_fault(&self, node: &NodeId, response: &Response) {
+        let context = &self.models.context;
+        if *node != context.node.id
+            && let Some(status) = response.extensions().get::<AnswerStatus>()
+        {
+            let history = self.models.nodes.history(node);
+            let changes = context.loads.changes().clone();
+            let pause = NewPause::of_model(&self.wanted, Cause::Failure, WITHOUT_SERVER);
+            status.on_server_fault(move || {
+                history.pause(pause, String::new(), Instant::now());
+                announce_pause(&changes, WITHOUT_SERVER);
+            });
+        }
+    }
+
+    /// Such requests go to other nodes first.
+    fn pause(&self, node: &NodeId, min_bytes: usize, lasts: Duration) {
+        let scope = PauseScope {
+            api: Some(self.wanted.api.name().to_owned()),
+            model: Some(self.wanted.model.clone()),
+            min_bytes,
+        };
+        let pause = NewPause {
+            scope,
+            cause: Cause::Failure,
+            lasts,
+        };
+        let history = self.models.nodes.history(node);
+        history.pause(pause, String::new(), Instant::now());
+        announce_pause(self.models.context.loads.changes(), lasts);
+    }
+}
+
+/// If a request is still open, its client has left.
+impl Drop for ModelTarget<'_> {
+    fn drop(&mut self) {
+        let open = self.open.lock().take();
+        if let Some((node, since)) = open {
+            let history = self.models.nodes.history(&node);
+            history.client_left(self.request.try_id(), since, Instant::now());
+        }
+    }
+}
+
+impl Target for ModelTarget<'_> {
+    fn description(&self) -> String {
+        format!("model {:?}", self.request.model)
+    }
+
+    fn kind(&self) -> String {
+        self.request.kind()
+    }
+
+    fn text_answer(&self) -> Option<TextAnswer> {
+        self.request.text_answer()
+    }
+
+    fn selector(&self) -> impl Selector {
+        (self.request).selector(self.cost.get().cloned(), &self.models.conversations)
+    }
+
+    /// The text does not depend on the quotes: they show what other clients have sent.
+    fn reason(&self) -> Option<&'static str> {
+        (self.cost.get())
+            .map(|_| "it has the lowest cost, by its load per slot and the prompts in its cache")
+    }
+
+    fn concurrency_limit(&self, member: &Candidate<'_>) -> Option<u32> {
+        Some(self.fit(member)?.slots?.limit)
+    }
+
+    fn refresh(&self) {
+        let others = self.models.router.inventory.others();
+        *self.fits.lock() = self.models.nodes.fits(&others, &self.wanted);
+    }
+
+    fn slot_target(&self) -> SlotTarget {
+        SlotTarget::Model(reservations::describe(&self.request, self.worst_name))
+    }
+
+    fn own_queues(&self) -> FindQueues {
+        let (models, is_local) = (Arc::clone(self.models), self.is_local);
+        let model = reservations::describe(&self.request, self.worst_name);
+        Box::new(move |client| models.slot_queues(&model, client, is_local))
+    }
+
+    fn may_use_local_servers(&self) -> bool {
+        self.is_local
+    }
+
+    fn suits(&self, member: &mut Candidate<'_>) -> bool {
+        let fit = self.fit(member);
+        let Some(fit) = fit.filter(|fit| fit.best.name <= self.worst_name) else {
+            return false;
+        };
+        let history = self.models.nodes.history(member.id());
+        let is_ready = fit.best.is_ready() && !history.has_left(&self.request, Instant::now());
+        member.preference += u8::from(!is_ready);
+        member.servers = fit.servers;
+        member.slots = fit.slots.map(|slots| slots.count);
+        (member.warm_up, member.swap) = (fit.best.warm_up, fit.best.swap);
+        true
+    }
+
+    /// A model has no side effects. If a node dies before it answers, another one gets the request.
+    fn may_run_twice(&self, _has_key: bool) -> bool {
+        !self.request.has_acting_tools
+    }
+
+    async fn run(
+        &self,
+        mut request: Request<Body>,
+        admission: Admission,
+    ) -> Result<Response, Response> {
+        let (models, start) = (self.models, Instant::now());
+        let model = match self.request.model.as_str() {
+            "" => "(default)",
+            model => model,
+        };
+        let operation = self.request.operation();
+        let client = ClientName::of_request(request.headers());
+        let mut model_use = models.usage.begin(client, model);
+        let name = || format!("{operation} {model}");
+        let traces = models.context.traces.as_ref();
+        let mut span = Span::start(traces, SpanKind::Client, request.headers_mut(), name);
+        span.set_text("gen_ai.operation.name", operation);
+        span.set_text("gen_ai.request.model", model);
+        let answer = self.forward(request.headers(), admission, &mut model_use);
+        let result = tokio::select! {
+            biased;
+            reason = models.halt.begun() => {
+                let format = ApiFormat::of(self.request.api);
+                Err(format.error(StatusCode::SERVICE_UNAVAILABLE, &reason))
+            }
+            result = answer => result,
+        };
+        let (Ok(response) | Err(response)) = &result;
+        if let Some(RetryCauses(causes)) = response.extensions().get() {
+            let (target, causes) = (self.description(), causes.join("; "));
+            (models.router).log_retry(request.headers(), &target, &causes, false);
+        }
+        if is_declined(response) {
+            span.discard();
+        }
+        span.set_status(response.status());
+        if span.is_recording()
+            && let Some(provider) = response.headers().get(PROVIDER_HEADER)
+        {
+            let provider = provider.to_str().unwrap_or_default();
+            let name = self.providers().trace_name(provider);
+            span.set_text("gen_ai.provider.name", name);
+        }
+        result.map(|response| {
+            let metrics = &models.context.metrics.models;
+            let response = metrics.observe(response, model, start, model_use, span);
+            let mut response = without_unwanted_usage(response);
+            let node = models.context.node.name_value.clone();
+            response.headers_mut().insert(INFERENCE_NODE_HEADER, node);
+            response
+        })
+    }
+
+    fn sent(&self, member: &Candidate<'_>) {
+        let now = Instant::now();
+        let history = self.models.nodes.history(member.id());
+        history.begin(&self.wanted, now);
+        *self.open.lock() = Some((member.id().clone(), now));
+    }
+
+    fn returned(&self) {
+        *self.open.lock() = None;
+    }
+
+    fn record_rejection(&self, member: &Candidate<'_>, response: &Response) -> bool {
+        *self.open.lock() = None;
+        if is_server_error(response) {
+            self.pause(member.id(), 0, WITHOUT_SERVER);
+            return true;
+        }
+        if may_lack_ability(&self.request, response.status()) {
+            self.unable.lock().push(member.id().clone());
+        }
+        let headers = response.headers();
+        match response.status() {
+            // Without the name of a provider, it is about the node.
+            StatusCode::TOO_MANY_REQUESTS if headers.contains_key(PROVIDER_HEADER) => {
+                let wait = verdict::retry_after(headers).unwrap_or(verdict::FAILURE);
+                self.pause(member.id(), self.wanted.bytes, wait);
+            }
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_FOUND => {
+                self.pause(member.id(), 0, WITHOUT_SERVER);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn error(&self, status: StatusCode, detail: String) -> Response {
+        let mut response = ApiFormat::of(self.request.api).error(status, &detail);
+        if self.request.has_acting_tools && status == StatusCode::BAD_GATEWAY {
+            forbid_retry(&mut response);
+        }
+        response
+    }
+
+    fn unavailable(&self) -> Vec<String> {
+        self.models.unavailable_nodes(&self.wanted)
+    }
+
+    fn not_found(&self) -> Response {
+        self.request
+            .not_found(&self.models.names(&self.providers()))
+    }
+}

@@ -1,0 +1,124 @@
+//! The slots and the cached prompts of all model servers of this node. Gateways get reservations and quotes from here.
+
+use super::Providers;
+use crate::ModelRequest;
+use crate::catalog::names::NameMatch;
+use crate::provider::Provider;
+use crate::request::Wanted;
+use crate::request::cost::LONG_BACKLOG;
+use crate::routing::fit::ServerFit;
+use astromesh_core::api::PromptQuote;
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_router::SlotQueues;
+use maia::selector::{Candidate, LimitOffer, LowestCost};
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A node does not see how many requests wait at the gateways. So it loads a model on a further server when one of them has waited about as
+/// long as loading takes.
+const WAIT_BEFORE_LOADING: Duration = Duration::from_secs(5);
+
+impl Providers {
+    /// The queues of the servers of which a request for `wanted` takes any: none if it needs no slot. `None` if no server is ready, or will be after
+    /// a short pause.
+    pub(crate) fn queues(
+        &self,
+        wanted: &Wanted,
+        worst: NameMatch,
+        many_texts: bool,
+        client: &ClientName,
+    ) -> Option<SlotQueues> {
+        // A reservation stands for requests of any length.
+        let longest = Wanted {
+            bytes: usize::MAX,
+            ..wanted.clone()
+        };
+        let pause =
+            |provider: &Provider| provider.short_pause(&longest, self.client.first_byte_timeout);
+        let mut servers: Vec<_> = self.ready(wanted, worst).collect();
+        if servers.is_empty() {
+            servers.extend(
+                self.fitting(wanted, worst)
+                    .filter(|(it, fit)| fit.is_ready() || pause(it).is_some()),
+            );
+        }
+        let mut queues = SlotQueues::default();
+        let Some((is_fallback, least)) = servers.iter().map(|it| self.rank(it)).min() else {
+            return self.has_echo(wanted).then_some(queues);
+        };
+        for (provider, fit) in servers {
+            if self.is_fallback(provider) == is_fallback
+                && let Some(places) = provider.places(wanted.api, &wanted.model, many_texts, client)
+            {
+                let mut offer = LimitOffer::new(&places.limit);
+                offer.after = WAIT_BEFORE_LOADING * (fit.warm_up - least);
+                offer.paused_for = pause(provider).unwrap_or_default();
+                queues.servers.push(offer);
+                queues.is_in_doubt |= provider.is_in_doubt(wanted);
+            }
+        }
+        Some(queues)
+    }
+
+    /// What the best server has cached of a prompt with these prefixes, and how many reservations wait for the servers.
+    pub(crate) fn quote(
+        &self,
+        wanted: &Wanted,
+        worst: NameMatch,
+        prefixes: &[u64],
+    ) -> (PromptQuote, usize) {
+        let servers = self.preferred(wanted, worst);
+        let quotes = servers
+            .iter()
+            .map(|provider| provider.quote(&wanted.model, prefixes));
+        let best =
+            quotes.max_by_key(|it| (it.cached_bytes, Reverse((it.backlog_bytes, it.age_bytes))));
+        // A reservation of a gateway stands in the queues of all of them.
+        let reservations = servers.iter().map(|provider| provider.slots.reservations());
+        (best.unwrap_or_default(), reservations.max().unwrap_or(0))
+    }
+
+    /// The ready servers that get requests for `wanted` first: no fallback, and none that would have to load the model, if there are others.
+    fn preferred(&self, wanted: &Wanted, worst: NameMatch) -> Vec<&Arc<Provider>> {
+        let ready: Vec<_> = self.ready(wanted, worst).collect();
+        let best = ready.iter().map(|it| self.rank(it)).min();
+        let preferred = ready.iter().filter(|it| Some(self.rank(it)) == best);
+        preferred.map(|(provider, _)| *provider).collect()
+    }
+
+    /// Less is better.
+    fn rank(&self, (provider, fit): &(&Arc<Provider>, ServerFit)) -> (bool, u32) {
+        (self.is_fallback(provider), fit.warm_up)
+    }
+
+    /// The cache-aware rule among the `available` servers, if there is a choice and all their slots are known.
+    pub(super) fn lowest_cost<'a>(
+        &self,
+        request: &ModelRequest,
+        available: impl FnOnce() -> Vec<Candidate<'a>>,
+    ) -> Option<LowestCost> {
+        let has_backlog = || self.providers.iter().any(|it| it.backlog() > LONG_BACKLOG);
+        if self.providers.len() < 2 || !request.may_need_quotes(has_backlog) {
+            return None;
+        }
+        // Other nodes send turns to the same servers, so this one does not know what they have cached.
+        if request.conversation.is_shared(&self.servers.conversations) {
+            return None;
+        }
+        let available = available();
+        let quote = |server: &Candidate<'_>| {
+            // A server that is in doubt has none. It looks idle, and would draw conversations from busy ones.
+            server.slots?;
+            let provider = self
+                .provider(server.id())
+                .filter(|it| it.slot_weight().is_known)?;
+            Some((
+                server.id().clone(),
+                provider.quote(&request.model, request.prefixes()),
+            ))
+        };
+        let quotes: Vec<_> = available.iter().map(quote).collect::<Option<_>>()?;
+        (quotes.len() > 1).then(|| request.lowest_cost(&quotes))?
+    }
+}

@@ -1,0 +1,114 @@
+//! The request for one token that finds out whether the engine of a silent server works.
+
+use crate::health::verdict::Ending;
+use crate::provider::Provider;
+use crate::provider::client::ProviderClient;
+use crate::request::Wanted;
+use crate::stall::progress::Progress;
+use astromesh_core::http::read_bounded;
+use astromesh_core::model_api::ModelApi;
+use hyper::body::Bytes;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Method, Request, StatusCode};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// An engine that recovers may have lost its requests, so a probe without an answer is sent again: first after this time, and then after
+/// as long as it has waited in all. The answer may need a model to be loaded.
+const FIRST_RENEWAL: Duration = Duration::from_secs(30);
+const LAST_RENEWAL: Duration = Duration::from_secs(240);
+
+const MAX_ANSWER_BYTES: usize = 64 * 1_024;
+
+impl Provider {
+    /// A request for one token with the API, the model and the options of an open request. Ollama would load the model anew for other
+    /// options. Without `keep_alive`, it keeps the time that a client has set.
+    pub(crate) fn probe_request(&self, probed: &Progress) -> Request<Bytes> {
+        let wanted = &probed.wanted;
+        let body = body(wanted, probed.runner_fields.as_deref());
+        let mut request = Request::new(Bytes::from(body.to_string()));
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = self.uri(wanted.api.path(), None);
+        let json = HeaderValue::from_static("application/json");
+        request.headers_mut().insert(CONTENT_TYPE, json);
+        self.authorize(Some(wanted.api), request.headers_mut());
+        request
+    }
+}
+
+fn body(wanted: &Wanted, runner_fields: Option<&Value>) -> Value {
+    let messages = json!([{"role": "user", "content": "Hi"}]);
+    let runner_fields = runner_fields.unwrap_or(&Value::Null);
+    let mut options = runner_fields["options"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    options.insert("num_predict".to_owned(), 1.into());
+    let mut body = match wanted.api {
+        ModelApi::Completions => json!({"prompt": "Hi", "max_tokens": 1}),
+        // This API allows no lower limit.
+        ModelApi::Responses => json!({"input": "Hi", "max_output_tokens": 16, "store": false}),
+        ModelApi::OllamaChat => json!({"messages": messages, "options": options}),
+        ModelApi::OllamaGenerate => json!({"prompt": "Hi", "options": options}),
+        _ => json!({"messages": messages, "max_tokens": 1}),
+    };
+    if !runner_fields["shift"].is_null() {
+        body["shift"] = runner_fields["shift"].clone();
+    }
+    body["model"] = wanted.model.as_str().into();
+    body["stream"] = false.into();
+    body
+}
+
+/// Returns when the server reacts to the probe. An error or a closed connection is a reaction, too: a server that fails does not hang, and
+/// other rules deal with it.
+pub(crate) async fn wait_for_reaction(client: ProviderClient, probe: Request<Bytes>) {
+    let start = Instant::now();
+    loop {
+        let reacts = async {
+            match client.send(probe.clone(), true).await {
+                Err((ending, _)) => !matches!(ending, Ending::Late),
+                // A proxy in front of the server has given up.
+                Ok(response) if response.status() == StatusCode::GATEWAY_TIMEOUT => false,
+                Ok(response) => {
+                    drop(read_bounded(response.into_body(), MAX_ANSWER_BYTES).await);
+                    true
+                }
+            }
+        };
+        let limit = start.elapsed().clamp(FIRST_RENEWAL, LAST_RENEWAL);
+        match timeout(limit, reacts).await {
+            Ok(true) => return,
+            Ok(false) => sleep(Duration::from_secs(1)).await,
+            Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ModelRequest;
+    use hyper::HeaderMap;
+
+    #[test]
+    fn a_probe_makes_ollama_load_nothing() {
+        let chat = r#"{"model":"m","options":{"num_ctx":8192,"use_mmap":false,"num_predict":9},"shift":true,"keep_alive":0}"#;
+        let chat = ModelRequest::read(ModelApi::OllamaChat, None, &HeaderMap::new(), chat.into());
+        let chat = chat.expect("it names a model");
+        let probe = body(&chat.wanted(), chat.runner_fields.as_deref());
+        assert_eq!(
+            probe["options"],
+            json!({"num_ctx": 8192, "use_mmap": false, "num_predict": 1})
+        );
+        assert_eq!(
+            (&probe["shift"], &probe["keep_alive"]),
+            (&json!(true), &Value::Null)
+        );
+        assert_eq!(
+            (&probe["model"], &probe["stream"]),
+            (&json!("m"), &json!(false))
+        );
+    }
+}
