@@ -1,6 +1,147 @@
-//! What a model server has.
+//! What a model server has, by the settings and its own lists: its models, which of them are in memory, and which product it is.
 
 pub(crate) mod model_list;
 pub(crate) mod model_states;
 pub(crate) mod names;
 pub(crate) mod refresh;
+
+use crate::catalog::model_list::KnownModels;
+use crate::catalog::model_states::ModelStates;
+use crate::provider::endpoint::Endpoint;
+use crate::slots::Slots;
+use arc_swap::ArcSwap;
+use astromesh_core::api::{Model, ModelServer};
+use astromesh_core::config::settings::ProviderKind;
+use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::model_servers::{Product, Queue};
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// The models of one provider.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    endpoint: Arc<Endpoint>,
+    /// A server is asked for these together with its models.
+    slots: Arc<Slots>,
+    /// What it has, by the settings and its last lists.
+    pub(crate) server: ArcSwap<ModelServer>,
+    pub(crate) known_models: KnownModels,
+    pub(crate) states: ModelStates,
+    /// Notified when an Ollama server has said which models are in its memory.
+    pub(crate) loaded_changed: Notify,
+    /// Held while its list is requested.
+    pub(crate) refreshing: tokio::sync::Mutex<()>,
+}
+
+impl Catalog {
+    pub(crate) fn new(endpoint: Arc<Endpoint>, slots: Arc<Slots>) -> Self {
+        let catalog = Self {
+            endpoint,
+            slots,
+            server: ArcSwap::default(),
+            known_models: KnownModels::default(),
+            states: ModelStates::default(),
+            loaded_changed: Notify::new(),
+            refreshing: tokio::sync::Mutex::default(),
+        };
+        catalog.update_description();
+        catalog
+    }
+
+    /// Reads the settings and the last lists again. Call this when a list has changed.
+    pub(crate) fn update_description(&self) {
+        let (models, is_complete) = self.models();
+        let apis = self.endpoint.settings.apis.iter();
+        let continues = self.continues(&models);
+        let mut server = ModelServer {
+            name: self.endpoint.name().to_owned(),
+            continues: continues.map(|api| api.name().to_owned()).collect(),
+            apis: apis.map(|api| api.name().to_owned()).collect(),
+            prefixes: self.prefixes(),
+            incomplete: !is_complete,
+            only_listed: self.endpoint.settings.found_on_port.is_some(),
+            pauses: Some(Vec::new()),
+            models,
+            ..ModelServer::default()
+        };
+        self.states
+            .describe(&mut server, &self.endpoint.settings.aliases);
+        self.server.store(Arc::new(server));
+    }
+
+    /// What it has, by the settings and its last lists.
+    pub(crate) fn description(&self) -> Arc<ModelServer> {
+        self.server.load_full()
+    }
+
+    /// The APIs by which the server continues an answer, if it gets the text so far as the last message of the model.
+    fn continues(&self, models: &[Model]) -> impl Iterator<Item = ModelApi> {
+        use ModelApi::{ChatCompletions, Completions, Messages, Responses};
+        let able = self.product_of(models).continues;
+        let all = [ChatCompletions, Completions, Messages, Responses];
+        // Others may want money for the prompt, which they get once more.
+        let is_free = self.endpoint.is_private.get() == Some(&true);
+        let apis = match self.endpoint.settings.continues {
+            Some(true) if able.len() == 1 => all.to_vec(),
+            Some(false) => Vec::new(),
+            None if !is_free => Vec::new(),
+            _ => able.to_vec(),
+        };
+        apis.into_iter()
+            .filter(|api| self.endpoint.settings.apis.contains(api))
+    }
+
+    /// The program that this server is. Its models name it, unless the settings do.
+    pub(crate) fn product(&self) -> &'static Product {
+        self.product_of(&self.server.load().models)
+    }
+
+    /// Whether the server is an Ollama with the settings of another server.
+    pub(crate) fn is_unnamed_ollama(&self) -> bool {
+        self.endpoint.settings.kind != ProviderKind::Ollama && self.product() == Product::ollama()
+    }
+
+    fn product_of(&self, models: &[Model]) -> &'static Product {
+        match self.endpoint.settings.kind {
+            ProviderKind::Ollama => Product::ollama(),
+            _ => model_list::product(models),
+        }
+    }
+
+    /// Prefixes of the names of models that the provider has but does not list.
+    fn prefixes(&self) -> Vec<String> {
+        if self.endpoint.settings.models.is_empty() {
+            let unlisted = self.endpoint.settings.kind.unlisted_prefix();
+            return unlisted.into_iter().map(str::to_owned).collect();
+        }
+        let patterns = self.endpoint.settings.models.iter();
+        patterns
+            .filter_map(|pattern| pattern.strip_suffix('*'))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// The known models, and whether these are all.
+    fn models(&self) -> (Vec<Model>, bool) {
+        let patterns = self.endpoint.settings.models.iter();
+        let names = patterns.filter(|pattern| !pattern.ends_with('*'));
+        let names = names.chain(self.endpoint.settings.aliases.keys());
+        let mut models: Vec<_> = names
+            .map(|id| model_list::model(id, None, self.endpoint.name(), None))
+            .collect();
+        if !self.endpoint.settings.models.is_empty() {
+            return (models, true);
+        }
+        let (listed, _) = self.known_models.models();
+        models.extend(listed.iter().flat_map(|models| &***models).cloned());
+        (models, listed.is_some())
+    }
+
+    /// What the server does with more requests than it can run.
+    pub(crate) fn queue(&self) -> Queue {
+        match self.endpoint.is_private.get() {
+            Some(true) => self.product().queue,
+            Some(false) | None => Queue::None,
+        }
+    }
+}

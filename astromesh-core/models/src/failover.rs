@@ -8,7 +8,7 @@ pub(crate) mod rest_of_answer;
 mod sent_answer;
 
 use crate::answer::events::body_of;
-use crate::provider::error_message;
+use crate::provider::endpoint::error_message;
 use crate::request::read::ModelCall;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::{

@@ -20,9 +20,9 @@ impl Models {
     pub fn managed_servers(&self) -> Vec<ManagedServer> {
         let providers = self.providers_here();
         let is_managed = |provider: &&Arc<Provider>| {
-            provider.settings.kind == ProviderKind::Ollama
-                && !provider.uses_tls()
-                && provider.is_private.get() != Some(&false)
+            provider.endpoint.settings.kind == ProviderKind::Ollama
+                && !provider.endpoint.uses_tls()
+                && provider.endpoint.is_private.get() != Some(&false)
         };
         let managed = providers.providers.iter().filter(is_managed);
         let servers = managed.map(|provider| ManagedServer {
@@ -43,13 +43,16 @@ impl ManagedServer {
     pub fn address<B>(&self, request: &mut Request<B>) {
         let uri = self
             .provider
+            .endpoint
             .uri(request.uri().path(), request.uri().query());
         *request.uri_mut() = uri;
-        self.provider.authorize(None, request.headers_mut());
+        self.provider
+            .endpoint
+            .authorize(None, request.headers_mut());
     }
 
     /// Asks the server again what it has, after a change.
     pub async fn refresh(&self) {
-        self.provider.refresh_all(&self.client).await;
+        self.provider.catalog.refresh_all(&self.client).await;
     }
 }

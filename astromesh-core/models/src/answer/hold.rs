@@ -1,7 +1,7 @@
 //! Holds an answer that is no stream until it has arrived. If it has failed, the client has no status 200 yet, and another server can
 //! take the request.
 
-use crate::health::verdict::Ending;
+use crate::health::verdict::CallResult;
 use astromesh_core::http::full;
 use astromesh_core::http::peeked_body;
 use astromesh_core::http::response::{Response, is_stream};
@@ -20,7 +20,7 @@ const MAX_HOLD: Duration = Duration::from_secs(5);
 pub(crate) async fn hold(
     response: Response,
     text: TextAnswer,
-) -> Result<Response, (Ending, String)> {
+) -> Result<Response, (CallResult, String)> {
     if !response.status().is_success() || is_stream(response.headers()) {
         return Ok(response);
     }
@@ -45,10 +45,16 @@ pub(crate) async fn hold(
     }
     let body = match outcome {
         AnswerOutcome::Aborted(reason) => {
-            return Err((Ending::Aborted, format!("broke off its answer ({reason})")));
+            return Err((
+                CallResult::Aborted,
+                format!("broke off its answer ({reason})"),
+            ));
         }
         AnswerOutcome::CutOff(reason) => {
-            return Err((Ending::Broken, format!("broke off its answer: {reason}")));
+            return Err((
+                CallResult::Broken,
+                format!("broke off its answer: {reason}"),
+            ));
         }
         AnswerOutcome::Abandoned => peeked_body::with(Frame::data(held.into()), body),
         AnswerOutcome::Complete | AnswerOutcome::Refused(_) | AnswerOutcome::Failed(_) => {

@@ -1,26 +1,22 @@
 //! What a server says of its models, and when it is asked: its list, and which of them are in memory. Each product says
 //! the latter in its own way, if at all.
 
+use crate::catalog::Catalog;
 use crate::catalog::model_list::{self, ListError};
-use crate::provider::Provider;
 use crate::provider::client::ProviderClient;
+use crate::provider::endpoint::{LIST_TIMEOUT, MAX_LIST_BYTES};
+use crate::slots::report::SlotQuery;
 use astromesh_core::api::Model;
 use astromesh_core::http::read_bounded;
-use astromesh_core::model_api::model_servers::Memory;
-use hyper::Request;
-use hyper::body::Bytes;
+use astromesh_core::model_api::model_servers::{Memory, SlotSource};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(3);
-
-const MAX_LIST_BYTES: usize = 4 * 1_024 * 1_024;
-
-impl Provider {
+impl Catalog {
     /// Whether the provider's list is needed and no request for it has ended yet.
     pub(crate) fn is_new(&self) -> bool {
-        self.settings.models.is_empty() && self.known_models.is_new()
+        self.endpoint.settings.models.is_empty() && self.known_models.is_new()
     }
 
     /// Whether a request has loaded a model since the last answer about the memory of the server.
@@ -30,7 +26,7 @@ impl Provider {
 
     /// Whether the provider's list is needed and older than `max_age`. With zero, any list is too old.
     pub(crate) fn is_stale(&self, max_age: Duration) -> bool {
-        self.settings.models.is_empty()
+        self.endpoint.settings.models.is_empty()
             && (max_age.is_zero() || self.known_models.is_stale(max_age, Instant::now()))
     }
 
@@ -57,7 +53,7 @@ impl Provider {
     /// Requests the list and stores it.
     pub(crate) async fn update_list(&self, client: &ProviderClient) {
         // The first description already says which answers the server can continue, and that depends on its address.
-        self.is_private().await;
+        self.endpoint.resolve_is_private().await;
         let list = timeout(LIST_TIMEOUT, self.list(client)).await;
         self.store_list(list.unwrap_or_else(|_| Err(overdue(LIST_TIMEOUT))));
         self.update_state(client).await;
@@ -65,7 +61,7 @@ impl Provider {
 
     pub(crate) fn store_list(&self, list: Result<Vec<Model>, ListError>) {
         if let Err(ListError::Unavailable(reason) | ListError::Unreachable(reason)) = &list {
-            log::debug!("provider {} {reason}", self.name());
+            log::debug!("provider {} {reason}", self.endpoint.name());
         }
         if list.is_ok() && !self.known_models.is_current() {
             // Questions about its models failed while it was away.
@@ -76,26 +72,14 @@ impl Provider {
         self.known_models.finish(Instant::now());
     }
 
-    /// A question of this node itself, with its key: a `GET` of this path.
-    pub(crate) fn question(&self, path: &str, query: Option<&str>) -> Request<Bytes> {
-        let mut request = Request::new(Bytes::new());
-        *request.uri_mut() = self.uri(path, query);
-        self.authorize(None, request.headers_mut());
-        request
-    }
-
-    /// The response to a `GET` of the server's own API; `None` if there is none in time.
-    pub(crate) async fn get(&self, client: &ProviderClient, path: &str) -> Option<Bytes> {
-        let answer = client.ask(self.question(path, None), MAX_LIST_BYTES, LIST_TIMEOUT);
-        Some(answer.await?.1)
-    }
-
     pub(crate) async fn list(&self, client: &ProviderClient) -> Result<Vec<Model>, ListError> {
         let (unavailable, unreachable) = (ListError::Unavailable, ListError::Unreachable);
-        let query = self.settings.kind.list_query();
-        let response = client.send(self.question("/v1/models", query), true).await;
+        let query = self.endpoint.settings.kind.list_query();
+        let response = client
+            .send(self.endpoint.question("/v1/models", query), true)
+            .await;
         let response = response.map_err(|(_, reason)| unreachable(reason))?;
-        let describe = |status| self.describe_error(status, "");
+        let describe = |status| self.endpoint.describe_error(status, "");
         match response.status().as_u16() {
             200 => {}
             404 | 405 | 501 => return Err(ListError::Unsupported),
@@ -106,9 +90,9 @@ impl Provider {
         let body = read_bounded(response.into_body(), MAX_LIST_BYTES).await;
         let body =
             body.map_err(|error| unavailable(format!("did not list its models: {error}")))?;
-        let models = model_list::parse(self.name(), &body)
+        let models = model_list::parse(self.endpoint.name(), &body)
             .map_err(|error| unavailable(format!("sent an invalid list of models: {error}")))?;
-        Ok(model_list::running(models, |path| self.get(client, path)).await)
+        Ok(model_list::running(models, |path| self.endpoint.get(client, path)).await)
     }
 
     /// Asks the server what its list does not say. Call this after the list has come.
@@ -123,7 +107,17 @@ impl Provider {
             self.states.store_names(names.clone());
             self.update_description();
         }
-        self.update_slots(client, loaded.as_deref()).await;
+        let loaded = loaded.as_deref();
+        let query = SlotQuery {
+            endpoint: &self.endpoint,
+            client,
+        };
+        if product.slots != SlotSource::None
+            && self.slots.begin_question(loaded.unwrap_or_default())
+            && let Some(report) = query.report(product.slots, loaded).await
+        {
+            self.slots.store(self.queue(), report);
+        }
     }
 
     /// The models in memory by the field `status` of the list. `None` if no model has it.
@@ -131,14 +125,15 @@ impl Provider {
         let server = self.server.load();
         let status = |model: &Model| Some(model.more.get("status")?["value"] == "loaded");
         let models = server.models.iter();
-        let known = models.filter_map(|model| Some((self.own_name(&model.id), status(model)?)));
+        let known =
+            models.filter_map(|model| Some((self.endpoint.own_name(&model.id), status(model)?)));
         let known: Vec<_> = known.collect();
         let loaded = known.iter().filter(|(_, is_loaded)| *is_loaded);
         (!known.is_empty()).then(|| loaded.map(|(name, _)| (*name).to_owned()).collect())
     }
 
     async fn loaded_in_lm_studio(&self, client: &ProviderClient) -> Option<Vec<String>> {
-        let list = self.get(client, "/api/v0/models").await?;
+        let list = self.endpoint.get(client, "/api/v0/models").await?;
         let list: Value = serde_json::from_slice(&list).ok()?;
         let models = list["data"].as_array()?.iter();
         let loaded = models.filter(|model| model["state"] == "loaded");
@@ -155,7 +150,7 @@ impl Provider {
 
     /// Asks Ollama which models it has in memory, and what else only its own API says.
     pub(crate) async fn request_loaded_models(&self, client: &ProviderClient) {
-        let (states, get) = (&self.states, |path| self.get(client, path));
+        let (states, get) = (&self.states, |path| self.endpoint.get(client, path));
         states.update_loaded(get("/api/ps")).await;
         if states.begin_description(Instant::now()) {
             tokio::join!(

@@ -1,20 +1,19 @@
 //! Requests for the rest of an answer, as each product needs them. The client has the beginning, which is the last message of the model.
 
-use crate::ApiFormat;
 use crate::answer::events::{Framing, with_changed_events};
 use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage};
-use crate::health::verdict::Ending;
-use crate::provider::Provider;
+use crate::health::verdict::CallResult;
 use crate::provider::client::ProviderClient;
-use crate::request::ModelRequest;
+use crate::provider::endpoint::Endpoint;
 use crate::request::json_fields::JsonFields;
+use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::TextSoFar;
 use hyper::body::Bytes;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
-use hyper::{HeaderMap, Method, StatusCode};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -39,7 +38,13 @@ struct Conversation {
     has_tools: bool,
 }
 
-impl Provider {
+/// Asks one server for the rest of an answer.
+pub(crate) struct RestSender<'a> {
+    pub(crate) endpoint: &'a Endpoint,
+    pub(crate) text_so_far: TextSoFar,
+}
+
+impl RestSender<'_> {
     /// Has the server continue a text. `estimate` is the number of tokens that the client has, as far as the node that forwards the answer
     /// can tell.
     pub(crate) async fn exchange_rest(
@@ -48,12 +53,12 @@ impl Provider {
         request: &ModelRequest,
         headers: &HeaderMap,
         estimate: usize,
-    ) -> Result<Response, (Ending, String)> {
+    ) -> Result<Response, (CallResult, String)> {
         if let Some(answer) = self.continue_raw(client, request, headers).await {
             return answer;
         }
         let (request, tokens) = self.rest_request(client, request, estimate).await;
-        let mut response = self.exchange(client, &request, headers).await?;
+        let mut response = self.endpoint.exchange(client, &request, headers).await?;
         tokens.map(|tokens| response.extensions_mut().insert(tokens));
         Ok(response)
     }
@@ -69,7 +74,7 @@ impl Provider {
         let Some(mut fields) = JsonFields::read(&request.body) else {
             return (changed, None);
         };
-        match self.product().text_so_far {
+        match self.text_so_far {
             TextSoFar::OnlyContent if request.api == ModelApi::ChatCompletions => {
                 add_thoughts_to_text(&mut fields);
             }
@@ -94,7 +99,7 @@ impl Provider {
         if let Some(TokensBefore(tokens)) = tokens {
             headers.insert(TOKENS_BEFORE_HEADER, HeaderValue::from(tokens));
         }
-        if self.product().text_so_far == TextSoFar::Trimmed {
+        if self.text_so_far == TextSoFar::Trimmed {
             let trims = HeaderValue::from_static("trims");
             headers.insert(CONTINUES_HEADER, trims);
         }
@@ -122,8 +127,8 @@ impl Provider {
         client: &ProviderClient,
         request: &ModelRequest,
         headers: &HeaderMap,
-    ) -> Option<Result<Response, (Ending, String)>> {
-        if self.product().text_so_far != TextSoFar::MayBeClosed {
+    ) -> Option<Result<Response, (CallResult, String)>> {
+        if self.text_so_far != TextSoFar::MayBeClosed {
             return None;
         }
         let Conversation {
@@ -152,7 +157,9 @@ impl Provider {
         let mut raw = request.clone();
         raw.api = ModelApi::OllamaGenerate;
         raw.body = generate.to_string().into();
-        let answer = client.send(self.request(&raw, headers), true).await;
+        let answer = client
+            .send(self.endpoint.request(&raw, headers), true)
+            .await;
         Some(answer.map(|response| match response.status().is_success() {
             true => as_answer(response, request),
             false => response,
@@ -183,7 +190,7 @@ impl Provider {
         query: &Value,
         limit: Duration,
     ) -> Option<Value> {
-        let mut question = self.question(path, None);
+        let mut question = self.endpoint.question(path, None);
         *question.method_mut() = Method::POST;
         *question.body_mut() = query.to_string().into();
         let json = HeaderValue::from_static("application/json");

@@ -3,8 +3,8 @@
 //! Ending a request helps only if another server can take it over. Otherwise the client loses nothing by waiting, since the server may
 //! only be slow.
 
+use crate::health::Health;
 use crate::health::record::Outage;
-use crate::provider::Provider;
 use crate::request::Wanted;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +26,10 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// Says whether another server than the provider with this name is ready for such a request, on this node or on another one.
 pub(crate) type HasOtherServer = Arc<dyn Fn(&str, &Wanted) -> bool + Send + Sync>;
 
-impl Provider {
+impl Health {
     /// Why the server gets no such requests, if it has stalled. `can_move` says whether another server can take them.
     pub(crate) fn stall(&self, wanted: &Wanted, can_move: impl Fn() -> bool) -> Option<String> {
-        stall(&self.history.outage(wanted)?, can_move)
+        stall(&self.record.outage(wanted)?, can_move)
     }
 
     /// Waits until [`Self::stall`] has a reason.
@@ -82,8 +82,8 @@ impl Provider {
     /// Waits until `decide` returns something for an outage that concerns such requests.
     async fn wait_for<T>(&self, wanted: &Wanted, decide: impl Fn(&Outage) -> Option<T>) -> T {
         loop {
-            let news = self.history.next_outage();
-            let Some(outage) = self.history.outage(wanted) else {
+            let news = self.record.next_outage();
+            let Some(outage) = self.record.outage(wanted) else {
                 news.await;
                 continue;
             };

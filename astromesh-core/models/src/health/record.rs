@@ -45,14 +45,14 @@ const MAX_LEFT: usize = 64;
 
 /// What is known of one server, or of the servers of another node.
 #[derive(Debug, Default)]
-pub(crate) struct ServerHistory {
-    ended: Mutex<Ended>,
+pub(crate) struct HealthRecord {
+    state: Mutex<State>,
     /// Notified by each sign of an [`Outage`].
     outages: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Ended {
+struct State {
     pauses: Vec<Pause>,
     /// Since when its port has been closed at each health check.
     closed_since: Option<Instant>,
@@ -250,11 +250,11 @@ pub(crate) fn covers(scope: &PauseScope, wanted: &Wanted) -> bool {
     is_api && scope.model.as_ref().is_none_or(is_model) && wanted.bytes >= scope.min_bytes
 }
 
-impl ServerHistory {
+impl HealthRecord {
     /// How the server can take such a request now.
     pub(crate) fn state(&self, wanted: &Wanted, now: Instant) -> PauseState {
-        let ended = self.ended.lock();
-        let pauses = ended.pauses.iter().filter(|pause| pause.covers(wanted));
+        let state = self.state.lock();
+        let pauses = state.pauses.iter().filter(|pause| pause.covers(wanted));
         let states = pauses.map(|pause| pause.state(now));
         states.max().unwrap_or(PauseState::Ready)
     }
@@ -262,7 +262,7 @@ impl ServerHistory {
     /// How much longer such requests wait for a pause. `None` if there is none, or if it is not worth waiting for the end.
     pub(crate) fn short_pause(&self, wanted: &Wanted, now: Instant) -> Option<Duration> {
         let mut left = None;
-        for pause in &self.ended.lock().pauses {
+        for pause in &self.state.lock().pauses {
             if pause.until > now && pause.covers(wanted) {
                 if !pause.is_short() {
                     return None;
@@ -275,8 +275,8 @@ impl ServerHistory {
 
     /// Why the server takes no such request, and for how long.
     pub(crate) fn exclusion(&self, wanted: &Wanted, now: Instant) -> Option<(Cause, Duration)> {
-        let ended = self.ended.lock();
-        let pauses = ended.pauses.iter().filter(|pause| pause.covers(wanted));
+        let state = self.state.lock();
+        let pauses = state.pauses.iter().filter(|pause| pause.covers(wanted));
         let mut excluding = pauses.filter(|pause| pause.state(now) == PauseState::Excluded);
         let pause = excluding.next()?;
         Some((pause.cause, pause.until - now))
@@ -285,12 +285,12 @@ impl ServerHistory {
     /// Such a request begins. If a pause is over, this one is the test, and the pause begins again for the others. Returns whether such
     /// requests have failed here and not worked since.
     pub(crate) fn begin(&self, wanted: &Wanted, now: Instant) -> bool {
-        let mut ended = self.ended.lock();
-        if !ended.has_model(&wanted.model) {
-            let before = ended.model.replace(wanted.model.clone());
-            ended.changed = before.map(|_| now);
+        let mut state = self.state.lock();
+        if !state.has_model(&wanted.model) {
+            let before = state.model.replace(wanted.model.clone());
+            state.changed = before.map(|_| now);
         }
-        let pauses = ended.pauses.iter_mut();
+        let pauses = state.pauses.iter_mut();
         let mut has_failed = false;
         for pause in pauses.filter(|pause| pause.covers(wanted)) {
             has_failed |= pause.cause.excludes()
@@ -310,48 +310,48 @@ impl ServerHistory {
     /// that is so already.
     pub(crate) fn begin_alone(&self, wanted: &Wanted, now: Instant) -> bool {
         let new = Pause::new(NewPause::of_model(wanted, Cause::Alone, ALONE), now);
-        let mut ended = self.ended.lock();
+        let mut state = self.state.lock();
         let is_same = |pause: &Pause| pause.cause == Cause::Alone && pause.scope == new.scope;
-        if ended
+        if state
             .pauses
             .iter()
             .any(|pause| is_same(pause) && pause.until > now)
         {
             return false;
         }
-        ended.pauses.retain(|pause| !is_same(pause));
-        ended.add(new);
+        state.pauses.retain(|pause| !is_same(pause));
+        state.add(new);
         true
     }
 
     /// The server has begun to answer such a request. Returns whether people were told of a failure until now.
     pub(crate) fn answered(&self, wanted: &Wanted, now: Instant) -> bool {
-        let mut ended = self.ended.lock();
-        let was_failing = ended.failure().is_some();
-        ended
+        let mut state = self.state.lock();
+        let was_failing = state.failure().is_some();
+        state
             .pauses
             .retain(|pause| pause.cause.is_stall() || !pause.covers(wanted));
         if runs_model(wanted.api) {
-            ended.last_answer = Some(now);
-            ended.left.clear();
+            state.last_answer = Some(now);
+            state.left.clear();
         }
-        if ended.has_model(&wanted.model)
-            && let Some(changed) = ended.changed.take()
+        if state.has_model(&wanted.model)
+            && let Some(changed) = state.changed.take()
         {
-            ended.loads = now.saturating_duration_since(changed) >= LOADING;
+            state.loads = now.saturating_duration_since(changed) >= LOADING;
         }
-        was_failing && ended.failure().is_none()
+        was_failing && state.failure().is_none()
     }
 
     /// A request has failed for this reason. Returns whether this is the first failure that people are told of.
     pub(crate) fn pause(&self, new: NewPause, reason: String, now: Instant) -> bool {
-        let mut ended = self.ended.lock();
-        let was_failing = ended.failure().is_some();
+        let mut state = self.state.lock();
+        let was_failing = state.failure().is_some();
         let is_same =
             |old: &Pause| old.scope == new.scope && old.needs.is_empty() && !old.cause.is_stall();
-        let same = ended.pauses.iter().position(is_same);
+        let same = state.pauses.iter().position(is_same);
         let (mut refusals, mut first) = (0, now);
-        if let Some(old) = same.map(|same| ended.pauses.remove(same)) {
+        if let Some(old) = same.map(|same| state.pauses.remove(same)) {
             refusals = old.refusals;
             if old.cause != Cause::Refusal {
                 first = old.first;
@@ -360,25 +360,25 @@ impl ServerHistory {
         if new.cause == Cause::Unreachable {
             self.outages.notify_waiters();
         }
-        ended.add(Pause {
+        state.add(Pause {
             reason,
             refusals,
             first,
             ..Pause::new(new, now)
         });
-        !was_failing && ended.failure().is_some()
+        !was_failing && state.failure().is_some()
     }
 
     /// The server has refused such a request, which may be the fault of the request. Returns how many it has refused in a row.
     pub(crate) fn count_refusal(&self, wanted: &Wanted, now: Instant) -> u32 {
         let new = NewPause::of_api(wanted, Cause::Refusal, Duration::ZERO);
-        let mut ended = self.ended.lock();
+        let mut state = self.state.lock();
         let is_same = |old: &&mut Pause| old.scope == new.scope && old.needs.is_empty();
-        if let Some(pause) = ended.pauses.iter_mut().find(is_same) {
+        if let Some(pause) = state.pauses.iter_mut().find(is_same) {
             pause.refusals = pause.refusals.saturating_add(1);
             return pause.refusals;
         }
-        ended.add(Pause {
+        state.add(Pause {
             refusals: 1,
             ..Pause::new(new, now)
         });
@@ -411,14 +411,14 @@ impl ServerHistory {
                 )
             }
         });
-        let mut ended = self.ended.lock();
-        let old = ended.pauses.iter().find(|pause| pause.cause.is_stall());
+        let mut state = self.state.lock();
+        let old = state.pauses.iter().find(|pause| pause.cause.is_stall());
         if old.map(|it| (it.cause, &it.scope)) == new.as_ref().map(|it| (it.cause, &it.scope)) {
             return false;
         }
-        ended.pauses.retain(|pause| !pause.cause.is_stall());
+        state.pauses.retain(|pause| !pause.cause.is_stall());
         if let Some(new) = new {
-            ended.add(new);
+            state.add(new);
             self.outages.notify_waiters();
         }
         true
@@ -426,7 +426,7 @@ impl ServerHistory {
 
     /// A health check has found the port of the server closed, or open.
     pub(crate) fn set_closed(&self, is_closed: bool, now: Instant) {
-        let since = &mut self.ended.lock().closed_since;
+        let since = &mut self.state.lock().closed_since;
         if !is_closed {
             *since = None;
         } else if since.is_none() {
@@ -437,12 +437,12 @@ impl ServerHistory {
 
     /// The signs that the server is down for such requests, if there are any.
     pub(crate) fn outage(&self, wanted: &Wanted) -> Option<Outage> {
-        let ended = self.ended.lock();
+        let state = self.state.lock();
         let mut outage = Outage {
-            closed_since: ended.closed_since,
+            closed_since: state.closed_since,
             ..Outage::default()
         };
-        for pause in ended.pauses.iter().filter(|pause| pause.covers(wanted)) {
+        for pause in state.pauses.iter().filter(|pause| pause.covers(wanted)) {
             match pause.cause {
                 Cause::Stalled => outage.stall = Some((pause.since, pause.reason.clone())),
                 Cause::Unreachable => outage.unreachable_at = Some(pause.since),
@@ -460,7 +460,7 @@ impl ServerHistory {
     /// The server has refused a request that another one has answered: its model with this name lacks an ability.
     pub(crate) fn lacks_ability(&self, wanted: &Wanted, now: Instant) {
         let new = NewPause::of_model(wanted, Cause::Unfit, LONGEST);
-        self.ended.lock().add(Pause {
+        self.state.lock().add(Pause {
             needs: wanted.needs.clone(),
             ..Pause::new(new, now)
         });
@@ -469,11 +469,11 @@ impl ServerHistory {
     /// The client of a request that began at `start` has left before an answer. That is its own decision, and says nothing about the
     /// server: only its next try goes elsewhere.
     pub(crate) fn client_left(&self, try_id: u64, start: Instant, now: Instant) {
-        let mut ended = self.ended.lock();
-        if ended.last_answer.is_some_and(|answered| answered >= start) {
+        let mut state = self.state.lock();
+        if state.last_answer.is_some_and(|answered| answered >= start) {
             return;
         }
-        let left = &mut ended.left;
+        let left = &mut state.left;
         left.retain(|client| client.try_id != try_id && client.is_recent(now));
         if left.len() >= MAX_LEFT {
             left.remove(0);
@@ -483,84 +483,84 @@ impl ServerHistory {
 
     /// Whether the client of this request has left here before, and now tries again.
     pub(crate) fn has_left(&self, request: &ModelRequest, now: Instant) -> bool {
-        let ended = self.ended.lock();
-        if ended.left.is_empty() {
+        let state = self.state.lock();
+        if state.left.is_empty() {
             return false;
         }
         let try_id = request.try_id();
-        let mut left = ended.left.iter();
+        let mut left = state.left.iter();
         left.any(|client| client.try_id == try_id && client.is_recent(now))
     }
 
     /// Whether such requests have failed here and not worked since.
     pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
-        let ended = self.ended.lock();
+        let state = self.state.lock();
         let has_failed = |pause: &Pause| {
             (pause.cause == Cause::Failure || pause.cause.excludes()) && pause.covers(wanted)
         };
-        ended.pauses.iter().any(has_failed)
+        state.pauses.iter().any(has_failed)
     }
 
     /// The server answers health checks. Returns whether it could not be reached until now.
     pub(crate) fn reached(&self) -> bool {
-        let mut ended = self.ended.lock();
-        let before = ended.pauses.len();
-        ended
+        let mut state = self.state.lock();
+        let before = state.pauses.len();
+        state
             .pauses
             .retain(|pause| pause.cause != Cause::Unreachable);
-        ended.pauses.len() < before
+        state.pauses.len() < before
     }
 
     /// Whether the server could not be reached last time.
     pub(crate) fn is_unreachable(&self) -> bool {
-        let ended = self.ended.lock();
-        let mut pauses = ended.pauses.iter();
+        let state = self.state.lock();
+        let mut pauses = state.pauses.iter();
         pauses.any(|pause| pause.cause == Cause::Unreachable)
     }
 
     /// Whether a model of the server has answered since `start`.
     pub(crate) fn has_answered_since(&self, start: Instant) -> bool {
-        let ended = self.ended.lock();
-        ended.last_answer.is_some_and(|answered| answered >= start)
+        let state = self.state.lock();
+        state.last_answer.is_some_and(|answered| answered >= start)
     }
 
     /// What it may cost the server to answer for `model`: 0 if it did so last, 1 if nothing is known, and 2 if it would replace
     /// another model in its memory.
     pub(crate) fn swap(&self, model: &str) -> u8 {
-        let ended = self.ended.lock();
-        match ended.model {
+        let state = self.state.lock();
+        match state.model {
             None => 1,
-            Some(_) if ended.has_model(model) => 0,
+            Some(_) if state.has_model(model) => 0,
             Some(_) => 2,
         }
     }
 
     /// Whether the server has to load `model`, by what it did before.
     pub(crate) fn must_load(&self, model: &str) -> bool {
-        let ended = self.ended.lock();
-        ended.loads && !ended.has_model(model)
+        let state = self.state.lock();
+        state.loads && !state.has_model(model)
     }
 
     /// Why the last request failed, unless such requests have worked since. Requests may have avoided the server: with `is_recent`, an
     /// old failure says nothing any more.
     pub(crate) fn failure(&self, now: Instant, is_recent: bool) -> Option<String> {
-        let ended = self.ended.lock();
-        let pause = ended.failure()?;
+        let state = self.state.lock();
+        let pause = state.failure()?;
         let is_old = now.saturating_duration_since(pause.until) > PUBLISHED;
         (!is_recent || !is_old).then(|| pause.reason.clone())
     }
 
     /// Whether the [failure](Self::failure) with this reason has only paused the requests for a model.
     pub(crate) fn is_about_model(&self, reason: &str) -> bool {
-        let ended = self.ended.lock();
-        let pause = ended.failure().filter(|pause| pause.reason == reason);
+        let state = self.state.lock();
+        let pause = state.failure().filter(|pause| pause.reason == reason);
         pause.is_some_and(|pause| pause.scope.model.is_some())
     }
 
     /// The requests that other nodes should send elsewhere first.
     pub(crate) fn published(&self, now: Instant) -> Vec<PauseScope> {
-        let ended = self.ended.lock();
-        let pauses = ended.pauses.iter();
+        let state = self.state.lock();
+        let pauses = state.pauses.iter();
         let long = pauses.filter(|pause| {
             pause.needs.is_empty() && pause.until > now && pause.lasts >= PUBLISHED
         });
@@ -569,8 +569,8 @@ impl ServerHistory {
 
     /// What `model` lacks, as its refusals say. One of a request that needed several abilities does not say which.
     pub(crate) fn refused(&self, model: &str) -> BTreeSet<String> {
-        let ended = self.ended.lock();
-        let pauses = ended.pauses.iter().filter(|pause| {
+        let state = self.state.lock();
+        let pauses = state.pauses.iter().filter(|pause| {
             let named = pause.scope.model.as_ref();
             pause.needs.len() == 1 && named.is_some_and(|named| names::is_same(named, model))
         });
@@ -579,8 +579,8 @@ impl ServerHistory {
 
     /// Whether the server takes no requests for `model` now.
     pub(crate) fn excludes_model(&self, model: &str, now: Instant) -> bool {
-        let ended = self.ended.lock();
-        let mut pauses = ended.pauses.iter();
+        let state = self.state.lock();
+        let mut pauses = state.pauses.iter();
         pauses.any(|pause| {
             let named = pause.scope.model.as_ref();
             named.is_some_and(|named| names::is_same(named, model))
@@ -589,7 +589,7 @@ impl ServerHistory {
     }
 }
 
-impl Ended {
+impl State {
     fn add(&mut self, pause: Pause) {
         if self.pauses.len() >= MAX_PAUSES {
             // There is one stall at most.
@@ -651,44 +651,44 @@ mod tests {
 
     #[test]
     fn a_pause_is_about_requests_like_the_one_that_failed() {
-        let (history, now) = (ServerHistory::default(), Instant::now());
+        let (record, now) = (HealthRecord::default(), Instant::now());
         let new = pause(Some("a"), 1_024, Cause::RateLimited, 40 * SECOND);
-        assert!(history.pause(new, "answered 429".to_owned(), now));
+        assert!(record.pause(new, "answered 429".to_owned(), now));
         for (model, bytes, expected) in [
             ("a", 1_024, Excluded),
             ("A:latest", 4_096, Excluded),
             ("a", 512, Ready),
             ("b", 4_096, Ready),
         ] {
-            assert_eq!(history.state(&wanted(model, bytes), now), expected);
+            assert_eq!(record.state(&wanted(model, bytes), now), expected);
         }
-        assert!(!history.answered(&wanted("a", 512), now));
-        assert_eq!(history.state(&wanted("a", 1_024), now), Excluded);
-        assert!(history.answered(&wanted("a", 1_024), now));
-        assert_eq!(history.state(&wanted("a", 1_024), now), Ready);
+        assert!(!record.answered(&wanted("a", 512), now));
+        assert_eq!(record.state(&wanted("a", 1_024), now), Excluded);
+        assert!(record.answered(&wanted("a", 1_024), now));
+        assert_eq!(record.state(&wanted("a", 1_024), now), Ready);
     }
 
     #[test]
     fn one_request_at_a_time_tests_a_server() {
-        let (history, start) = (ServerHistory::default(), Instant::now());
+        let (record, start) = (HealthRecord::default(), Instant::now());
         let (request, failure) = (wanted("a", 64), pause(None, 0, Cause::Failure, SECOND));
-        history.pause(failure.clone(), "answered 500".to_owned(), start);
-        assert_eq!(history.state(&request, start), Paused);
+        record.pause(failure.clone(), "answered 500".to_owned(), start);
+        assert_eq!(record.state(&request, start), Paused);
         let mut now = start + SECOND;
         for _ in 0..3 {
-            assert_eq!(history.state(&request, now), Ready);
-            history.begin(&request, now);
-            assert_eq!(history.state(&request, now), Paused, "another one tests it");
-            history.pause(failure.clone(), "answered 500".to_owned(), now);
-            assert_eq!(history.state(&request, now), Paused);
+            assert_eq!(record.state(&request, now), Ready);
+            record.begin(&request, now);
+            assert_eq!(record.state(&request, now), Paused, "another one tests it");
+            record.pause(failure.clone(), "answered 500".to_owned(), now);
+            assert_eq!(record.state(&request, now), Paused);
             now += SECOND;
         }
-        history.begin(&request, now);
-        assert!(history.answered(&request, now));
-        assert_eq!(history.state(&request, now), Ready);
-        history.pause(failure, "answered 500".to_owned(), now);
+        record.begin(&request, now);
+        assert!(record.answered(&request, now));
+        assert_eq!(record.state(&request, now), Ready);
+        record.pause(failure, "answered 500".to_owned(), now);
         assert_eq!(
-            history.state(&request, now + SECOND),
+            record.state(&request, now + SECOND),
             Ready,
             "it begins anew"
         );
@@ -696,7 +696,7 @@ mod tests {
 
     #[test]
     fn a_client_that_leaves_moves_only_its_own_next_try() {
-        let (history, start) = (ServerHistory::default(), Instant::now());
+        let (record, start) = (HealthRecord::default(), Instant::now());
         let ask = |text: &str| {
             let body = format!(
                 r#"{{"model": "m", "messages": [{{"role": "user", "content": "{text}"}}]}}"#
@@ -704,73 +704,73 @@ mod tests {
             ModelRequest::chat(&body)
         };
         let now = start + 3 * SECOND;
-        history.client_left(ask("a").try_id(), start, now);
-        assert!(history.has_left(&ask("a"), now));
-        assert!(!history.has_left(&ask("b"), now));
-        assert!(!history.has_left(&ask("a"), now + LONGEST));
-        assert_eq!(history.state(&wanted("m", 1), now), Ready);
-        history.answered(&wanted("m", 1), now);
-        assert!(!history.has_left(&ask("a"), now));
-        history.client_left(ask("a").try_id(), start, now);
+        record.client_left(ask("a").try_id(), start, now);
+        assert!(record.has_left(&ask("a"), now));
+        assert!(!record.has_left(&ask("b"), now));
+        assert!(!record.has_left(&ask("a"), now + LONGEST));
+        assert_eq!(record.state(&wanted("m", 1), now), Ready);
+        record.answered(&wanted("m", 1), now);
+        assert!(!record.has_left(&ask("a"), now));
+        record.client_left(ask("a").try_id(), start, now);
         assert!(
-            !history.has_left(&ask("a"), now),
+            !record.has_left(&ask("a"), now),
             "it has answered somebody meanwhile"
         );
     }
 
     #[test]
     fn a_health_check_ends_only_what_it_can_judge() {
-        let (history, now) = (ServerHistory::default(), Instant::now());
-        history.pause(
+        let (record, now) = (HealthRecord::default(), Instant::now());
+        record.pause(
             pause(None, 0, Cause::Unreachable, SECOND),
             "a".to_owned(),
             now,
         );
-        history.pause(
+        record.pause(
             pause(Some("m"), 0, Cause::Failure, SECOND),
             "b".to_owned(),
             now,
         );
-        assert!(history.is_unreachable() && history.reached() && !history.reached());
-        assert_eq!(history.state(&wanted("m", 1), now), Paused);
-        assert_eq!(history.state(&wanted("n", 1), now), Ready);
+        assert!(record.is_unreachable() && record.reached() && !record.reached());
+        assert_eq!(record.state(&wanted("m", 1), now), Paused);
+        assert_eq!(record.state(&wanted("n", 1), now), Ready);
     }
 
     #[test]
     fn only_the_detector_ends_a_stall() {
-        let (history, now) = (ServerHistory::default(), Instant::now());
+        let (record, now) = (HealthRecord::default(), Instant::now());
         let stall = Some((PauseScope::default(), Some("has stalled".to_owned())));
-        assert!(history.set_stall(stall.clone(), now) && !history.set_stall(stall, now + SECOND));
-        history.answered(&wanted("m", 1), now);
-        history.reached();
+        assert!(record.set_stall(stall.clone(), now) && !record.set_stall(stall, now + SECOND));
+        record.answered(&wanted("m", 1), now);
+        record.reached();
         for model in (0..2 * MAX_PAUSES).map(|model| model.to_string()) {
             let failure = pause(Some(&model), 0, Cause::Failure, SECOND);
-            history.pause(failure, "broke off".to_owned(), now);
+            record.pause(failure, "broke off".to_owned(), now);
         }
-        history.pause(
+        record.pause(
             pause(None, 0, Cause::Failure, SECOND),
             "failed".to_owned(),
             now,
         );
         let later = now + 100 * LONGEST;
-        assert_eq!(history.state(&wanted("m", 1), later), Paused);
-        assert_eq!(history.failure(later, true).as_deref(), Some("has stalled"));
-        assert!(history.set_stall(None, later));
-        assert_eq!(history.state(&wanted("m", 1), later), Ready);
+        assert_eq!(record.state(&wanted("m", 1), later), Paused);
+        assert_eq!(record.failure(later, true).as_deref(), Some("has stalled"));
+        assert!(record.set_stall(None, later));
+        assert_eq!(record.state(&wanted("m", 1), later), Ready);
     }
 
     #[test]
     fn names_of_models_do_not_fill_the_memory() {
-        let (history, now) = (ServerHistory::default(), Instant::now());
+        let (record, now) = (HealthRecord::default(), Instant::now());
         for model in 0..2 * MAX_PAUSES {
             let model = model.to_string();
-            history.pause(
+            record.pause(
                 pause(Some(&model), 0, Cause::Unfit, SECOND),
                 String::new(),
                 now,
             );
         }
-        assert_eq!(history.ended.lock().pauses.len(), MAX_PAUSES);
-        assert_eq!(history.state(&wanted("511", 1), now), Paused);
+        assert_eq!(record.state.lock().pauses.len(), MAX_PAUSES);
+        assert_eq!(record.state(&wanted("511", 1), now), Paused);
     }
 }

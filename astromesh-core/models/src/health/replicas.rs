@@ -1,7 +1,7 @@
 //! The health of each model of one server, by how its requests have ended.
 
 use crate::catalog::names::{self, NameMatch};
-use crate::health::verdict::{Ending, Now, Verdict};
+use crate::health::verdict::{CallResult, Retry, Verdict};
 use astromesh_core::api::{ModelServer, ReplicaReport};
 use astromesh_telemetry::replica_log::{ReplicaLog, ReplicaRun, RunEnding};
 use hyper::HeaderMap;
@@ -50,7 +50,7 @@ impl ModelLogs {
 pub(crate) fn end_run(
     run: Option<ReplicaRun>,
     headers: &HeaderMap,
-    ending: &Ending,
+    result: &CallResult,
     verdict: &Verdict,
     reason: &str,
 ) {
@@ -60,9 +60,9 @@ pub(crate) fn end_run(
     let is_retry = headers
         .get("x-stainless-retry-count")
         .is_some_and(|count| count != "0");
-    run.end(match ending {
-        Ending::NotSent => RunEnding::NotSent(reason),
-        _ if verdict.now == Now::NextOrError && is_retry => RunEnding::FailedAgain(reason),
+    run.end(match result {
+        CallResult::NotSent => RunEnding::NotSent(reason),
+        _ if verdict.retry == Retry::NextOrError && is_retry => RunEnding::FailedAgain(reason),
         _ if verdict.is_failure() => RunEnding::Failed(reason),
         // A mistyped name is no replica.
         _ if verdict.outcome == "lacks_model" => return,

@@ -25,7 +25,7 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// How a request to a server ended.
 #[derive(Clone, Debug)]
-pub(crate) enum Ending {
+pub(crate) enum CallResult {
     /// With this status and body, and this `Retry-After`. The body of a success is not read.
     Answer(StatusCode, Bytes, Option<Duration>),
     /// There was no connection.
@@ -38,10 +38,10 @@ pub(crate) enum Ending {
     Late,
 }
 
-/// What follows from an [`Ending`].
+/// What follows from a [`CallResult`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    pub(crate) now: Now,
+    pub(crate) retry: Retry,
     /// Later requests that go elsewhere first.
     pub(crate) pause: Option<NewPause>,
     /// The name in the counters of the provider.
@@ -50,7 +50,7 @@ pub(crate) struct Verdict {
 
 /// What happens to the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Now {
+pub(crate) enum Retry {
     /// The client gets the answer.
     Deliver,
     /// The next server gets the request. If all refuse it, the client gets this answer.
@@ -91,12 +91,12 @@ enum ErrorSubject {
 impl Verdict {
     /// Judges how a request ended after so long. `is_listed` says whether the server lists the model.
     pub(crate) fn of(
-        ending: &Ending,
+        result: &CallResult,
         request: &ModelRequest,
         is_listed: bool,
         took: Duration,
     ) -> Self {
-        use Now::{Acted, Deliver, Late, Next, NextOrDeliver, NextOrError, NextWithApi, OneMore};
+        use Retry::{Acted, Deliver, Late, Next, NextOrDeliver, NextOrError, NextWithApi, OneMore};
         let wanted = request.wanted();
         let everything = PauseScope::default();
         let model = PauseScope {
@@ -116,35 +116,41 @@ impl Verdict {
             })
         };
         // The server may have run the request, or a part of it.
-        let after_run = |now| if request.has_acting_tools { Acted } else { now };
-        let (status, subject, wait) = match ending {
-            Ending::Answer(status, body, wait) => (
+        let after_run = |retry| {
+            if request.has_acting_tools {
+                Acted
+            } else {
+                retry
+            }
+        };
+        let (status, subject, wait) = match result {
+            CallResult::Answer(status, body, wait) => (
                 status.as_u16(),
                 ErrorSubject::of(*status, body, request),
                 *wait,
             ),
-            Ending::NotSent => {
+            CallResult::NotSent => {
                 let pause = pause(&everything, Cause::Unreachable, FAILURE);
                 return Self::new(Next, pause, "failed");
             }
-            Ending::Broken => {
+            CallResult::Broken => {
                 let pause = pause(&same, Cause::Failure, ERROR);
                 return Self::new(after_run(OneMore), pause, "failed");
             }
-            Ending::Aborted => {
+            CallResult::Aborted => {
                 let pause = pause(&model, Cause::Failure, FAILURE);
                 return Self::new(after_run(Next), pause, "failed");
             }
-            Ending::Late => (504, ErrorSubject::Unknown, None),
+            CallResult::Late => (504, ErrorSubject::Unknown, None),
         };
-        let has_message = matches!(ending, Ending::Answer(_, body, _) if !ErrorWords::read(body).message.is_empty());
+        let has_message = matches!(result, CallResult::Answer(_, body, _) if !ErrorWords::read(body).message.is_empty());
         let until = |cause| {
             (
                 wait.map_or(Cause::Failure, |_| cause),
                 wait.unwrap_or(FAILURE),
             )
         };
-        let (now, pause, outcome) = match (status, subject) {
+        let (retry, pause, outcome) = match (status, subject) {
             (200..=299, _) => (Deliver, None, "answered"),
             // The account may have other models.
             (_, ErrorSubject::Account) => (Next, pause(&model, Cause::Failure, LONGEST), "failed"),
@@ -202,12 +208,12 @@ impl Verdict {
                 (after_run(Next), pause, "failed")
             }
         };
-        Self::new(now, pause, outcome)
+        Self::new(retry, pause, outcome)
     }
 
-    fn new(now: Now, pause: Option<NewPause>, outcome: &'static str) -> Self {
+    fn new(retry: Retry, pause: Option<NewPause>, outcome: &'static str) -> Self {
         Self {
-            now,
+            retry,
             pause,
             outcome,
         }
@@ -389,7 +395,7 @@ mod tests {
 
     /// A verdict in one line: what happens now, the outcome, and the pause with its scope.
     fn describe(verdict: &Verdict) -> String {
-        let mut text = format!("{:?} {}", verdict.now, verdict.outcome);
+        let mut text = format!("{:?} {}", verdict.retry, verdict.outcome);
         if let Some(NewPause {
             scope,
             cause,
@@ -549,34 +555,34 @@ mod tests {
             (524, String::new(), late),
         ] {
             let code = StatusCode::from_u16(status).expect("a status");
-            let ending = Ending::Answer(code, body.clone().into(), None);
-            let verdict = Verdict::of(&ending, &request, true, second);
+            let result = CallResult::Answer(code, body.clone().into(), None);
+            let verdict = Verdict::of(&result, &request, true, second);
             assert_eq!(describe(&verdict), expected, "{status} {body}");
         }
         let wait = Some(40 * second);
         let vague = error("no such thing");
-        for (ending, expected) in [
+        for (result, expected) in [
             (
-                Ending::Answer(StatusCode::TOO_MANY_REQUESTS, Bytes::new(), wait),
+                CallResult::Answer(StatusCode::TOO_MANY_REQUESTS, Bytes::new(), wait),
                 "NextOrDeliver rate_limited, RateLimited for 40s: responses m from 32",
             ),
             (
-                Ending::Answer(StatusCode::SERVICE_UNAVAILABLE, Bytes::new(), wait),
+                CallResult::Answer(StatusCode::SERVICE_UNAVAILABLE, Bytes::new(), wait),
                 "Next failed, Overloaded for 40s: responses m",
             ),
             // A server that does not list the model may only mean that it lacks it.
             (
-                Ending::Answer(StatusCode::NOT_FOUND, vague.into(), None),
+                CallResult::Answer(StatusCode::NOT_FOUND, vague.into(), None),
                 no_model,
             ),
-            (Ending::NotSent, "Next failed, Unreachable for 5s:"),
+            (CallResult::NotSent, "Next failed, Unreachable for 5s:"),
             (
-                Ending::Broken,
+                CallResult::Broken,
                 "OneMore failed, Failure for 1s: responses m",
             ),
-            (Ending::Late, late),
+            (CallResult::Late, late),
         ] {
-            let verdict = Verdict::of(&ending, &request, false, second);
+            let verdict = Verdict::of(&result, &request, false, second);
             assert_eq!(describe(&verdict), expected);
         }
     }

@@ -1,26 +1,17 @@
 //! What routing needs to know of a model server: its slots, by its product and its address, and the prompts that it has got.
 
-use super::Provider;
 use crate::catalog::names;
+use crate::provider::Provider;
 use crate::request::{Wanted, runs_model};
 use crate::routing::fit::SlotWeight;
 use crate::slots::Places;
 use astromesh_core::api::PromptQuote;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_api::model_servers::Queue;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Provider {
-    /// What the server does with more requests than it can run.
-    pub(crate) fn queue(&self) -> Queue {
-        match self.is_private.get() {
-            Some(true) => self.product().queue,
-            Some(false) | None => Queue::None,
-        }
-    }
-
     /// The places for a request of `client` for `model`. `None` if it needs none. `many_texts` says whether it asks for many vectors.
     pub(crate) fn places(
         &self,
@@ -29,33 +20,38 @@ impl Provider {
         many_texts: bool,
         client: &ClientName,
     ) -> Option<Arc<Places>> {
-        let is_batch = many_texts && self.is_private.get() == Some(&true);
+        let is_batch = many_texts && self.endpoint.is_private.get() == Some(&true);
         // These take milliseconds, beside the others.
         let is_short = !runs_model(api) || api.makes_vectors() || api == ModelApi::Rerank;
         if is_short && !is_batch {
             return None;
         }
-        Some((self.slots).places(self.queue(), client, self.own_name(model), is_batch))
+        Some((self.slots).places(
+            self.catalog.queue(),
+            client,
+            self.endpoint.own_name(model),
+            is_batch,
+        ))
     }
 
     /// Adjusts the slots to what the node has seen. `has_other` says whether another server is ready for a request. Call this every second.
     pub(crate) fn review_slots(&self, has_other: impl Fn(&Wanted) -> bool) {
-        let (queue, mut replicated) = (self.queue(), BTreeSet::new());
+        let (queue, mut replicated) = (self.catalog.queue(), BTreeSet::new());
         if self.slots.depends_on_replicas(queue) {
-            for model in &self.server.load().models {
+            for model in &self.catalog.server.load().models {
                 if has_other(&Wanted::chat(&model.id)) {
-                    replicated.insert(names::key(self.own_name(&model.id)));
+                    replicated.insert(names::key(self.endpoint.own_name(&model.id)));
                 }
             }
         }
         self.slots
-            .review(queue, &self.stalls.stream_counts(), replicated);
+            .review(queue, &self.stalls.detector.stream_counts(), replicated);
     }
 
     /// How many requests the server gets at once, if there is a limit, and whether that is what it really runs.
     pub(crate) fn slot_count(&self) -> (Option<usize>, bool) {
-        let (limit, is_known) = self.slots.count(self.queue());
-        let is_judged = self.is_private.get().is_some() || limit.is_some();
+        let (limit, is_known) = self.slots.count(self.catalog.queue());
+        let is_judged = self.endpoint.is_private.get().is_some() || limit.is_some();
         (limit, is_known && is_judged)
     }
 
@@ -75,13 +71,13 @@ impl Provider {
             recent_bytes: cached.recent_bytes,
             load: 0,
             backlog_bytes: self.backlog(),
-            prefill_bytes_per_second: self.prefills.speed(self.own_name(model)),
+            prefill_bytes_per_second: self.prefills.speed(self.endpoint.own_name(model)),
         }
     }
 
     /// How many bytes of prompts the server has got and not read yet. A public service reads all at once.
     pub(crate) fn backlog(&self) -> usize {
-        match self.is_private.get() {
+        match self.endpoint.is_private.get() {
             Some(true) => self.prefills.backlog(),
             Some(false) | None => 0,
         }

@@ -1,7 +1,7 @@
 //! Sends requests to providers, with timeouts.
 
 use crate::Halt;
-use crate::health::verdict::Ending;
+use crate::health::verdict::CallResult;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;
@@ -113,7 +113,7 @@ impl ProviderClient {
         &self,
         mut request: Request<Bytes>,
         may_run_twice: bool,
-    ) -> Result<Response<Body>, (Ending, String)> {
+    ) -> Result<Response<Body>, (CallResult, String)> {
         let local = LocalAddress::default();
         request.extensions_mut().insert(local.clone());
         let response = async {
@@ -133,18 +133,18 @@ impl ProviderClient {
             }
             Ok(Err(HttpError::NotSent(cause))) => {
                 let reason = format!("cannot be reached: {}", cause.reason());
-                Err((Ending::NotSent, reason))
+                Err((CallResult::NotSent, reason))
             }
             Ok(Err(error)) => {
                 let reason = format!("did not answer: {}", chain(&error));
-                Err((Ending::Broken, reason))
+                Err((CallResult::Broken, reason))
             }
             Err(_) => {
                 let limit = self.first_byte_timeout;
                 let reason = format!(
                     "did not begin to answer within {limit:?} (spec.limits.inference_first_byte_timeout)"
                 );
-                Err((Ending::Late, reason))
+                Err((CallResult::Late, reason))
             }
         }
     }

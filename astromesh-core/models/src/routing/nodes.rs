@@ -9,7 +9,7 @@ pub(crate) mod reservations;
 pub(crate) mod route;
 
 use crate::catalog::names::{self, NameMatch};
-use crate::health::record::{PauseState, ServerHistory};
+use crate::health::record::{HealthRecord, PauseState};
 use crate::request::Wanted;
 use crate::routing::fit::NodeFit;
 use crate::routing::fit::vectors::VectorSources;
@@ -39,7 +39,7 @@ pub(crate) struct NodeFits {
 #[derive(Debug, Default)]
 pub(crate) struct ModelNodes {
     recent: Mutex<Recent>,
-    histories: Remembered<NodeId, ServerHistory>,
+    histories: Remembered<NodeId, HealthRecord>,
 }
 
 /// What is remembered under names that others choose.
@@ -132,7 +132,7 @@ impl ModelNodes {
     }
 
     /// How earlier requests to a node ended.
-    pub(crate) fn history(&self, id: &NodeId) -> Arc<ServerHistory> {
+    pub(crate) fn history(&self, id: &NodeId) -> Arc<HealthRecord> {
         self.histories.get(id.clone())
     }
 }

@@ -7,7 +7,8 @@ use crate::catalog::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::client::{ProviderClient, SimulatedNetwork};
 use crate::request::conversation::makes_text;
-use crate::routing::providers::{Terms, selection};
+use crate::routing::providers::dispatch::Terms;
+use crate::routing::providers::selection;
 use crate::{Halt, ModelRequest, Providers};
 use astromesh_core::config::settings::{HttpLimits, ProviderKind, ProviderSettings};
 use astromesh_core::http::read_bounded;
@@ -128,7 +129,7 @@ impl Simulation {
         let check = async |(gateway, place): (&Providers, usize)| loop {
             let (provider, is_busy) = gateway.checks().nth(place).expect("it is one of them");
             provider.review_slots(|wanted| gateway.has_other_server(provider.name(), wanted));
-            if provider.check_progress(&gateway.client)
+            if provider.stalls.check_progress(&gateway.client)
                 && (provider.status().trouble).is_some_and(|it| it.starts_with("has stalled"))
             {
                 (self.alarms.lock().entry(place)).or_insert_with(|| start.elapsed());
@@ -151,11 +152,16 @@ async fn finish(response: Response) -> Result<Instant, ()> {
 fn gateway(lines: &[Line], servers: &Arc<Servers>) -> Providers {
     let provider = |(place, (kind, ..)): (usize, &Line)| {
         let provider = Arc::new(Provider::new(settings(place, *kind)));
-        provider.is_private.get_or_init(|| *kind != Kind::Paid);
+        provider
+            .endpoint
+            .is_private
+            .get_or_init(|| *kind != Kind::Paid);
         provider
     };
     let providers: Vec<_> = lines.iter().enumerate().map(provider).collect();
-    let names = providers.iter().map(|provider| &provider.settings.name);
+    let names = providers
+        .iter()
+        .map(|provider| &provider.endpoint.settings.name);
     let mut client = ProviderClient::new(
         &HttpLimits::default(),
         false,

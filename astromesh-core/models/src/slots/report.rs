@@ -1,8 +1,8 @@
 //! Asks a model server how many requests it runs at once. Each product says that in its own way, if at all.
 
 use crate::catalog::names;
-use crate::provider::Provider;
 use crate::provider::client::ProviderClient;
+use crate::provider::endpoint::Endpoint;
 use crate::slots::Report;
 use astromesh_core::model_api::model_servers::SlotSource;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -12,41 +12,44 @@ use std::collections::BTreeMap;
 /// How many models of a llama.cpp router are asked, one after the other.
 const MAX_MODELS: usize = 16;
 
-impl Provider {
-    /// Asks the server if that is due. `loaded` has its models in memory, if it loads them on request.
-    pub(crate) async fn update_slots(&self, client: &ProviderClient, loaded: Option<&[String]>) {
-        let source = self.product().slots;
-        if source == SlotSource::None || !self.slots.begin_question(loaded.unwrap_or_default()) {
-            return;
-        }
-        let report = match (source, loaded) {
-            (SlotSource::Props, None) => self.slots_of_llama(client, "").await.map(Report::Server),
-            (SlotSource::Props, Some(loaded)) => self.slots_of_router(client, loaded).await,
-            (SlotSource::LmStudioApi, _) => self.slots_of_lm_studio(client).await,
-            (SlotSource::ServerInfo, _) => self.slots_of_sglang(client).await,
+/// The question to one server.
+pub(crate) struct SlotQuery<'a> {
+    pub(crate) endpoint: &'a Endpoint,
+    pub(crate) client: &'a ProviderClient,
+}
+
+impl SlotQuery<'_> {
+    /// `loaded` has the models in memory, if the server loads them on request.
+    pub(crate) async fn report(
+        &self,
+        source: SlotSource,
+        loaded: Option<&[String]>,
+    ) -> Option<Report> {
+        match (source, loaded) {
+            (SlotSource::Props, None) => self.slots_of_llama("").await.map(Report::Server),
+            (SlotSource::Props, Some(loaded)) => self.slots_of_router(loaded).await,
+            (SlotSource::LmStudioApi, _) => self.slots_of_lm_studio().await,
+            (SlotSource::ServerInfo, _) => self.slots_of_sglang().await,
             (SlotSource::None, _) => None,
-        };
-        if let Some(report) = report {
-            self.slots.store(self.queue(), report);
         }
     }
 
-    async fn get_json(&self, client: &ProviderClient, path: &str) -> Option<Value> {
-        serde_json::from_slice(&self.get(client, path).await?).ok()
+    async fn get_json(&self, path: &str) -> Option<Value> {
+        serde_json::from_slice(&self.endpoint.get(self.client, path).await?).ok()
     }
 
-    async fn slots_of_llama(&self, client: &ProviderClient, query: &str) -> Option<usize> {
-        let properties = self.get_json(client, &format!("/props{query}")).await?;
+    async fn slots_of_llama(&self, query: &str) -> Option<usize> {
+        let properties = self.get_json(&format!("/props{query}")).await?;
         number(&properties["total_slots"])
     }
 
-    async fn slots_of_router(&self, client: &ProviderClient, loaded: &[String]) -> Option<Report> {
+    async fn slots_of_router(&self, loaded: &[String]) -> Option<Report> {
         let mut numbers = BTreeMap::new();
         for model in loaded.iter().take(MAX_MODELS) {
             // Without the second parameter, the question would load a model that has just left the memory.
             let name = utf8_percent_encode(model, NON_ALPHANUMERIC);
             let query = format!("?model={name}&autoload=false");
-            if let Some(slots) = self.slots_of_llama(client, &query).await {
+            if let Some(slots) = self.slots_of_llama(&query).await {
                 numbers.insert(names::key(model), slots);
             }
         }
@@ -54,8 +57,8 @@ impl Provider {
         (!has_failed).then_some(Report::Models(numbers))
     }
 
-    async fn slots_of_lm_studio(&self, client: &ProviderClient) -> Option<Report> {
-        let list = self.get_json(client, "/api/v1/models").await?;
+    async fn slots_of_lm_studio(&self) -> Option<Report> {
+        let list = self.get_json("/api/v1/models").await?;
         let mut numbers = BTreeMap::new();
         for model in list["models"].as_array()? {
             for instance in model["loaded_instances"].as_array().into_iter().flatten() {
@@ -70,8 +73,8 @@ impl Provider {
     }
 
     /// With data parallelism, each rank has a state and its own slots.
-    async fn slots_of_sglang(&self, client: &ProviderClient) -> Option<Report> {
-        let info = self.get_json(client, "/server_info").await?;
+    async fn slots_of_sglang(&self) -> Option<Report> {
+        let info = self.get_json("/server_info").await?;
         let mut slots: usize = 0;
         for state in info["internal_states"].as_array()? {
             slots = slots.saturating_add(number(&state["effective_max_running_requests_per_dp"])?);

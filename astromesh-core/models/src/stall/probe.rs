@@ -1,8 +1,8 @@
 //! The request for one token that finds out whether the engine of a silent server works.
 
-use crate::health::verdict::Ending;
-use crate::provider::Provider;
+use crate::health::verdict::CallResult;
 use crate::provider::client::ProviderClient;
+use crate::provider::endpoint::Endpoint;
 use crate::request::Wanted;
 use crate::stall::progress::Progress;
 use astromesh_core::http::read_bounded;
@@ -21,20 +21,18 @@ const LAST_RENEWAL: Duration = Duration::from_secs(240);
 
 const MAX_ANSWER_BYTES: usize = 64 * 1_024;
 
-impl Provider {
-    /// A request for one token with the API, the model and the options of an open request. Ollama would load the model anew for other
-    /// options. Without `keep_alive`, it keeps the time that a client has set.
-    pub(crate) fn probe_request(&self, probed: &Progress) -> Request<Bytes> {
-        let wanted = &probed.wanted;
-        let body = body(wanted, probed.runner_fields.as_deref());
-        let mut request = Request::new(Bytes::from(body.to_string()));
-        *request.method_mut() = Method::POST;
-        *request.uri_mut() = self.uri(wanted.api.path(), None);
-        let json = HeaderValue::from_static("application/json");
-        request.headers_mut().insert(CONTENT_TYPE, json);
-        self.authorize(Some(wanted.api), request.headers_mut());
-        request
-    }
+/// A request for one token with the API, the model and the options of an open request. Ollama would load the model anew for other
+/// options. Without `keep_alive`, it keeps the time that a client has set.
+pub(crate) fn probe_request(endpoint: &Endpoint, probed: &Progress) -> Request<Bytes> {
+    let wanted = &probed.wanted;
+    let body = body(wanted, probed.runner_fields.as_deref());
+    let mut request = Request::new(Bytes::from(body.to_string()));
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = endpoint.uri(wanted.api.path(), None);
+    let json = HeaderValue::from_static("application/json");
+    request.headers_mut().insert(CONTENT_TYPE, json);
+    endpoint.authorize(Some(wanted.api), request.headers_mut());
+    request
 }
 
 fn body(wanted: &Wanted, runner_fields: Option<&Value>) -> Value {
@@ -68,7 +66,7 @@ pub(crate) async fn wait_for_reaction(client: ProviderClient, probe: Request<Byt
     loop {
         let reacts = async {
             match client.send(probe.clone(), true).await {
-                Err((ending, _)) => !matches!(ending, Ending::Late),
+                Err((result, _)) => !matches!(result, CallResult::Late),
                 // A proxy in front of the server has given up.
                 Ok(response) if response.status() == StatusCode::GATEWAY_TIMEOUT => false,
                 Ok(response) => {

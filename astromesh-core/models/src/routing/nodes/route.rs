@@ -11,7 +11,7 @@ use crate::request::cost::LONG_BACKLOG;
 use crate::request::read::ModelCall;
 use crate::routing::fit::NodeFit;
 use crate::routing::nodes::{NodeFits, reservations};
-use crate::routing::providers::Terms;
+use crate::routing::providers::dispatch::Terms;
 use crate::routing::providers::no_answer::{RetryCauses, may_lack_ability};
 use crate::service::LIST_TIMEOUT;
 use crate::{ApiFormat, ModelRequest, Providers};

@@ -4,7 +4,7 @@
 
 use crate::Models;
 use crate::catalog::model_list::{self, product};
-use crate::health::verdict::Ending;
+use crate::health::verdict::CallResult;
 use crate::provider::Provider;
 use crate::provider::client::ProviderClient;
 use crate::routing::providers::sets::FoundServer;
@@ -143,17 +143,19 @@ fn provider(name: &str, port: u16) -> ProviderSettings {
 
 /// Whether requests to a server need a key, although its list of models does not.
 async fn wants_key(client: &ProviderClient, server: &Provider) -> bool {
-    let response = client.send(server.question("/props", None), false).await;
+    let response = client
+        .send(server.endpoint.question("/props", None), false)
+        .await;
     response.is_ok_and(|response| response.status() == StatusCode::UNAUTHORIZED)
 }
 
 async fn ask(client: &ProviderClient, port: u16) -> Reply {
     let server = Provider::new(provider("unknown", port));
     let reply = async {
-        let question = server.question("/v1/models", None);
+        let question = server.endpoint.question("/v1/models", None);
         let response = match client.send(question, false).await {
             Ok(response) => response,
-            Err((Ending::NotSent, _)) => return Reply::Closed,
+            Err((CallResult::NotSent, _)) => return Reply::Closed,
             Err(_) => return Reply::OtherProgram,
         };
         match response.status() {
@@ -173,7 +175,7 @@ async fn ask(client: &ProviderClient, port: u16) -> Reply {
                 match product(&models).shows_list_to_all && wants_key(client, &server).await {
                     true => Reply::WantsKey,
                     false => {
-                        let get = |path| server.get(client, path);
+                        let get = |path| server.endpoint.get(client, path);
                         Reply::Models(model_list::running(models, get).await)
                     }
                 }

@@ -1,9 +1,9 @@
 //! The error that a client gets if no model server answers its request.
 
-use crate::answer::open_request::NoAnswer;
 use crate::catalog::names::NameMatch;
-use crate::health::verdict::Now;
+use crate::health::verdict::Retry;
 use crate::provider::Provider;
+use crate::provider::send::NoAnswer;
 use crate::request::Wanted;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
@@ -76,16 +76,16 @@ impl Obstacles {
         answer: NoAnswer,
     ) -> Option<Response> {
         let (name, reason) = (provider.name(), answer.reason);
-        match answer.now {
-            Now::NextWithApi => {
+        match answer.retry {
+            Retry::NextWithApi => {
                 let fit = provider.fit(&request.wanted(), Instant::now());
                 // llama.cpp, for example, takes any name, and has no such model.
                 if fit.is_some_and(|fit| fit.name != NameMatch::Unlisted) {
                     self.lacks_api(name);
-                    self.has_unnamed_ollama |= provider.is_unnamed_ollama();
+                    self.has_unnamed_ollama |= provider.catalog.is_unnamed_ollama();
                 }
             }
-            Now::Deliver | Now::NextOrDeliver => {
+            Retry::Deliver | Retry::NextOrDeliver => {
                 let response = answer.response;
                 // The words of the error may quote the request.
                 self.refusals
@@ -97,17 +97,17 @@ impl Obstacles {
                     self.refusal = Some(with_provider(name, response));
                 }
             }
-            Now::NextOrError => {
+            Retry::NextOrError => {
                 self.add_failure(format!("{name} {reason}"));
                 self.has_server_error = true;
                 self.server_error
                     .get_or_insert_with(|| with_provider(name, answer.response));
             }
-            Now::Next => {
+            Retry::Next => {
                 self.has_server_error |= answer.may_be_at_fault;
                 self.add_failure(format!("{name} {reason}"));
             }
-            Now::OneMore => {
+            Retry::OneMore => {
                 self.broken = self.broken.saturating_add(1);
                 self.add_failure(format!("{name} {reason}"));
                 if self.broken >= MAX_BROKEN {
@@ -118,9 +118,9 @@ impl Obstacles {
                     return Some(final_error(request, StatusCode::BAD_GATEWAY, &message));
                 }
             }
-            Now::Late | Now::Acted => {
-                let (status, more) = match answer.now {
-                    Now::Late => (StatusCode::GATEWAY_TIMEOUT, ""),
+            Retry::Late | Retry::Acted => {
+                let (status, more) = match answer.retry {
+                    Retry::Late => (StatusCode::GATEWAY_TIMEOUT, ""),
                     _ => (
                         StatusCode::BAD_GATEWAY,
                         "; tools of the request may have acted",
@@ -154,9 +154,11 @@ impl Obstacles {
 
     /// Records that the provider `name` has answered. Providers that refused the same request are paused for requests of its kind.
     pub(crate) fn answered_by(&self, name: &str, request: &ModelRequest, wanted: &Wanted) {
-        self.unable.iter().for_each(|it| it.lacks_ability(wanted));
+        self.unable
+            .iter()
+            .for_each(|it| it.health.lacks_ability(wanted));
         if let Some((provider, response)) = &self.doubted_refusal {
-            provider.eject(request, response.status(), name);
+            provider.health.eject(request, response.status(), name);
         }
     }
 

@@ -34,8 +34,11 @@ impl Providers {
             bytes: usize::MAX,
             ..wanted.clone()
         };
-        let pause =
-            |provider: &Provider| provider.short_pause(&longest, self.client.first_byte_timeout);
+        let pause = |provider: &Provider| {
+            provider
+                .health
+                .short_pause(&longest, self.client.first_byte_timeout)
+        };
         let mut servers: Vec<_> = self.ready(wanted, worst).collect();
         if servers.is_empty() {
             servers.extend(
@@ -55,7 +58,7 @@ impl Providers {
                 offer.after = WAIT_BEFORE_LOADING * (fit.warm_up - least);
                 offer.paused_for = pause(provider).unwrap_or_default();
                 queues.servers.push(offer);
-                queues.is_in_doubt |= provider.is_in_doubt(wanted);
+                queues.is_in_doubt |= provider.health.is_in_doubt(wanted);
             }
         }
         Some(queues)

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A request that may have to wait.
-pub(super) struct SlotWait<'a, S> {
+pub(super) struct SlotWait<'a, 'r, S> {
     pub(super) providers: &'a [Arc<Provider>],
     pub(super) shared: &'a ProviderClient,
     pub(super) request: &'a ModelRequest,
-    pub(super) wanted: &'a Wanted,
-    pub(super) client: &'a ClientName,
-    pub(super) selector: &'a S,
+    pub(super) wanted: &'r Wanted,
+    pub(super) client: &'r ClientName,
+    pub(super) selector: &'r S,
     pub(super) chosen: Candidate<'a>,
     /// How long it has waited on this node before.
     pub(super) age: Duration,
@@ -48,7 +48,7 @@ impl Offer<'_> {
     }
 }
 
-impl<'a, S: Selector> SlotWait<'a, S> {
+impl<'a, S: Selector> SlotWait<'a, '_, S> {
     /// The offers of the `available` servers. A request waits for the chosen one, and for those with the model in memory that its selector
     /// allows.
     pub(super) fn offers(&self, available: &[Candidate<'a>]) -> Vec<Offer<'a>> {
@@ -76,6 +76,7 @@ impl<'a, S: Selector> SlotWait<'a, S> {
             let mut terms = LimitOffer::new(&places.limit);
             terms.after = after;
             terms.paused_for = provider
+                .health
                 .short_pause(self.wanted, timeout)
                 .unwrap_or_default();
             terms

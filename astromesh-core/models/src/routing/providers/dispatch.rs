@@ -1,0 +1,437 @@
+//! Takes one request to the providers of this node: chooses one, gets a slot there, calls it, and goes on to the next one if that fails.
+
+use crate::answer::response_id;
+use crate::catalog::names::NameMatch;
+use crate::health::give_up::HasOtherServer;
+use crate::provider::Provider;
+use crate::provider::send::Claim;
+use crate::request::Wanted;
+use crate::routing::providers::Providers;
+use crate::routing::providers::echo::{self, ECHO};
+use crate::routing::providers::no_answer::{Obstacles, with_provider};
+use crate::routing::providers::slot_wait::{Offer, SlotWait};
+use crate::slots::{Places, Slot};
+use crate::{ApiFormat, ModelRequest};
+use astromesh_core::http::response::{Response, retry_after};
+use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
+use astromesh_router::{Admission, add_queue_time, declined, log_decision};
+use astromesh_telemetry::usage::ModelUse;
+use hyper::StatusCode;
+use hyper::header::HeaderMap;
+use maia::selector::{Candidate, Selector};
+use maia::{NodeId, Rng};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// After so many refusals in a row, a second server gets the request too.
+const DOUBTFUL_REFUSALS: u32 = 5;
+
+/// The `Retry-After` of a node that stops: by then its gateways or its load balancer know that.
+const RETRY_AFTER_STOP: Duration = Duration::from_secs(2);
+
+/// What the node that has chosen this one allows a request.
+pub(crate) struct Terms<'a> {
+    /// Servers that list the model worse would answer with another one.
+    pub(crate) worst: NameMatch,
+    pub(crate) admission: Admission,
+    /// How long it has waited for providers that were replaced since.
+    pub(crate) queued: Duration,
+    /// Says when no request may wait any longer.
+    pub(crate) lifecycle: &'a Lifecycle,
+    /// Whether other nodes may ask for quotes.
+    pub(crate) is_in_mesh: bool,
+    pub(crate) has_other_server: HasOtherServer,
+}
+
+/// Which servers may get a request.
+struct Choices<'a> {
+    providers: &'a Providers,
+    request: &'a ModelRequest,
+    wanted: Wanted,
+    worst: NameMatch,
+    /// The provider that comes first, because it has the voice or the reserved slot.
+    home: Option<&'a str>,
+    tried: Vec<NodeId>,
+}
+
+/// One request on its way through the providers.
+struct Dispatch<'a> {
+    choices: Choices<'a>,
+    selector: Arc<dyn Selector>,
+    headers: &'a HeaderMap,
+    model_use: &'a mut ModelUse,
+    terms: Terms<'a>,
+    obstacles: Obstacles,
+}
+
+/// A server for the next attempt.
+struct Chosen<'a> {
+    server: Candidate<'a>,
+    provider: &'a Arc<Provider>,
+    slot: Option<Slot>,
+}
+
+/// Why a request has got no slot.
+enum NoSlot {
+    /// Its gateway lets it wait, or other providers have replaced these.
+    Declined,
+    ServersChanged,
+    TimedOut,
+    NodeStops,
+}
+
+impl Providers {
+    /// Forwards a request with these headers to a provider that meets the `terms`: the best one by its load and its
+    /// cache, and the next one if that one fails, has reached its rate limit, or does not offer the API. `model_use` is told
+    /// when a server gets it. `rng` decides among equals. `known` has the names of all models in the mesh, to suggest one of them.
+    ///
+    /// # Errors
+    /// If no provider ran it: another node may have one that does. The response says why.
+    pub(crate) async fn forward(
+        &self,
+        request: &ModelRequest,
+        terms: Terms<'_>,
+        headers: &HeaderMap,
+        model_use: &mut ModelUse,
+        rng: Rng,
+        known: impl Fn() -> BTreeSet<String> + Send,
+    ) -> Result<Response, Response> {
+        let wanted = request.wanted();
+        let listed = self.refresh_lists(&wanted).await;
+        let worst = terms.worst;
+        let worst = listed.map_or(worst, |name| name.min(worst));
+        let mut choices = Choices {
+            providers: self,
+            request,
+            wanted,
+            worst,
+            home: None,
+            tried: Vec::new(),
+        };
+        let cost = self.lowest_cost(request, || choices.available());
+        choices.home = self.home_of_voice(request, &choices.wanted, worst, &model_use.client);
+        // A request runs in its reserved slot, unless another server has its conversation.
+        let is_bound = request.conversation.stored.is_some()
+            || cost.as_ref().is_some_and(Selector::follows_key);
+        if choices.home.is_none()
+            && !is_bound
+            && let Admission::Reserved(permit) = &terms.admission
+        {
+            let holder = self
+                .ready(&choices.wanted, worst)
+                .find(|(provider, _)| provider.slots.has(permit));
+            choices.home = holder.map(|(provider, _)| provider.name());
+        }
+        let mut dispatch = Dispatch {
+            choices,
+            selector: request.selector(cost, &self.servers.conversations),
+            headers,
+            model_use,
+            terms,
+            obstacles: Obstacles::new(headers),
+        };
+        match dispatch.try_each(rng).await? {
+            Some(response) => Ok(response),
+            None => dispatch.without_server(known),
+        }
+    }
+}
+
+impl<'a> Choices<'a> {
+    fn available(&self) -> Vec<Candidate<'a>> {
+        self.providers.servers.all.suitable(|server| {
+            let is_away = self.home.is_some_and(|home| home != server.id().as_str());
+            !self.tried.contains(server.id())
+                && self
+                    .providers
+                    .suits(self.request, &self.wanted, self.worst, is_away, server)
+        })
+    }
+}
+
+impl<'a> Dispatch<'a> {
+    /// Returns `None` if no server has a response for the client.
+    async fn try_each(&mut self, mut rng: Rng) -> Result<Option<Response>, Response> {
+        let Choices {
+            providers, request, ..
+        } = self.choices;
+        let mut may_await_lists = true;
+        loop {
+            let available = self.choices.available();
+            let Some(server) = self.selector.select(&request.info(), &available, &mut rng) else {
+                // Just after a start or a reload, a server may have the model without having said so.
+                let is_any_new = providers
+                    .providers
+                    .iter()
+                    .any(|provider| provider.catalog.is_new());
+                if !may_await_lists || self.choices.tried.is_empty() || !is_any_new {
+                    return Ok(None);
+                }
+                may_await_lists = false;
+                Box::pin(providers.refresh()).await;
+                continue;
+            };
+            let Some(provider) = providers.provider(server.id()) else {
+                return Ok(None);
+            };
+            if request.continues.is_some() && provider.health.record.is_unreachable() {
+                // The server that broke off may accept the request and send no answer.
+                self.obstacles
+                    .add_failure(format!("{} no longer responds", provider.name()));
+                self.choices.tried.push(server.id().clone());
+                continue;
+            }
+            let chosen = match self
+                .take_slot(Chosen {
+                    server,
+                    provider,
+                    slot: None,
+                })
+                .await
+            {
+                Ok(chosen) => chosen,
+                Err(NoSlot::ServersChanged) => continue,
+                Err(NoSlot::TimedOut) => return Ok(None),
+                Err(NoSlot::Declined) => return Err(declined()),
+                Err(NoSlot::NodeStops) => return Err(stopped(request)),
+            };
+            if let Some(response) = self.call(chosen).await {
+                return Ok(Some(response));
+            }
+        }
+    }
+
+    /// Gets a slot of the chosen server, or the first free one of another.
+    async fn take_slot(&mut self, mut chosen: Chosen<'a>) -> Result<Chosen<'a>, NoSlot> {
+        let Choices {
+            providers,
+            request,
+            wanted,
+            ..
+        } = &self.choices;
+        let provider = chosen.provider;
+        let client = &self.model_use.client;
+        // Only the first attempt may decline: the gateway would not learn which servers have failed.
+        let admission = std::mem::replace(&mut self.terms.admission, Admission::Queue);
+        let may_decline = matches!(admission, Admission::IfFree);
+        // After an error, its gateway sends the request to that other server.
+        let has_other_server = || (self.terms.has_other_server)(provider.name(), wanted);
+        let pause = provider.health.short_exclusion(
+            wanted,
+            providers.client.queue_timeout(client, self.terms.queued),
+        );
+        let Some(places) = provider.places(request.api, &request.model, request.is_batch, client)
+        else {
+            if let Some(pause) = pause
+                && !has_other_server()
+            {
+                sleep(pause).await;
+                self.terms.queued += pause;
+            }
+            return Ok(chosen);
+        };
+        let permit = match admission {
+            Admission::Reserved(permit) if permit.is_of(&places.limit) => Some(permit),
+            other => {
+                drop(other);
+                places.limit.try_acquire(client.as_str())
+            }
+        };
+        let must_pause = pause.is_some() && (may_decline || !has_other_server());
+        if let Some(permit) = permit.filter(|_| !must_pause) {
+            chosen.slot = Some(Slot { places, permit });
+            return Ok(chosen);
+        }
+        // Few requests wait, and the others need no memory for this.
+        Box::pin(self.wait_for_slot(chosen, &places, may_decline)).await
+    }
+
+    async fn wait_for_slot(
+        &mut self,
+        chosen: Chosen<'a>,
+        places: &Places,
+        may_decline: bool,
+    ) -> Result<Chosen<'a>, NoSlot> {
+        let Choices {
+            providers, request, ..
+        } = self.choices;
+        let wait = SlotWait {
+            providers: &providers.providers,
+            shared: &providers.client,
+            request,
+            wanted: &self.choices.wanted,
+            client: &self.model_use.client,
+            selector: &self.selector,
+            chosen: chosen.server,
+            age: self.terms.queued,
+        };
+        let offers = wait.offers(&self.choices.available());
+        if may_decline && !offers.iter().any(Offer::has_free_slot) {
+            return Err(NoSlot::Declined);
+        }
+        let available = || {
+            if providers.is_replaced() {
+                return Vec::new();
+            }
+            self.choices.available()
+        };
+        let start = Instant::now();
+        let _counted = (
+            chosen.provider.slots.count_waiting(),
+            chosen.server.load.begin(),
+        );
+        let first = tokio::select! {
+            biased;
+            () = self.terms.lifecycle.queues_closed() => return Err(NoSlot::NodeStops),
+            first = wait.acquire(offers, available) => first,
+            () = sleep(providers.client.queue_timeout(wait.client, wait.age)) => {
+                let reason = chosen.provider.too_busy(request.api, places.limit.retry_after());
+                self.obstacles.add(request, chosen.provider, reason);
+                return Err(NoSlot::TimedOut);
+            }
+        };
+        self.terms.queued += start.elapsed();
+        if let Some((offer, slot)) = first {
+            return Ok(Chosen {
+                server: offer.server,
+                provider: offer.provider,
+                slot: Some(slot),
+            });
+        }
+        log_decision(
+            self.headers,
+            format_args!("chooses again: its servers have changed"),
+        );
+        if providers.is_replaced() {
+            return Err(NoSlot::Declined);
+        }
+        Err(NoSlot::ServersChanged)
+    }
+
+    /// Sends the request to a server. Returns `None` if the next one should be tried.
+    async fn call(&mut self, chosen: Chosen<'a>) -> Option<Response> {
+        let Chosen {
+            server,
+            provider,
+            slot,
+        } = chosen;
+        self.choices.tried.push(server.id().clone());
+        let Choices {
+            providers,
+            request,
+            worst,
+            ref wanted,
+            ..
+        } = self.choices;
+        let name = provider.name();
+        let has_others = providers.providers.len() > 1;
+        let claim = Claim {
+            slot,
+            queued: self.terms.queued,
+            // With one server and no mesh, nothing depends on the cache.
+            remembers_prompt: self.terms.is_in_mesh || has_others,
+            in_flight: server.load.begin(),
+            has_other_server: Arc::clone(&self.terms.has_other_server),
+        };
+        let can_move = || {
+            providers
+                .ready(wanted, worst)
+                .any(|(other, _)| other.name() != name)
+        };
+        let answer = tokio::select! {
+            answer = provider.send(&providers.client, request, self.headers, self.model_use, claim) => answer,
+            () = providers.wait_for_warm_server(provider, wanted, worst), if has_others && server.warm_up == 0 => {
+                self.obstacles.add_failure(format!("{name} has to load the model again"));
+                return None;
+            }
+            () = provider.health.wait_until_lost(wanted, can_move), if has_others && !request.has_acting_tools => {
+                self.obstacles.add_failure(format!("{name} no longer responds"));
+                return None;
+            }
+        };
+        match answer {
+            Ok(response) => self.deliver(server.id(), provider, response),
+            Err(reason) => {
+                log_decision(
+                    self.headers,
+                    format_args!("gets no answer from provider {name}"),
+                );
+                self.obstacles.add(request, provider, reason)
+            }
+        }
+    }
+
+    /// Prepares the response of a server for the client. Returns `None` if it is a refusal that a second server should confirm.
+    fn deliver(
+        &mut self,
+        server: &NodeId,
+        provider: &Arc<Provider>,
+        mut response: Response,
+    ) -> Option<Response> {
+        let Choices {
+            providers,
+            request,
+            worst,
+            ref wanted,
+            ..
+        } = self.choices;
+        if response.status().is_client_error()
+            && provider.health.count_refusal(wanted) >= DOUBTFUL_REFUSALS
+            && !self.obstacles.has_doubted_refusal()
+            && providers.has_equal(provider, wanted, worst)
+        {
+            self.obstacles.doubt_refusal(provider, response);
+            return None;
+        }
+        if response.status().is_success() {
+            response = response_id::remember(
+                &providers.servers.conversations,
+                request,
+                server.clone(),
+                response,
+            );
+            self.obstacles.answered_by(provider.name(), request, wanted);
+        }
+        let mut response = with_provider(provider.name(), response);
+        add_queue_time(response.headers_mut(), self.terms.queued);
+        self.obstacles.add_causes(&mut response);
+        Some(response)
+    }
+
+    fn without_server(
+        mut self,
+        known: impl Fn() -> BTreeSet<String>,
+    ) -> Result<Response, Response> {
+        let Choices {
+            providers,
+            request,
+            wanted,
+            ..
+        } = self.choices;
+        if let Some(refusal) = self.obstacles.take_doubted_refusal() {
+            return Ok(refusal);
+        }
+        if providers.has_echo(&wanted) {
+            match echo::answer(request) {
+                Some(response) => {
+                    return Ok(with_provider(
+                        ECHO,
+                        providers.echo_log.begin().attach(response),
+                    ));
+                }
+                None => self.obstacles.lacks_api(ECHO),
+            }
+        }
+        Err(self.obstacles.into_response(request, known))
+    }
+}
+
+/// The response to a request that still waits when this node stops.
+fn stopped(request: &ModelRequest) -> Response {
+    let mut response =
+        ApiFormat::of(request.api).error(StatusCode::SERVICE_UNAVAILABLE, QUEUES_CLOSED);
+    retry_after(&mut response, RETRY_AFTER_STOP);
+    response
+}
