@@ -148,12 +148,18 @@ impl Mesh {
             "{model}"
         );
         let servers = self.servers_of(&model);
-        assert!(
-            servers[1..]
-                .iter()
-                .all(|next| (*next != servers[0]) == ending.is_server_fault()),
-            "{model}: {servers:?}"
-        );
+        let is_avoided = !servers[1..].contains(&servers[0]);
+        let nodes = self.nodes.len();
+        // After a refusal or a long wait without a response, a gateway lets the nodes take turns, to find out who is at fault.
+        let is_miss =
+            ending == Ending::Refused || (client, ending) == (Client::Whole, Ending::Abandoned);
+        if nodes == 1 || !is_miss {
+            assert_eq!(
+                is_avoided,
+                ending.is_server_fault(),
+                "{model} with {nodes} nodes: {servers:?}"
+            );
+        }
 
         let owner = self
             .nodes

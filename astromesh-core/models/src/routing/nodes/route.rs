@@ -47,6 +47,9 @@ use tokio::time::Instant;
 /// How long a node is tried last for a model after it had no server for it.
 const WITHOUT_SERVER: Duration = Duration::from_secs(1);
 
+/// The same after one of its answers has failed. By then its list has the pause of that server.
+const AFTER_FAILED_ANSWER: Duration = Duration::from_secs(4);
+
 /// For how long short prompts ask for quotes too, after a quote has shown a long backlog.
 const BACKLOG_MEMORY: Duration = Duration::from_secs(60);
 
@@ -423,10 +426,10 @@ impl ModelTarget<'_> {
         {
             let history = self.models.nodes.history(node);
             let changes = context.loads.changes().clone();
-            let pause = NewPause::of_model(&self.wanted, Cause::Failure, WITHOUT_SERVER);
+            let pause = NewPause::of_model(&self.wanted, Cause::Failure, AFTER_FAILED_ANSWER);
             status.on_server_fault(move || {
                 history.pause(pause, String::new(), Instant::now());
-                announce_pause(&changes, WITHOUT_SERVER);
+                announce_pause(&changes, AFTER_FAILED_ANSWER);
             });
         }
     }
