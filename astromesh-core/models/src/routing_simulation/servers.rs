@@ -5,10 +5,10 @@ use crate::provider::client::SimulatedNetwork;
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{Body, ConnectError, HttpError};
 use futures_util::future::BoxFuture;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
-use hyper::header::RETRY_AFTER;
+use hyper::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, StatusCode};
 use maia::Rng;
 use parking_lot::{Mutex, MutexGuard};
@@ -281,7 +281,7 @@ impl Servers {
         self.ledger.note(task.question, |question| {
             question.got = if is_variant { question.wanted } else { model };
         });
-        Response::new(server.answer(&task, place))
+        event_stream(server.answer(&task, place))
     }
 
     /// Answers a request for one token, which needs a place as any other does.
@@ -512,6 +512,8 @@ impl Server {
     }
 
     /// The tokens of an answer. The `place` is free after the last one.
+    ///
+    /// They are no deltas of Messages or Responses, so a node measures no speed of prefills in these APIs.
     fn answer(&self, task: &Task, place: OwnedSemaphorePermit) -> Body {
         let takes = self.takes(task.answer);
         let tokens = match self.is {
@@ -534,10 +536,11 @@ impl Server {
                 sleep(takes / tokens).await;
                 engine.wait().await;
             }
-            let frame = Ok(Frame::data(Bytes::from_static(b"word ")));
+            let frame = Ok(Frame::data(Bytes::from_static(b"data: word\n\n")));
             Some((frame, (sent + 1, engine, place)))
         });
-        Body::new(StreamBody::new(frames))
+        let end = Ok(Frame::data(Bytes::from_static(b"data: [DONE]\n\n")));
+        Body::new(StreamBody::new(frames.chain(stream::iter([end]))))
     }
 
     fn crash(&self) {
@@ -583,5 +586,13 @@ fn later(status: u16, message: &str, wait: Duration) -> Response {
     let mut response = error(status, message);
     let seconds = wait.as_secs() + 1;
     response.headers_mut().insert(RETRY_AFTER, seconds.into());
+    response
+}
+
+fn event_stream(body: Body) -> Response {
+    let mut response = Response::new(body);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     response
 }
