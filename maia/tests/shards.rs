@@ -53,13 +53,16 @@ async fn keys_are_sent_again_after_a_join_a_restart_and_a_drain() {
         let urls: Vec<_> = ring.iter().map(|it| it.me().url().clone()).collect();
         *filled.lock().expect("no panic") == urls
     };
-    let (bob, listener) = member("bob", Some(&ana), None).await;
+    let (mut bob, mut listener) = member("bob", Some(&ana), None).await;
     tokio::spawn(bob.serve(listener));
     eventually("bob has keys", || are_filled(&[&ana, &bob])).await;
-    drop(bob);
-    let (bob, listener) = member("bob", Some(&ana), None).await;
-    tokio::spawn(bob.serve(listener));
-    eventually("the new process has keys", || are_filled(&[&ana, &bob])).await;
+    // At the first restart, the event of the join may still ask for a rebalance.
+    for _ in 0..2 {
+        drop(bob);
+        (bob, listener) = member("bob", Some(&ana), None).await;
+        tokio::spawn(bob.serve(listener));
+        eventually("the new process has keys", || are_filled(&[&ana, &bob])).await;
+    }
     bob.node().tell(Command::Drain);
     eventually("ana has all keys", || are_filled(&[&ana])).await;
 }
