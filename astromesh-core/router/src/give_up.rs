@@ -41,8 +41,38 @@ pub(crate) struct AskedNode {
     pub(crate) local: Option<IpAddr>,
     /// Whether another node may run the request as well. Otherwise a health check would change nothing.
     pub(crate) may_repeat: bool,
-    /// If the node has another address now: whether the old one no longer answers.
-    has_moved: OnceLock<Arc<AtomicBool>>,
+    /// If the node has another address now: the health check of the old one.
+    old_address: OnceLock<Arc<AddressCheck>>,
+}
+
+/// Finds out whether nobody answers at an address any more.
+#[derive(Default)]
+struct AddressCheck {
+    is_running: AtomicBool,
+    has_failed: AtomicBool,
+}
+
+impl AddressCheck {
+    /// Whether a check has failed. Runs `responds` as the next one unless one is running: a check may be inconclusive, and the address
+    /// may vanish after it.
+    fn has_failed(
+        self: &Arc<Self>,
+        responds: impl Future<Output = Option<bool>> + Send + 'static,
+    ) -> bool {
+        if self.has_failed.load(Ordering::Relaxed) {
+            return true;
+        }
+        if !self.is_running.swap(true, Ordering::Relaxed) {
+            let check = Arc::clone(self);
+            tokio::spawn(async move {
+                match responds.await {
+                    Some(false) => check.has_failed.store(true, Ordering::Relaxed),
+                    Some(true) | None => check.is_running.store(false, Ordering::Relaxed),
+                }
+            });
+        }
+        false
+    }
 }
 
 /// Lets the reader of a stream give up its silent node. Only the reader knows whether the stream can go on elsewhere.
@@ -63,7 +93,7 @@ impl AskedNode {
             url: url.clone(),
             local: None,
             may_repeat: false,
-            has_moved: OnceLock::new(),
+            old_address: OnceLock::new(),
         }
     }
 
@@ -94,16 +124,10 @@ impl AskedNode {
         if *now == self.url {
             return false;
         }
-        let has_moved = self.has_moved.get_or_init(|| {
-            let (router, url, has_moved) = (Arc::clone(router), self.url.clone(), Arc::default());
-            let result = Arc::clone(&has_moved);
-            tokio::spawn(async move {
-                let is_there = router.responds(&url).await;
-                AtomicBool::store(&result, is_there == Some(false), Ordering::Relaxed);
-            });
-            has_moved
-        });
-        has_moved.load(Ordering::Relaxed)
+        let router = Arc::clone(router);
+        let url = self.url.clone();
+        let check = self.old_address.get_or_init(Arc::default);
+        check.has_failed(async move { router.responds(&url).await })
     }
 }
 
@@ -177,4 +201,20 @@ impl Router {
 /// Whether a request would be better off at this node than at a silent one.
 pub fn can_take_over(node: &Candidate<'_>) -> bool {
     node.trust == Trust::Alive && node.load.health() != Health::Unreachable
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::ready;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_address_is_checked_until_nobody_answers_there() {
+        let check = Arc::new(AddressCheck::default());
+        for result in [None, Some(true), Some(false)] {
+            assert!(!check.has_failed(ready(result)));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        assert!(check.has_failed(ready(None)));
+    }
 }
