@@ -158,8 +158,9 @@ struct ContinuedAnswer {
     body: Body,
     watch: StreamWatch,
     text: Option<TextAnswer>,
-    /// The status of the part that the present server sends, and that of the joined answer.
+    /// The status of the current server's stream.
     of_server: AnswerStatus,
+    /// The status of the whole answer, as the client gets it.
     of_client: AnswerStatus,
     is_closed: bool,
     source: String,

@@ -211,7 +211,7 @@ struct RecordedBody {
 }
 
 impl RecordedBody {
-    /// Records the outcome of the answer. `error` is that of the body, if it has broken off.
+    /// Records the outcome of the answer. `error` is set if the body has broken off.
     fn end(&mut self, error: Option<&BoxError>) {
         if self.record.has_ended {
             return;

@@ -37,7 +37,7 @@ pub enum AnswerOutcome {
     Abandoned,
 }
 
-/// Texts of which an event must have one to be worth parsing. Preparing a search takes longer than searching an event.
+/// An event is parsed only if it contains one of these texts. Preparing a search takes longer than searching an event.
 #[derive(Debug)]
 pub(super) struct Markers(Vec<Finder<'static>>);
 

@@ -166,7 +166,7 @@ impl AnswerReader {
         is_output
     }
 
-    /// The body has ended in good order. Without chunks, so does that of a server which has died.
+    /// The body has ended without an error. Without chunked encoding, a crash of the server looks the same.
     pub fn end(&mut self) {
         let mut is_complete = true;
         match replace(&mut self.form, Form::Ended) {

@@ -21,7 +21,7 @@ pub(super) enum Ending {
     Refused,
     Failed,
     Aborted,
-    /// The body ends in good order, in the middle of an event.
+    /// The body ends without an error, in the middle of an event.
     Closed,
     Broken,
     /// The server hangs, and the client leaves.
