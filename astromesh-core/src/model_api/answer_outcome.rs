@@ -74,6 +74,8 @@ impl AnswerOutcome {
             }
             // The error of a step, such as a call of a tool, does not end the answer.
             Some(_) => return None,
+            // An empty field beside an answer reports nothing.
+            None if is_empty(error) && event.as_object().is_some_and(|it| it.len() > 1) => {}
             None if has_error => return Some(Self::of_error(error)),
             None => {}
         }
@@ -116,6 +118,10 @@ impl AnswerOutcome {
     pub fn is_server_fault(&self) -> bool {
         matches!(self, Self::Failed(_) | Self::Aborted(_) | Self::CutOff(_))
     }
+}
+
+fn is_empty(error: &Value) -> bool {
+    *error == "" || error.as_object().is_some_and(|fields| fields.is_empty())
 }
 
 fn named_status(error: &Value) -> Option<StatusCode> {
@@ -201,6 +207,8 @@ mod tests {
                 Some(broke_off("status cancelled")),
             ),
             (ending("stop"), None),
+            (json!({"choices": [], "error": {}}), None),
+            (json!({"response": "a", "error": ""}), None),
             (ending("length"), None),
             (json!({"choices": [], "error": null}), None),
             (json!({"type": "tool", "error": "a step failed"}), None),
