@@ -118,7 +118,21 @@ async fn a_forwarded_request_is_cancelled_when_the_client_disconnects() {
     }
 }
 
-/// `printf … | nc` half-closes its connection. The gateway cannot detect a lost client until it writes an answer.
+/// An editor cancels its request for a completion at each key.
+#[tokio::test(start_paused = true)]
+async fn a_request_that_is_cancelled_soon_ends_at_once() {
+    let (url, open) = node(Behavior::Silent).await;
+    let gateway = gateway(1, &url).await;
+    let mut client = lab::connect(gateway.address()).await;
+    client.write_all(COMPLETE.as_bytes()).await.unwrap();
+    sleep(Duration::from_millis(150)).await;
+    assert_eq!(gateway.in_flight(), 1);
+    drop(client);
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!((gateway.in_flight(), open.load(Ordering::SeqCst)), (0, 0));
+}
+
+/// `printf … | nc` half-closes its connection.
 #[tokio::test(start_paused = true)]
 async fn a_half_closed_client_gets_its_answer() {
     let (url, _) = node(Behavior::AnswersLate).await;

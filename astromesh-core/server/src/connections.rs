@@ -1,6 +1,7 @@
 //! The open connections, and which of them are closed because of a limit.
 
 use crate::Server;
+use crate::half_close::HalfClosed;
 use crate::https::ClientConnection;
 use astromesh_core::config::settings::HttpLimits;
 use maia::key::{ClientToken, KeyId};
@@ -17,14 +18,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, Id, JoinSet};
-use tokio::time::{Instant, Sleep, sleep};
-
-/// How long a request runs on without a response after its client has closed its sending side. Some clients do so and wait for
-/// the response, such as `nc`; but a client that is gone looks the same until something is written to it.
-const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(4);
+use tokio::time::Instant;
 
 /// A client that half-closes does so right after its request. If the stream ends later than this, the client has disconnected.
 const HALF_CLOSE_DELAY: Duration = Duration::from_millis(500);
+
+/// The same after the last part of a response. Nothing can be sent early then, to find out.
+const HALF_CLOSE_DELAY_IN_RESPONSE: Duration = Duration::from_millis(100);
 
 /// How long a request may take that a node sent with a key which is revoked now.
 const REVOKED_TIMEOUT: Duration = Duration::from_secs(10);
@@ -180,6 +180,8 @@ struct ConnectionState {
     /// When the phase began, or data was last sent.
     since: Instant,
     had_request: bool,
+    /// Whether a request has no response yet.
+    awaits_response: bool,
     /// The token of the request that is being answered, if it has one.
     token: Option<ClientToken>,
     /// The key with which a member has opened the connection, and when it was found to be revoked.
@@ -199,6 +201,7 @@ impl Default for Activity {
             phase: ConnectionPhase::New,
             since: Instant::now(),
             had_request: false,
+            awaits_response: false,
             token: None,
             key: None,
             revoked_since: None,
@@ -219,6 +222,7 @@ impl Activity {
         state.phase = phase;
         state.since = Instant::now();
         state.token = None;
+        state.awaits_response = phase == ConnectionPhase::Request;
         state.had_request |= phase == ConnectionPhase::Request;
     }
 
@@ -273,6 +277,13 @@ impl Activity {
 /// A request that is being answered.
 pub(crate) struct ActiveRequest(Arc<Activity>);
 
+impl ActiveRequest {
+    /// Its response is about to be written.
+    pub(crate) fn responded(&self) {
+        self.0.state().awaits_response = false;
+    }
+}
+
 impl Drop for ActiveRequest {
     fn drop(&mut self) {
         self.0.enter(ConnectionPhase::Idle);
@@ -306,12 +317,6 @@ pub(crate) struct ClientStream {
     is_sending: bool,
 }
 
-struct HalfClosed {
-    timeout: Pin<Box<Sleep>>,
-    /// Whether data was sent after the client had closed its sending side. If it is gone, its system has answered with a reset.
-    has_sent: bool,
-}
-
 impl ClientStream {
     pub(crate) fn new(stream: ClientConnection, activity: Arc<Activity>) -> Self {
         Self {
@@ -326,29 +331,24 @@ impl ClientStream {
 
     /// The client has closed its sending side. Returns when its connection should close.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let has_given_up = self
-            .quiet_since
-            .is_some_and(|since| since.elapsed() > HALF_CLOSE_DELAY);
-        if has_given_up && self.half_closed.is_none() && !self.is_sending {
+        let mut state = self.activity.state();
+        let delay = if state.awaits_response {
+            HALF_CLOSE_DELAY
+        } else {
+            HALF_CLOSE_DELAY_IN_RESPONSE
+        };
+        let has_given_up = self.half_closed.is_none()
+            && self
+                .quiet_since
+                .is_some_and(|since| since.elapsed() > delay);
+        if !self.is_sending && (has_given_up || state.phase != ConnectionPhase::Request) {
             return Poll::Ready(());
         }
-        let half_closed = self.half_closed.get_or_insert_with(|| HalfClosed {
-            timeout: Box::pin(sleep(HALF_CLOSED_TIMEOUT)),
-            has_sent: false,
-        });
-        loop {
-            let mut state = self.activity.state();
-            if state.phase != ConnectionPhase::Request && !self.is_sending {
-                return Poll::Ready(());
-            }
-            state.half_closed = Some(context.waker().clone());
-            drop(state);
-            ready!(half_closed.timeout.as_mut().poll(context));
-            if !half_closed.has_sent || !matches!(self.stream.tcp().take_error(), Ok(None)) {
-                return Poll::Ready(());
-            }
-            half_closed.timeout.set(sleep(HALF_CLOSED_TIMEOUT));
-        }
+        state.half_closed = Some(context.waker().clone());
+        let is_before_response = state.awaits_response && !self.is_sending;
+        drop(state);
+        let half_closed = self.half_closed.get_or_insert_with(HalfClosed::new);
+        half_closed.poll_gone(context, &mut self.stream, is_before_response)
     }
 
     /// Whether the server wants to close the connection, and loses no request by that.
@@ -423,6 +423,11 @@ impl AsyncWrite for ClientStream {
         context: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
+        if let Some(half_closed) = &mut self.half_closed
+            && let Some(bytes) = half_closed.take_early_bytes(data.len())
+        {
+            return Poll::Ready(Ok(bytes));
+        }
         let sent = Pin::new(&mut self.stream).poll_write(context, data);
         self.record_sent(context, &sent);
         sent
@@ -433,6 +438,12 @@ impl AsyncWrite for ClientStream {
         context: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let Some(half_closed) = &mut self.half_closed
+            && let Some(bytes) =
+                half_closed.take_early_bytes(data.iter().map(|part| part.len()).sum())
+        {
+            return Poll::Ready(Ok(bytes));
+        }
         let sent = Pin::new(&mut self.stream).poll_write_vectored(context, data);
         self.record_sent(context, &sent);
         sent
