@@ -123,6 +123,7 @@ async fn run(node: &Daemon, agent: &str, traceparent: Option<&str>) -> Answer {
     if let Some(text) = traceparent {
         headers.insert("traceparent", HeaderValue::from_str(text).unwrap());
         headers.insert("tracestate", HeaderValue::from_static("vendor=1"));
+        headers.append("tracestate", HeaderValue::from_static("other=2"));
     }
     let path = format!("/v1/agents/{agent}/run");
     post_with(&node.url(), &path, r#"{"query":"hi"}"#, headers).await
@@ -186,7 +187,7 @@ async fn a_request_is_one_trace_from_gateway_to_model() {
     let headers = &completion_headers(&model)[0];
     let last = format!("00-{TRACE}-{}-01", chat.id);
     assert_eq!(headers["traceparent"], last.as_str());
-    assert_eq!(headers["tracestate"], "vendor=1");
+    assert_eq!(headers["tracestate"], "vendor=1,other=2");
     mesh.kill().await;
 }
 
@@ -250,7 +251,7 @@ async fn without_a_collector_the_trace_of_the_client_is_forwarded() {
     assert_eq!(answer.status, 200, "{}", answer.detail());
     let headers = &completion_headers(&model)[0];
     assert_eq!(headers["traceparent"], sampled().as_str());
-    assert_eq!(headers["tracestate"], "vendor=1");
+    assert_eq!(headers["tracestate"], "vendor=1,other=2");
     mesh.kill().await;
 }
 
@@ -401,7 +402,7 @@ async fn an_http_agent_receives_the_trace() {
         .map(|request| &request.headers);
     let traceparent = format!("00-{TRACE}-{}-01", agent.id);
     assert_eq!(headers.unwrap()["traceparent"], traceparent.as_str());
-    assert_eq!(headers.unwrap()["tracestate"], "vendor=1");
+    assert_eq!(headers.unwrap()["tracestate"], "vendor=1,other=2");
     node.kill().await;
 }
 

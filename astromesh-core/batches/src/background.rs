@@ -41,8 +41,18 @@ const RUN_HEADERS: [HeaderName; 6] = [
 
 fn read_run_headers(headers: &HeaderMap) -> BTreeMap<String, String> {
     let found = RUN_HEADERS.into_iter().filter_map(|name| {
-        let value = String::from_utf8_lossy(headers.get(&name)?.as_bytes());
-        Some((name.to_string(), value.into_owned()))
+        let mut values = headers
+            .get_all(&name)
+            .iter()
+            .map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let mut value = values.next()?.into_owned();
+        // Only this one is a list.
+        if name == "tracestate" {
+            for more in values {
+                value = format!("{value},{more}");
+            }
+        }
+        Some((name.to_string(), value))
     });
     found.collect()
 }

@@ -12,7 +12,7 @@ use hyper::header::CONTENT_LENGTH;
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -98,12 +98,35 @@ fn without_usage(events: Bytes) -> Bytes {
         return events;
     }
     let mut kept = Vec::with_capacity(events.len());
+    let mut last_start = 0;
     for event in Delimiter::EmptyLine.split(&events) {
         if !is_usage(event) {
+            last_start = kept.len();
             kept.extend_from_slice(event);
+            continue;
         }
+        let mut usage = fields_of(event).unwrap_or_default();
+        // llama.cpp reports its speed in the last event, which would have been the one before.
+        let Some(timings) = usage.remove("timings") else {
+            continue;
+        };
+        let mut last = if let Some(last) = fields_of(&kept[last_start..]) {
+            kept.truncate(last_start);
+            last
+        } else {
+            // That one has been sent. Clients without the option expect a choice in each event.
+            usage.remove("usage");
+            usage["choices"] = json!([{"index": 0, "delta": {}, "finish_reason": null}]);
+            usage
+        };
+        last.insert("timings".to_owned(), timings);
+        kept.extend_from_slice(format!("data: {}\n\n", Value::from(last)).as_bytes());
     }
     kept.into()
+}
+
+fn fields_of(event: &[u8]) -> Option<Map<String, Value>> {
+    serde_json::from_slice(event.trim_ascii().strip_prefix(b"data:")?).ok()
 }
 
 fn is_usage(event: &[u8]) -> bool {
@@ -120,6 +143,23 @@ fn is_usage(event: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_timings_of_llama_cpp_stay_in_the_stream() {
+        let finish = "data: {\"choices\":[{\"finish_reason\":\"stop\"}]}\n\n";
+        let usage = "data: {\"choices\":[],\"usage\":{\"total_tokens\":3},\"timings\":{\"predicted_n\":2}}\n\n";
+        for (before, choice) in [
+            (finish, json!({"finish_reason": "stop"})),
+            ("", json!({"index": 0, "delta": {}, "finish_reason": null})),
+        ] {
+            let events = without_usage(format!("{before}{usage}data: [DONE]\n\n").into());
+            let last = events.strip_suffix(b"data: [DONE]\n\n").and_then(fields_of);
+            assert_eq!(
+                Value::from(last),
+                json!({"choices": [choice], "timings": {"predicted_n": 2}})
+            );
+        }
+    }
     use hyper::HeaderMap;
     use memchr::memmem;
 

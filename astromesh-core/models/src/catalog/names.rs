@@ -82,8 +82,8 @@ pub(crate) fn find_same<'a>(list: &'a [Model], name: &str) -> Option<&'a Model> 
     exact.or_else(|| list.iter().find(|model| is_same(&model.id, name)))
 }
 
-/// Whether two names mean the same model: Ollama lists the tag `latest` and ignores upper and lower case, and Google lists
-/// `models/NAME`.
+/// Whether two names mean the same model: Ollama lists the tag `latest`, leaves out its default registry and namespace, and ignores
+/// upper and lower case. Google lists `models/NAME`.
 pub(crate) fn is_same(one: &str, other: &str) -> bool {
     short(one).eq_ignore_ascii_case(short(other))
 }
@@ -95,7 +95,11 @@ pub(crate) fn key(name: &str) -> String {
 
 /// The name without the parts that some servers add.
 pub(crate) fn short(name: &str) -> &str {
-    let name = name.strip_prefix("models/").unwrap_or(name);
+    let prefixes = ["models/", "library/", "registry.ollama.ai/library/"];
+    let name = prefixes
+        .iter()
+        .find_map(|prefix| name.strip_prefix(prefix))
+        .unwrap_or(name);
     name.strip_suffix(":latest").unwrap_or(name)
 }
 

@@ -12,6 +12,7 @@ use maia::Label;
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 use std::num::NonZeroUsize;
 
 /// Headers that say where a request goes and ends.
@@ -360,13 +361,18 @@ pub(super) fn base_url(text: &str) -> Result<String, Invalid> {
 
 /// Completes `OLLAMA_HOST` as Ollama does: scheme and port are optional, and an address to listen on becomes one to call.
 fn ollama_host(value: &str) -> String {
-    let host = value.split('/').next().unwrap_or_default();
-    let port = host.rsplit(':').next().unwrap_or_default();
-    let url = match value {
-        url if url.contains("://") => url.to_owned(),
-        _ if port.parse::<u16>().is_ok() => format!("http://{value}"),
-        _ => format!("http://{host}:11434{}", &value[host.len()..]),
+    let value = value.trim().trim_matches(['"', '\'']).trim();
+    let (scheme, rest) = value.split_once("://").unwrap_or(("http", value));
+    let (address, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let default_port = if value.contains("://") { "" } else { ":11434" };
+    let address = if address.parse::<Ipv6Addr>().is_ok() {
+        format!("[{address}]{default_port}")
+    } else if address.contains(':') && !address.ends_with(']') {
+        address.to_owned()
+    } else {
+        format!("{address}{default_port}")
     };
+    let url = format!("{scheme}://{address}{path}");
     let url = url.replacen("//:", "//127.0.0.1:", 1);
     url.replacen("//0.0.0.0", "//127.0.0.1", 1)
         .replacen("//[::]", "//[::1]", 1)
@@ -405,6 +411,10 @@ mod tests {
             ),
             ("[::1]:7000", "http://[::1]:7000"),
             ("[::1]", "http://[::1]:11434"),
+            ("::", "http://[::1]:11434"),
+            ("fd00::7", "http://[fd00::7]:11434"),
+            ("http://::1", "http://[::1]"),
+            (" 'gpu-1:7000' ", "http://gpu-1:7000"),
             ("gpu-1/ollama", "http://gpu-1:11434/ollama"),
         ] {
             assert_eq!(ollama_host(value), url, "{value}");

@@ -53,13 +53,22 @@ pub struct TraceHeaders {
 }
 
 impl TraceHeaders {
-    /// Copies the trace headers from `headers`, valid or not.
+    /// Copies the trace headers from `headers`, valid or not. Several `tracestate` fields are one list, and become one field.
     pub fn of(headers: &HeaderMap, traces: Option<&Arc<Traces>>) -> Self {
         let mut copy = HeaderMap::new();
-        for name in [TRACEPARENT, TRACESTATE] {
-            for value in headers.get_all(&name) {
-                copy.append(name.clone(), value.clone());
-            }
+        for parent in headers.get_all(TRACEPARENT) {
+            copy.append(TRACEPARENT, parent.clone());
+        }
+        let states: Vec<_> = headers
+            .get_all(TRACESTATE)
+            .iter()
+            .map(HeaderValue::as_bytes)
+            .filter(|state| !state.is_empty())
+            .collect();
+        if !states.is_empty()
+            && let Ok(state) = HeaderValue::from_bytes(&states.join(&b','))
+        {
+            copy.insert(TRACESTATE, state);
         }
         Self {
             headers: copy,
@@ -294,7 +303,8 @@ fn extract(headers: &HeaderMap) -> Context {
     if !headers.get(TRACEPARENT).is_some_and(is_complete) {
         return Context::new();
     }
-    TraceContextPropagator::new().extract_with_context(&Context::new(), &HeaderExtractor(headers))
+    let joined = TraceHeaders::of(headers, None).headers;
+    TraceContextPropagator::new().extract_with_context(&Context::new(), &HeaderExtractor(&joined))
 }
 
 fn has_parent(headers: &HeaderMap) -> bool {
