@@ -3,7 +3,7 @@
 use crate::stalls::{solo, worker};
 use crate::support::chats::{CHAT, ask, ask_all, chat};
 use crate::support::provider_node::{node, settings};
-use crate::support::{get, post_with, settle, steady_member};
+use crate::support::{get, post, post_with, settle, steady_member};
 use astromesh_core::api::ServerList;
 use astromeshd::Daemon;
 use futures_util::future::join_all;
@@ -11,6 +11,7 @@ use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
 use lab::servers::engine::{Kind, Server};
 use maia::key::{Key, Keys, Scope};
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -38,6 +39,10 @@ impl SharedNode {
 
     /// Sends a chat of a client after `delay`. Returns how many whole seconds its answer takes.
     async fn ask(&self, client: &str, delay: Duration, prompt: &str) -> u64 {
+        self.ask_model("m", client, delay, prompt).await
+    }
+
+    async fn ask_model(&self, model: &str, client: &str, delay: Duration, prompt: &str) -> u64 {
         sleep(delay).await;
         let token = self.1.sign_token(client, [Scope::Models]).unwrap();
         let token = format!("Bearer {token}").parse().unwrap();
@@ -45,7 +50,7 @@ impl SharedNode {
             HeaderMap::from_iter([(AUTHORIZATION, token)]),
             Instant::now(),
         );
-        let body = chat("m", prompt).to_string();
+        let body = chat(model, prompt).to_string();
         let answer = post_with(&self.0.url(), CHAT, &body, headers).await;
         assert_eq!(answer.status, 200, "{}", answer.detail());
         start.elapsed().as_secs()
@@ -160,5 +165,81 @@ async fn the_slots_that_a_server_reports_hold() {
                 "a question must load no model"
             );
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_clients_with_a_model_each_make_ollama_load_each_once() {
+    let server = Server::start(Kind::Ollama, 1).await;
+    let node = SharedNode::start(&server).await;
+    let script = |model, client, delay| {
+        join_all([(); 10].map(|()| node.ask_model(model, client, delay, "greet")))
+    };
+    tokio::join!(
+        script("m", "ana", Duration::ZERO),
+        script("other", "bob", SECOND / 2)
+    );
+    assert_eq!(server.engine.loads(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tool_calls_use_the_slots_of_ollama_and_keep_late_binding_if_it_has_one() {
+    for (slots, lengths) in [(4, 1), (4, 5), (1, 1), (1, 5)] {
+        let servers = [
+            Server::start(Kind::Ollama, slots).await,
+            Server::start(Kind::Ollama, slots).await,
+        ];
+        servers.iter().for_each(|server| server.engine.preload());
+        let node = node(
+            &[servers[0].provider("a", ""), servers[1].provider("b", "")],
+            &[],
+        )
+        .await;
+        sleep(2 * SECOND).await;
+        let agent = async |agent: u32| {
+            for step in 0..6 {
+                let mut body = chat("m", &format!("{agent} {step}"));
+                body["tools"] = json!([{"type": "function", "function": {"name": "f"}}]);
+                body["test"] =
+                    json!({"seconds": 2.3 * f64::from(1 + (agent + 3 * step) % lengths)});
+                assert_eq!(post(&node, CHAT, &body.to_string()).await.status, 200);
+            }
+        };
+        let queued = || servers.each_ref().map(|server| server.engine.queued());
+        join_all((0..8).map(&agent)).await;
+        let queued_in_trial = queued();
+        join_all((8..16).map(&agent)).await;
+        assert_eq!(
+            queued(),
+            queued_in_trial,
+            "{slots} slots, {lengths} lengths"
+        );
+        assert_eq!(
+            servers
+                .each_ref()
+                .map(|server| server.engine.most_running()),
+            [slots; 2]
+        );
+        assert_eq!(published_slots(&node).await.0, Some(slots));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_slots_of_a_restarted_server_are_used_after_half_a_minute() {
+    for kind in [Kind::LlamaCpp, Kind::Ollama] {
+        let server = Server::start(kind, 1).await;
+        let node = SharedNode::start(&server).await;
+        let round = || {
+            join_all(["ana", "bob", "cem"].map(|client| node.ask(client, Duration::ZERO, "write")))
+        };
+        // By then, the trials for a further slot of Ollama are minutes apart.
+        for _ in 0..4 {
+            round().await;
+        }
+        sleep(2 * SECOND).await;
+        server.engine.restart_with(3);
+        sleep(30 * SECOND).await;
+        round().await;
+        assert_eq!(server.engine.most_running(), 3, "{kind:?}");
     }
 }

@@ -106,6 +106,10 @@ impl Provider {
             self.prompts.lock().clear();
         };
         let ((), has_changed) = tokio::join!(memory, self.health.check(client, is_busy, forget));
+        // A busy server may only be replacing its model, and its requests would show a restart.
+        if self.catalog.states.take_restart() && !is_busy {
+            forget();
+        }
         // The check also updates its models and its slots.
         client.changes.notify();
         has_changed

@@ -5,12 +5,14 @@
 //! that helps:
 //!
 //! - Ollama's limit is the number of streams that the node has seen flowing at once, and one more is tried occasionally. The limit is at
-//!   least four if the server has the only replica of the model and one client: Ollama unloads a model sooner if it sees no waiting request.
+//!   least four if the server has the only replica of a model with one client: Ollama unloads a model sooner if it sees no waiting request.
+//!   It is also four while `buffered` answers may run side by side.
 //! - An unknown server has no limit while it has one client. With several clients, the `search` finds the limit with the best throughput.
 //!
 //! Some servers have slots for each model. Batches of texts for vectors have a few of their own on each server, so that a search does not
 //! wait for all batches of an index.
 
+pub(crate) mod buffered;
 pub(crate) mod report;
 mod search;
 
@@ -27,8 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many requests Ollama gets for a model at least, if nobody gains from holding them back.
-const OLLAMA_ALONE: usize = 4;
+/// How many requests Ollama gets for a model at least, unless holding them back is known to help.
+const OLLAMA_UNCOUNTED: usize = 4;
 
 /// How many batches of texts a server gets: it works on one while the next one arrives.
 const BATCHES: usize = 2;
@@ -36,18 +38,16 @@ const BATCHES: usize = 2;
 /// From so many places on, those without requests are forgotten. Clients choose the names of models.
 const MAX_IDLE: usize = 64;
 
-/// A server counts as shared for so long after a second client has used it.
+/// Slots count as shared for so long after a second client has used them.
 const SHARED_FOR: Duration = Duration::from_secs(5 * 60);
 
 /// The first and the longest pause between two trials that have found no further slot. Each one may bind a request behind a long answer.
 const FIRST_TRIAL_PAUSE: Duration = Duration::from_secs(15);
 const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(15 * 60);
 
-/// How long a report is used. The server may have been restarted with other settings.
-const REPORT_TTL: Duration = Duration::from_secs(60 * 60);
-
-/// When a server is asked again that has not answered the question.
-const REPORT_RETRY: Duration = Duration::from_secs(60);
+/// How long a report is used: the server may have been restarted with other settings. It is asked together with its list of models, so
+/// this is a little less than the age of that.
+const REPORT_TTL: Duration = Duration::from_secs(15);
 
 /// The requests of this node at one server.
 #[derive(Debug)]
@@ -75,10 +75,7 @@ struct Known {
     report: Report,
     /// When the server is to be asked again, unless it has other models in memory than these.
     next_question: Option<(Instant, Vec<String>)>,
-    /// The client of the last request, and its time.
-    last_client: Option<(ClientName, Instant)>,
-    /// When another client than that one last sent a request.
-    other_client_at: Option<Instant>,
+
     /// The models that another server has too, by their keys.
     replicated: BTreeSet<String>,
     places: HashMap<Key, Arc<Places>>,
@@ -97,6 +94,16 @@ struct Key {
 pub(crate) struct Places {
     pub(crate) limit: Arc<ConcurrencyLimit>,
     estimate: Mutex<Estimate>,
+    clients: Mutex<Clients>,
+}
+
+/// Who has used some places lately.
+#[derive(Debug, Default)]
+struct Clients {
+    /// The client of the last request, and its time.
+    last_client: Option<(ClientName, Instant)>,
+    /// When another client than that one last sent a request.
+    other_client_at: Option<Instant>,
 }
 
 /// One of these places, for one request.
@@ -153,9 +160,7 @@ impl Slots {
         is_batch: bool,
     ) -> Arc<Places> {
         let mut known = self.known.lock();
-        if !is_batch {
-            known.add_client(client);
-        }
+
         let key = Key {
             model: known.has_slots_per_model(queue).then(|| names::key(model)),
             is_batch,
@@ -165,6 +170,7 @@ impl Slots {
             known.places.retain(|_, places| is_used(places));
         }
         let places = Arc::clone(known.places.entry(key.clone()).or_default());
+        places.clients.lock().add(client);
         known.update_limit(queue, &key, &places);
         places
     }
@@ -181,7 +187,13 @@ impl Slots {
         known.replicated = replicated;
         for (key, places) in &known.places {
             let model = key.model.as_deref();
-            places.set_counted(streams.most(model));
+            let mut counted = streams.most(model);
+            if known.is_counted(queue)
+                && model.is_some_and(|model| streams.may_buffer_several(model))
+            {
+                counted = counted.max(OLLAMA_UNCOUNTED);
+            }
+            places.set_counted(counted);
             known.update_limit(queue, key, places);
             if known.is_counted(queue) && !key.is_batch {
                 places.try_one_more(streams.begun(model));
@@ -259,7 +271,11 @@ impl Slots {
     pub(crate) fn assumed(&self, queue: Queue) -> Option<usize> {
         let is_assumed = {
             let known = self.known.lock();
-            known.is_shared() && known.parallel.is_none() && known.report == Report::Nothing
+            let is_shared = known
+                .places
+                .values()
+                .any(|it| it.clients.lock().is_shared());
+            is_shared && known.parallel.is_none() && known.report == Report::Nothing
         };
         self.count(queue).0.filter(|_| is_assumed)
     }
@@ -271,16 +287,14 @@ impl Slots {
         if known.parallel.is_some() || known.next_question.as_ref().is_some_and(is_recent) {
             return false;
         }
-        known.next_question = Some((now + REPORT_RETRY, loaded.to_vec()));
+        known.next_question = Some((now + REPORT_TTL, loaded.to_vec()));
         true
     }
 
     /// Stores the answer to that question.
     pub(crate) fn store(&self, queue: Queue, mut report: Report) {
         let known = &mut *self.known.lock();
-        if let Some((due, _)) = &mut known.next_question {
-            *due = Instant::now() + REPORT_TTL;
-        }
+
         // A model that was unloaded will probably have the same slots again.
         if let (Report::Models(new), Report::Models(old)) = (&mut report, &known.report) {
             for (model, number) in old.iter().take(MAX_IDLE) {
@@ -303,8 +317,8 @@ impl Slots {
     }
 }
 
-impl Known {
-    fn add_client(&mut self, client: &ClientName) {
+impl Clients {
+    fn add(&mut self, client: &ClientName) {
         let last = self.last_client.replace((client.clone(), Instant::now()));
         if let Some((last, at)) = last
             && last != *client
@@ -313,12 +327,13 @@ impl Known {
         }
     }
 
-    /// Whether several clients have used the server lately.
     fn is_shared(&self) -> bool {
         self.other_client_at
             .is_some_and(|at| at.elapsed() < SHARED_FOR)
     }
+}
 
+impl Known {
     fn has_slots_per_model(&self, queue: Queue) -> bool {
         queue == Queue::ForEachModel || matches!(self.report, Report::Models(_))
     }
@@ -339,11 +354,11 @@ impl Known {
 
     /// Decides how many requests with these places run at once.
     fn update_limit(&self, queue: Queue, key: &Key, places: &Places) {
-        let (named, is_shared) = (self.named(key.model.as_ref()), self.is_shared());
+        let named = self.named(key.model.as_ref());
+        let is_shared = !key.is_batch && places.clients.lock().is_shared();
         let is_replicated = |model: &String| !key.is_batch && self.replicated.contains(model);
         let mut estimate = places.estimate.lock();
-        estimate.is_searching =
-            named.is_none() && queue == Queue::Unknown && is_shared && !key.is_batch;
+        estimate.is_searching = named.is_none() && queue == Queue::Unknown && is_shared;
         let counted = estimate.counted.max(1);
         let mut number = match (named, queue) {
             (Some(number), _) => number,
@@ -351,7 +366,7 @@ impl Known {
                 if is_shared || key.model.as_ref().is_some_and(is_replicated) {
                     counted
                 } else {
-                    counted.max(OLLAMA_ALONE)
+                    counted.max(OLLAMA_UNCOUNTED)
                 }
             }
             (None, Queue::Unknown) if is_shared => estimate.search.number().max(counted),
@@ -370,6 +385,7 @@ impl Default for Places {
             // The node has a limit for all requests, and a queue for the others.
             limit: ConcurrencyLimit::new(1, usize::MAX, SystemClock::start()),
             estimate: Mutex::default(),
+            clients: Mutex::default(),
         }
     }
 }
@@ -426,7 +442,7 @@ mod tests {
         use Queue::{ForEachModel, None as All, Unknown};
         for (parallel, queue, alone, shared, reported) in [
             (Some(2), Unknown, 2, 2, 2),
-            (None, ForEachModel, OLLAMA_ALONE, 1, 6),
+            (None, ForEachModel, OLLAMA_UNCOUNTED, 1, 6),
             (None, Unknown, usize::MAX, 8, 6),
             (None, All, usize::MAX, usize::MAX, 6),
         ] {

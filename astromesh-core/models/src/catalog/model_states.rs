@@ -6,7 +6,9 @@
 use crate::catalog::model_list::passed_on;
 use crate::catalog::names;
 use astromesh_core::api::ModelServer;
+use astromesh_core::clock;
 use hyper::body::Bytes;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -47,6 +49,8 @@ struct LastAnswers {
     finished_loads: u64,
     /// The models that were loaded for a request with a window of its own.
     own_windows: BTreeSet<String>,
+    /// Whether all models have left the memory before their time.
+    may_have_restarted: bool,
 }
 
 impl ModelStates {
@@ -86,8 +90,21 @@ impl ModelStates {
         let list = request.await;
         let mut answers = self.0.lock();
         if answers.finished_loads == finished_loads {
-            (answers.loaded, answers.is_loading) = (list.as_deref().and_then(entries), false);
+            let loaded = list.as_deref().and_then(entries);
+            if !answers.is_loading && loaded.as_ref().is_some_and(Entries::is_empty) {
+                answers.may_have_restarted |= answers
+                    .loaded
+                    .iter()
+                    .flat_map(Entries::values)
+                    .any(expires_later);
+            }
+            (answers.loaded, answers.is_loading) = (loaded, false);
         }
+    }
+
+    /// Whether Ollama may have restarted since the last call. It does that too quickly for a health check to fail.
+    pub(crate) fn take_restart(&self) -> bool {
+        std::mem::take(&mut self.0.lock().may_have_restarted)
     }
 
     /// Stores which models another server has in memory that loads them on request.
@@ -186,6 +203,13 @@ impl LastAnswers {
         let loaded = self.loaded.as_ref();
         loaded.is_some_and(|loaded| !loaded.keys().any(|name| names::is_same(name, model)))
     }
+}
+
+fn expires_later(model: &Map<String, Value>) -> bool {
+    let end = model
+        .get("expires_at")
+        .and_then(|end| end.as_str()?.parse::<Timestamp>().ok());
+    end.is_some_and(|end| end > clock::timestamp())
 }
 
 /// Whether it is the digest of a file, which has 64 hexadecimal digits.

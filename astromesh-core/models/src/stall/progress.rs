@@ -1,10 +1,12 @@
 //! The progress of the requests that a model server has now, and how many of its streams have flowed at once.
 
 use crate::catalog::names;
+use crate::request::conversation::makes_text;
 use crate::request::{ModelRequest, Wanted};
+use crate::slots::buffered::BufferedAnswers;
 use parking_lot::Mutex;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -52,6 +54,7 @@ struct Requests {
     abandoned: Vec<(Instant, Progress)>,
     /// For the key of each model, the most streams that have flowed at once, and when they last did.
     most_streams: BTreeMap<String, (usize, Instant)>,
+    buffered: BTreeMap<String, BufferedAnswers>,
 }
 
 /// How many streams of each model a server runs at once, by the keys of the models.
@@ -59,6 +62,7 @@ struct Requests {
 pub(crate) struct StreamCounts {
     most: BTreeMap<String, usize>,
     begun: BTreeMap<String, usize>,
+    may_buffer_several: BTreeSet<String>,
 }
 
 /// The requests of a server in one moment.
@@ -166,6 +170,11 @@ impl OpenRequests {
         for (model, (most, _)) in &requests.most_streams {
             counts.most.insert(model.clone(), *most);
         }
+        for (model, answers) in &requests.buffered {
+            if answers.may_run_several() {
+                counts.may_buffer_several.insert(model.clone());
+            }
+        }
         for progress in requests.open.values() {
             let progress = progress.lock();
             if progress.flow.is_some() {
@@ -188,6 +197,32 @@ impl OpenRequests {
         let mut requests = self.0.lock();
         requests.abandoned.clear();
         requests.most_streams.clear();
+        requests.buffered.clear();
+    }
+
+    /// Compares the end of an answer with the other requests for the same runner.
+    fn record_order(&self, ended: &Progress) {
+        let is_buffered = ended.is_stream && ended.wanted.has_tools() && ended.flow.is_none();
+        let mut requests = self.0.lock();
+        let key = names::key(&ended.wanted.model);
+        if !(requests.buffered.contains_key(&key)
+            || is_buffered && requests.buffered.len() < MAX_COUNTS)
+        {
+            return;
+        }
+        let oldest_open = requests.open.values().find_map(|other| {
+            let other = other.lock();
+            let is_beside = other.is_awaited
+                && !other.may_load
+                && other.runner_fields == ended.runner_fields
+                && names::is_same(&other.wanted.model, &ended.wanted.model);
+            is_beside.then_some(other.sent)
+        });
+        requests
+            .buffered
+            .entry(key)
+            .or_default()
+            .ended(ended.sent, oldest_open, is_buffered);
     }
 
     /// Counts the streams that flow together with the one with this id: they have had a token since its `first_part`.
@@ -234,6 +269,11 @@ impl StreamCounts {
             None => self.most.values().max(),
         };
         most.copied().unwrap_or(1)
+    }
+
+    /// Whether the server may run several answers of that model at once that cannot be counted.
+    pub(crate) fn may_buffer_several(&self, model: &str) -> bool {
+        self.may_buffer_several.contains(model)
     }
 
     /// How many open streams of that model have had tokens.
@@ -307,8 +347,15 @@ impl ProgressReporter {
 
     /// The whole answer has come.
     pub(crate) fn finished(self) {
-        if self.progress.lock().flow.is_none() {
+        let progress = self.progress.lock().clone();
+        if progress.flow.is_none() {
             self.count_streams();
+        }
+        // Other answers may have needed no slot.
+        if makes_text(progress.wanted.api)
+            && (progress.wanted.has_tools() || progress.flow.is_some())
+        {
+            self.requests.record_order(&progress);
         }
         self.requests.0.lock().last_progress = Some(Instant::now());
     }

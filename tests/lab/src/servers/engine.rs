@@ -10,8 +10,8 @@
 //! - `flood` sends more than the buffers of a connection hold, and blocks the engine while its client does not read.
 //!
 //! A request with `"test": {"name": "a", "seconds": 2}` keeps a slot for that time instead, and is recorded as an [`Arrival`]. It may also be a
-//! run of an agent. With `"tokens": 20` in place of the seconds, it takes the time for so many tokens. That one may be a stream, which is
-//! a tool call if it has `tools`, and its head comes with its first part.
+//! run of an agent, or a stream in one piece. With `"tokens": 20` in place of the seconds, it takes the time for so many tokens. As a
+//! stream, that one is a tool call if it has `tools`, and its head comes with its first part.
 
 use super::scripted::{LateHead, MockServer, ReceivedRequest, reply_json};
 use astromesh_core::http::{Body, BoxError};
@@ -59,7 +59,7 @@ pub struct Server {
 #[derive(Debug)]
 pub struct Engine {
     kind: Kind,
-    slot_count: usize,
+    slot_count: AtomicUsize,
     slots: Semaphore,
     token_gap: watch::Sender<Duration>,
     /// How many things keep it from working.
@@ -151,6 +151,13 @@ impl Engine {
         self.runner.send_modify(|runner| runner.loaded = loaded);
     }
 
+    /// Restarts the idle server with more slots, so quickly that no connection is refused.
+    pub fn restart_with(&self, slots: usize) {
+        self.slots
+            .add_permits(slots - self.slot_count.swap(slots, Ordering::Relaxed));
+        self.runner.send_modify(|runner| runner.loaded = None);
+    }
+
     pub fn arrivals(&self) -> Vec<Arrival> {
         self.arrivals.borrow().clone()
     }
@@ -225,7 +232,7 @@ impl Engine {
             self.arrivals.send_modify(|arrivals| arrivals.push(arrival));
         }
         let _slot = self.slots.acquire().await.unwrap();
-        let running = self.slot_count - self.slots.available_permits();
+        let running = self.slot_count.load(Ordering::Relaxed) - self.slots.available_permits();
         self.most_running.fetch_max(running, Ordering::Relaxed);
         let tokens = request["test"]["tokens"].as_u64();
         let mut seconds = request["test"]["seconds"].as_f64();
@@ -242,6 +249,13 @@ impl Engine {
             } else {
                 json!({"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]})
             };
+            if request["stream"] == true {
+                let choice = json!({"index": 0, "delta": message, "finish_reason": "stop"});
+                return parts
+                    .send(format!("data: {}\n\n", json!({"choices": [choice]})))
+                    .await
+                    .ok();
+            }
             return parts.send(answer.to_string()).await.ok();
         }
         let prompt = request["messages"][0]["content"].as_str().unwrap();
@@ -299,7 +313,7 @@ impl Engine {
 
     /// What the program says at this path. `None` if it does not know the path.
     fn describe(&self, path: &str) -> Option<Value> {
-        let slots = self.slot_count;
+        let slots = self.slot_count.load(Ordering::Relaxed);
         let each = |entry: &dyn Fn(&str) -> Value| ["m", "other"].map(entry);
         let list = |owner: &str| json!({"data": each(&|id| json!({"id": id, "owned_by": owner}))});
         Some(match (self.kind, path) {
@@ -330,7 +344,10 @@ impl Engine {
             (Kind::Ollama, "/api/tags") => json!({"models": each(&|id| json!({ "name": id }))}),
             (Kind::Ollama, "/api/ps") => {
                 let runner = self.runner.borrow();
-                let loaded = runner.loaded.iter().map(|(id, _)| json!({ "name": id }));
+                let loaded = runner
+                    .loaded
+                    .iter()
+                    .map(|(id, _)| json!({"name": id, "expires_at": "2999-01-01T00:00:00Z"}));
                 json!({"models": loaded.collect::<Value>()})
             }
             _ => return None,
@@ -392,7 +409,7 @@ impl Server {
     pub async fn start(kind: Kind, slots: usize) -> Self {
         let engine = Arc::new(Engine {
             kind,
-            slot_count: slots,
+            slot_count: AtomicUsize::new(slots),
             slots: Semaphore::new(slots),
             token_gap: watch::Sender::new(TOKEN_GAP),
             obstacles: watch::Sender::new(0),
