@@ -72,6 +72,29 @@ pub enum ModelApi {
     /// What Ollama knows of a model.
     #[serde(rename = "api/show")]
     OllamaShow,
+    /// OpenAI's compaction of a long conversation.
+    #[serde(rename = "responses/compact")]
+    Compact,
+    /// llama.cpp's own completion.
+    #[serde(rename = "completion")]
+    LlamaCompletion,
+    /// The same at `/completions`.
+    #[serde(rename = "llama.cpp/completions")]
+    LlamaCompletions,
+    /// llama.cpp's own embeddings, at `/embeddings`.
+    #[serde(rename = "llama.cpp/embeddings")]
+    LlamaEmbeddings,
+    /// llama.cpp's completion between a prefix and a suffix.
+    Infill,
+    /// The tokens of a text, from llama.cpp or vLLM.
+    Tokenize,
+    /// The text of tokens.
+    Detokenize,
+    /// The prompt that llama.cpp makes of a chat.
+    #[serde(rename = "apply-template")]
+    ApplyTemplate,
+    /// The settings of llama.cpp.
+    Props,
 }
 
 /// Parts of the messages by which model servers say that a request is too long, in lower case.
@@ -108,7 +131,7 @@ pub struct SentText(pub String);
 
 impl ModelApi {
     /// All APIs.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 29] = [
         Self::ChatCompletions,
         Self::Responses,
         Self::Completions,
@@ -129,6 +152,15 @@ impl ModelApi {
         Self::OllamaEmbed,
         Self::OllamaEmbeddings,
         Self::OllamaShow,
+        Self::Compact,
+        Self::LlamaCompletion,
+        Self::LlamaCompletions,
+        Self::LlamaEmbeddings,
+        Self::Infill,
+        Self::Tokenize,
+        Self::Detokenize,
+        Self::ApplyTemplate,
+        Self::Props,
     ];
 
     /// Its path.
@@ -154,18 +186,45 @@ impl ModelApi {
             Self::OllamaEmbed => "/api/embed",
             Self::OllamaEmbeddings => "/api/embeddings",
             Self::OllamaShow => "/api/show",
+            Self::Compact => "/v1/responses/compact",
+            Self::LlamaCompletion => "/completion",
+            Self::LlamaCompletions => "/completions",
+            Self::LlamaEmbeddings => "/embeddings",
+            Self::Infill => "/infill",
+            Self::Tokenize => "/tokenize",
+            Self::Detokenize => "/detokenize",
+            Self::ApplyTemplate => "/apply-template",
+            Self::Props => "/props",
         }
     }
 
     /// Whether it only reads, so that its requests are `GET`.
     pub const fn only_reads(self) -> bool {
-        matches!(self, Self::Voices | Self::SpeechModels)
+        matches!(self, Self::Voices | Self::SpeechModels | Self::Props)
+    }
+
+    /// Whether only some servers of a type have it. Each of the others has its own way to say so.
+    pub fn is_extension(self) -> bool {
+        self == Self::Compact || !(self.path().starts_with("/v1/") || self.is_ollama())
+    }
+
+    /// The API that its path means for other servers than llama.cpp: that of OpenAI without `/v1`.
+    pub const fn for_other_servers(self) -> Option<Self> {
+        match self {
+            Self::LlamaCompletions => Some(Self::Completions),
+            Self::LlamaEmbeddings => Some(Self::Embeddings),
+            _ => None,
+        }
     }
 
     /// The path without `/v1/` or the first slash, which is its name in settings: `chat/completions`.
     pub fn name(self) -> &'static str {
         let path = self.path();
-        path.strip_prefix("/v1/").unwrap_or(&path[1..])
+        match self {
+            Self::LlamaCompletions => "llama.cpp/completions",
+            Self::LlamaEmbeddings => "llama.cpp/embeddings",
+            _ => path.strip_prefix("/v1/").unwrap_or(&path[1..]),
+        }
     }
 
     /// Whether it is Ollama's own API.
@@ -177,7 +236,7 @@ impl ModelApi {
     pub const fn makes_vectors(self) -> bool {
         matches!(
             self,
-            Self::Embeddings | Self::OllamaEmbed | Self::OllamaEmbeddings
+            Self::Embeddings | Self::OllamaEmbed | Self::OllamaEmbeddings | Self::LlamaEmbeddings
         )
     }
 

@@ -79,6 +79,7 @@ mod running;
 mod scheduling;
 mod seeds;
 mod seeds_file;
+mod server_routes;
 mod server_slots;
 mod servers;
 mod sessions;

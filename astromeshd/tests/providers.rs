@@ -218,7 +218,7 @@ async fn path_and_query_string_are_forwarded_for_each_api() {
     let node = node(&[openai("near", &mock)], &[KEY]).await;
     for api in ModelApi::ALL
         .into_iter()
-        .filter(|api| !api.is_ollama() && !api.only_reads())
+        .filter(|api| !api.is_ollama() && !api.only_reads() && api.for_other_servers().is_none())
     {
         let path = format!("{}?beta=true", api.path());
         assert_eq!(post(&node, &path, &hello("m")).await.status, 200, "{path}");

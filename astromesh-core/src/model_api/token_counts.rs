@@ -20,6 +20,9 @@ pub struct TokenCounts {
     output: Option<u64>,
     /// The only count that rerankers report.
     total: Option<u64>,
+    /// The uncached and the written tokens in the `timings` of llama.cpp, whose own API has no other report.
+    timed_input: Option<u64>,
+    timed_output: Option<u64>,
 }
 
 impl TokenCounts {
@@ -42,6 +45,8 @@ impl TokenCounts {
             cached: in_details.into_iter().fold(cached, Ord::max),
             output: count(&["completion_tokens", "output_tokens", "eval_count"]),
             total: count(&["total_tokens"]),
+            timed_input: count(&["prompt_n"]),
+            timed_output: count(&["predicted_n"]),
         }
     }
 
@@ -64,6 +69,8 @@ impl TokenCounts {
             cached: latest(self.cached, later.cached),
             output: latest(self.output, later.output),
             total: latest(self.total, later.total),
+            timed_input: latest(self.timed_input, later.timed_input),
+            timed_output: latest(self.timed_output, later.timed_output),
         };
     }
 
@@ -72,7 +79,13 @@ impl TokenCounts {
         let parts = [self.input, self.cache_creation, self.cache_read];
         let sum = parts.into_iter().flatten().reduce(u64::saturating_add);
         let rest = || Some(self.total?.saturating_sub(self.output.unwrap_or_default()));
-        self.prompt.max(sum).or_else(rest)
+        let timed = || {
+            Some(
+                self.timed_input?
+                    .saturating_add(self.cached.unwrap_or_default()),
+            )
+        };
+        self.prompt.max(sum).or_else(rest).or_else(timed)
     }
 
     /// The tokens of the prompt that the server had in its cache. `None` if it does not report them.
@@ -82,7 +95,7 @@ impl TokenCounts {
 
     /// All tokens of the answer.
     pub fn output(&self) -> Option<u64> {
-        self.output
+        self.output.or(self.timed_output)
     }
 }
 

@@ -82,6 +82,8 @@ enum ErrorSubject {
     Size,
     /// Something that the request needs, such as eyes. Another server with the model may have it.
     Ability,
+    /// The path of an extension, which the server or a proxy before it does not have.
+    Route,
     /// Something else in the request.
     Request,
     /// The error has no words, as if the path does not exist.
@@ -152,6 +154,11 @@ impl Verdict {
         };
         let (retry, pause, outcome) = match (status, subject) {
             (200..=299, _) => (Deliver, None, "answered"),
+            (_, ErrorSubject::Route) => (
+                NextWithApi,
+                pause(&same, Cause::Unfit, LONGEST),
+                "lacks_api",
+            ),
             // The account may have other models.
             (_, ErrorSubject::Account) => (Next, pause(&model, Cause::Failure, LONGEST), "failed"),
             (404, ErrorSubject::Request) if !is_listed => (
@@ -272,7 +279,20 @@ impl ErrorSubject {
                 500 | 501 => text.contains("not support"),
                 _ => false,
             };
-        if is_about_account {
+        let lacks_route = request.api.is_extension()
+            && match status.as_u16() {
+                // A proxy may allow only some paths, or lead all others to its web page.
+                300..=399 | 401 | 403 => true,
+                404 => {
+                    request.conversation.stored.is_none()
+                        && !error.lacks_model(status, &request.model)
+                }
+                // LM Studio says this with the status 200.
+                _ => text.starts_with("unexpected endpoint"),
+            };
+        if lacks_route {
+            Self::Route
+        } else if is_about_account {
             Self::Account
         } else if size_refusal::is_refused(status, &error.text(body)) {
             Self::Size

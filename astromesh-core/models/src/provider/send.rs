@@ -3,6 +3,7 @@
 use crate::answer::body::AnswerBody;
 use crate::answer::hold::hold;
 use crate::answer::open_request::OpenRequest;
+use crate::answer::properties::without_folders;
 use crate::catalog::names::NameMatch;
 use crate::failover::rest_of_answer::RestSender;
 use crate::health::give_up::HasOtherServer;
@@ -17,6 +18,7 @@ use crate::{ApiFormat, ModelRequest};
 use astromesh_core::http::response::{Response, retry_after};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_telemetry::usage::ModelUse;
 use futures_util::future::FutureExt;
 use hyper::StatusCode;
@@ -218,30 +220,9 @@ impl Provider {
             );
             remembered = Some(new);
         }
-        let rest_sender = || RestSender {
-            endpoint: &self.endpoint,
-            text_so_far: self.catalog.product().text_so_far,
-        };
-        let answer = async {
-            match request.continues {
-                Some(tokens) => {
-                    rest_sender()
-                        .exchange_rest(client, request, headers, tokens)
-                        .boxed()
-                        .await
-                }
-                None => {
-                    let response = self.endpoint.exchange(client, request, headers).await?;
-                    match request.text_answer() {
-                        Some(text) if !request.is_stream => hold(response, text).await,
-                        _ => Ok(response),
-                    }
-                }
-            }
-        };
         let answer = tokio::select! {
             biased;
-            answer = answer => answer,
+            answer = self.exchange(client, request, headers) => answer,
             // The request itself may be the reason, as if it had crashed the server.
             reason = self.health.wait_for_stall(&open.wanted, can_move) => Err((CallResult::Broken, reason)),
         };
@@ -249,18 +230,10 @@ impl Provider {
             Ok(response) if response.status().is_success() => {
                 self.counters.count("answered");
                 remembered.into_iter().for_each(NewPrefixes::keep);
-                let Wanted { model, window, .. } = &*open.wanted;
-                if must_load && self.catalog.states.is_loading()
-                    || self.catalog.states.must_load(model)
-                {
-                    self.catalog.states.finish_loading(model, *window);
-                    self.catalog.update_description();
-                    // Requests that wait elsewhere can use this server now.
-                    client.changes.notify();
-                }
+                self.record_loaded(client, &open.wanted, must_load);
                 let mut response = self.endpoint.success(response);
                 if request.continues.is_some() {
-                    rest_sender().describe_rest(&mut response);
+                    self.rest_sender().describe_rest(&mut response);
                 }
                 if let Some(run) = run {
                     response = run.attach(response);
@@ -299,6 +272,53 @@ impl Provider {
             reason,
             may_be_at_fault,
         })
+    }
+
+    /// Sends the request. A response has the status that its body stands for, as far as that can be known before it is passed on.
+    async fn exchange(
+        &self,
+        client: &ProviderClient,
+        request: &ModelRequest,
+        headers: &HeaderMap,
+    ) -> Result<Response, (CallResult, String)> {
+        if let Some(tokens) = request.continues {
+            return self
+                .rest_sender()
+                .exchange_rest(client, request, headers, tokens)
+                .boxed()
+                .await;
+        }
+        let mut response = self.endpoint.exchange(client, request, headers).await?;
+        let text = request.text_answer().filter(|_| !request.is_stream);
+        if let Some(text) = text.or(request
+            .api
+            .is_extension()
+            .then(|| TextAnswer::of(request.api)))
+        {
+            response = hold(response, text).await?;
+        }
+        if request.api == ModelApi::Props {
+            response = without_folders(response).boxed().await?;
+        }
+        Ok(response)
+    }
+
+    fn rest_sender(&self) -> RestSender<'_> {
+        RestSender {
+            endpoint: &self.endpoint,
+            text_so_far: self.catalog.product().text_so_far,
+        }
+    }
+
+    /// The model has answered, so it is in memory.
+    fn record_loaded(&self, client: &ProviderClient, wanted: &Wanted, must_load: bool) {
+        let Wanted { model, window, .. } = wanted;
+        if must_load && self.catalog.states.is_loading() || self.catalog.states.must_load(model) {
+            self.catalog.states.finish_loading(model, *window);
+            self.catalog.update_description();
+            // Requests that wait elsewhere can use this server now.
+            client.changes.notify();
+        }
     }
 
     /// The answer in place of a server that wants no requests for the time that is `left`.

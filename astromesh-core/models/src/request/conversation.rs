@@ -81,7 +81,8 @@ impl ConversationKeys {
             name: name.map(str::to_owned),
             ..Self::default()
         };
-        if !makes_text(api) {
+        // Only its server has a stored conversation that is to be compacted.
+        if !(makes_text(api) || api == ModelApi::Compact && stored.is_some()) {
             return named;
         }
         let mut keys = Self {

@@ -36,6 +36,15 @@ impl Form {
         })
     }
 
+    /// A field that can stand before the first one of `body`, and where that begins.
+    pub(super) fn first_field(&self, body: &[u8], name: &str, value: &str) -> (usize, String) {
+        let delimiter = &self.delimiter;
+        let field = format!(
+            "{delimiter}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n"
+        );
+        (memmem::find(body, delimiter.as_bytes()).unwrap_or(0), field)
+    }
+
     /// Where the value of the field `name` is in `body`.
     pub fn field(&self, body: &[u8], name: &str) -> Option<Range<usize>> {
         // In the middle of a line, the same bytes are part of a value. (RFC 2046, section 5.1.1.)

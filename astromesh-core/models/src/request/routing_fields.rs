@@ -257,7 +257,8 @@ impl<'a> RoutingFields<'a> {
             // Clients of text-embeddings-inference name none.
             ModelApi::Rerank => true,
             ModelApi::Responses => self.prompt.json.is_some_and(|it| it.starts_with('{')),
-            _ => api.only_reads(),
+            ModelApi::Voices | ModelApi::SpeechModels => true,
+            _ => false,
         }
     }
 

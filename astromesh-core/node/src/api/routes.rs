@@ -21,7 +21,7 @@ use astromesh_router::{
 use astromesh_server::ClientAddr;
 use astromesh_server::access::Access;
 use astromesh_telemetry::metrics::RouteLabel as Label;
-use hyper::{HeaderMap, Method, Request, StatusCode};
+use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
 use maia::key::Scope;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ macro_rules! to {
 }
 
 /// The first route that matches counts. Each route needs a description in `tests/reference/operations.rs`.
-static ROUTES: [Route; 76] = {
+static ROUTES: [Route; 86] = {
     const READ: &str = "GET, HEAD";
     const FILES: &str = "GET, HEAD, DELETE, POST";
     const RUN: Access = Access::Client(Scope::Run);
@@ -136,6 +136,15 @@ static ROUTES: [Route; 76] = {
         model("/v1/images/variations", "POST"),
         model("/v1/messages", "POST"),
         model("/v1/messages/count_tokens", "POST"),
+        model("/v1/responses/compact", "POST"),
+        model("/completion", "POST"),
+        model("/completions", "POST"),
+        model("/embeddings", "POST"),
+        model("/infill", "POST"),
+        model("/tokenize", "POST"),
+        model("/detokenize", "POST"),
+        model("/apply-template", "POST"),
+        model("/props", "GET"),
         model("/api/chat", "POST"),
         model("/api/generate", "POST"),
         model("/api/embed", "POST"),
@@ -169,6 +178,7 @@ static ROUTES: [Route; 76] = {
         state("/", to!(page::show)).with(Service::Api),
         // Code generators and API browsers fetch it without a token, and it is the same on every node.
         anyone("/openapi.json", READ, to!(openapi::describe)).with(Service::Api),
+        anyone("/health", READ, to!(health::as_model_server)),
         anyone("/healthz", READ, to!(health::health)),
         anyone("/readyz", READ, to!(health::ready)),
         anyone("/v1/health", READ, to!(health::health)),
@@ -290,6 +300,32 @@ impl Route {
     pub(crate) fn find(path: &str) -> Option<&'static Self> {
         let path = ModelApi::usual_path(path);
         ROUTES.iter().find(|route| route.parameter(path).is_some())
+    }
+
+    /// Returns the route of a request. If that is one of OpenAI's without `/v1`, the request gets the whole path.
+    pub(crate) fn resolve(uri: &mut Uri) -> Option<&'static Self> {
+        const OPENAI: [&str; 7] = [
+            "audio",
+            "batches",
+            "chat",
+            "files",
+            "images",
+            "models",
+            "responses",
+        ];
+        if let Some(route) = Self::find(uri.path()) {
+            return Some(route);
+        }
+        if !OPENAI.contains(&uri.path().split('/').nth(1)?) {
+            return None;
+        }
+        let whole: Uri = format!("/v1{}", uri.path_and_query()?).parse().ok()?;
+        let route = Self::find(whole.path())?;
+        // The host of an absolute URL stays, because it is checked later.
+        let mut parts = uri.clone().into_parts();
+        parts.path_and_query = whole.into_parts().path_and_query;
+        *uri = Uri::from_parts(parts).ok()?;
+        Some(route)
     }
 
     /// Returns its name in metrics and traces.

@@ -10,6 +10,7 @@ use astromesh_core::api::{
     PeerStatus, Readiness, RequestStatus, SeedStatus, SystemStatus, single_copies,
 };
 use astromesh_core::config::settings::{Service, StaticPeer};
+use astromesh_core::http::response::common_error;
 use astromesh_core::http::response::json;
 use astromesh_core::report::health::summarize;
 use astromesh_core::report::mesh_summary::{all_problems, left_hint};
@@ -37,6 +38,17 @@ pub(crate) async fn health(call: Call<'_>) -> HandlerResult {
         uptime_seconds: call.app.context.lifecycle.uptime().as_secs_f64(),
     };
     Ok(json(StatusCode::OK, &health))
+}
+
+/// `GET /health`, which programs for llama.cpp and vLLM call before their first request.
+pub(crate) async fn as_model_server(call: Call<'_>) -> HandlerResult {
+    if !is_ready(call.app) {
+        return Err(common_error(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "this node accepts no requests now: see /readyz",
+        ));
+    }
+    Ok(json(StatusCode::OK, &serde_json::json!({"status": "ok"})))
 }
 
 /// Whether this node accepts traffic.

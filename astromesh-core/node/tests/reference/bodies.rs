@@ -126,7 +126,7 @@ pub(super) struct ModelRequest {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ModelForm {
     /// The name of a model on any node, or an alias.
-    model: String,
+    model: Option<String>,
 }
 
 /// Names the client whose data all nodes delete.

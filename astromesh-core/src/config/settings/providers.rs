@@ -161,6 +161,7 @@ impl ProviderKind {
             Self::OpenAi => vec![
                 ChatCompletions,
                 Responses,
+                Compact,
                 Completions,
                 Embeddings,
                 Speech,

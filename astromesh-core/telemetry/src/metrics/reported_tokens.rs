@@ -6,8 +6,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-/// The fields with token counts. Ollama has no object around its three, and llama.cpp has `cache_n` among its timings.
-const KEYS: [&str; 5] = [
+/// The fields with token counts. Ollama has no object around its three, and llama.cpp has three more among its timings.
+const KEYS: [&str; 7] = [
+    "\"prompt_n\"",
+    "\"predicted_n\"",
     "\"usage\"",
     "\"cache_n\"",
     "\"eval_count\"",
@@ -17,7 +19,7 @@ const KEYS: [&str; 5] = [
 const LONGEST_KEY: &str = "\"prompt_eval_cached_count\"";
 
 /// Each key has one of these parts. A response is searched once for each of them.
-const KEY_PARTS: [&str; 3] = ["\"usage\"", "\"cache_n\"", "eval_c"];
+const KEY_PARTS: [&str; 3] = ["\"usage\"", "_n\"", "eval_c"];
 
 /// A longer value of such a field is not read.
 const MAX_VALUE_BYTES: usize = 4 * 1_024;
@@ -114,7 +116,7 @@ impl ReportedTokens {
             _ => TokenCounts::read(&json!({ name: value })),
         };
         // The timings of llama.cpp follow its report, and only add to it.
-        if counts.is_empty() || name == "cache_n" {
+        if counts.is_empty() || name.ends_with("_n") {
             return self.counts.update(counts);
         }
         let is_ollama = name != "usage";

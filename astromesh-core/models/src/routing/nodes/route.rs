@@ -67,9 +67,10 @@ impl ModelCall {
         let (request, mut head) = (&target.request, self.head.clone());
         if head.uri.path() != request.api.path() {
             // The rest of an answer may need another API, and nodes of earlier releases know only one path for each.
-            let query = request.query.as_ref().map(|query| format!("?{query}"));
-            let uri = format!("{}{}", request.api.path(), query.unwrap_or_default());
-            head.uri = uri.parse().expect("a plain path and the query of a URL");
+            head.uri = request
+                .path_and_query()
+                .parse()
+                .expect("a plain path and the query of a URL");
         }
         if !origin.is_node() {
             set_wishes(request, &mut head.headers);

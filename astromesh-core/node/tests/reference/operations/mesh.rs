@@ -25,6 +25,9 @@ pub(super) fn status() -> Group {
             .returns::<HealthReport>("The process runs."),
         operation("GET /v1/health", "get_health", "The same as `/healthz`")
             .returns::<HealthReport>("The process runs."),
+        operation("GET /health", "check_as_model_server", "The readiness, for programs that expect llama.cpp or vLLM")
+            .responds(200, "The node accepts requests.", &[(JSON, OBJECT)])
+            .responds(503, "The node is joining, is draining or has left.", &[(JSON, OBJECT)]),
         operation("GET /readyz", "check_readiness", "Check whether the node accepts requests")
             .see("reference/health-checks.md#health-and-status")
             .returns::<Readiness>("The node accepts requests.")

@@ -34,6 +34,12 @@ const VLLM: Api = Api {
     errors: ErrorFormat::OpenAi,
 };
 
+const LLAMA_CPP: Api = Api {
+    name: "llama.cpp",
+    url: "https://github.com/ggml-org/llama.cpp/tree/master/tools/server",
+    errors: ErrorFormat::OpenAi,
+};
+
 const SPEECH_SERVERS: Api = Api {
     name: "Kokoro-FastAPI",
     url: "https://github.com/remsky/Kokoro-FastAPI",
@@ -47,6 +53,7 @@ type Answer = &'static [(&'static str, SchemaOf)];
 
 const WHOLE: Answer = &[(JSON, OBJECT)];
 const WHOLE_OR_EVENTS: Answer = &[(JSON, OBJECT), (EVENTS, ANYTHING)];
+const ANY_OR_EVENTS: Answer = &[(JSON, ANYTHING), (EVENTS, ANYTHING)];
 const WHOLE_OR_LINES: Answer = &[(JSON, OBJECT), (LINES, ANYTHING)];
 const TRANSCRIPT: Answer = &[(JSON, OBJECT), ("text/*", TEXT)];
 const AUDIO: Answer = &[
@@ -90,9 +97,9 @@ fn with_form(operation: Operation, answer: Answer) -> Operation {
     forwarded(operation, OPENAI, answer).takes_as(FORM, read::<ModelForm>)
 }
 
-fn of_speech_server(operation: Operation) -> Operation {
+fn of_server(operation: Operation, api: Api) -> Operation {
     let name = json!({"type": "string"});
-    forwarded(operation, SPEECH_SERVERS, &[(JSON, ANYTHING)]).in_query(
+    forwarded(operation, api, &[(JSON, ANYTHING)]).in_query(
         "model",
         "Selects the server that has this model.",
         name,
@@ -126,8 +133,8 @@ pub(super) fn models() -> Group {
         with_json(operation("POST /v2/rerank", "rerank_v2", "The same as `/v1/rerank`, for clients of Cohere"), VLLM, WHOLE),
         with_json(operation("POST /rerank", "rerank_unversioned", "The same as `/v1/rerank`, for clients of Infinity"), VLLM, WHOLE),
         with_json(operation("POST /v1/audio/speech", "create_speech", "Turn text into speech"), OPENAI, AUDIO),
-        of_speech_server(operation("GET /v1/audio/voices", "list_voices", "List the voices of a speech server")),
-        of_speech_server(operation("GET /v1/audio/models", "list_speech_models", "List the models of a speech server")),
+        of_server(operation("GET /v1/audio/voices", "list_voices", "List the voices of a speech server"), SPEECH_SERVERS),
+        of_server(operation("GET /v1/audio/models", "list_speech_models", "List the models of a speech server"), SPEECH_SERVERS),
         with_form(operation("POST /v1/audio/transcriptions", "create_transcription", "Transcribe a recording"), TRANSCRIPT),
         with_form(operation("POST /v1/audio/translations", "create_translation", "Translate a recording into English"), TRANSCRIPT),
         with_json(operation("POST /v1/images/generations", "create_image", "Generate an image"), OPENAI, WHOLE_OR_EVENTS),
@@ -136,6 +143,15 @@ pub(super) fn models() -> Group {
         with_json(operation("POST /v1/messages", "create_message", "Chat with a model"), ANTHROPIC, WHOLE_OR_EVENTS)
             .example(json!({"model": "echo", "max_tokens": 16, "messages": messages})),
         with_json(operation("POST /v1/messages/count_tokens", "count_tokens", "Count the tokens of a request"), ANTHROPIC, WHOLE),
+        with_json(operation("POST /v1/responses/compact", "compact_response", "Shorten a long conversation"), OPENAI, WHOLE),
+        with_json(operation("POST /completion", "llama_completion", "Complete a text"), LLAMA_CPP, ANY_OR_EVENTS),
+        with_json(operation("POST /completions", "llama_completions", "The same for llama.cpp, and `/v1/completions` for other servers"), LLAMA_CPP, ANY_OR_EVENTS),
+        with_json(operation("POST /embeddings", "llama_embeddings", "The embeddings of llama.cpp, and `/v1/embeddings` for other servers"), LLAMA_CPP, &[(JSON, ANYTHING)]),
+        with_json(operation("POST /infill", "infill", "Complete a text between a prefix and a suffix"), LLAMA_CPP, WHOLE_OR_EVENTS),
+        with_json(operation("POST /tokenize", "tokenize", "Turn a text into tokens"), LLAMA_CPP, WHOLE),
+        with_json(operation("POST /detokenize", "detokenize", "Turn tokens into a text"), LLAMA_CPP, WHOLE),
+        with_json(operation("POST /apply-template", "apply_template", "Turn a chat into a prompt"), LLAMA_CPP, WHOLE),
+        of_server(operation("GET /props", "get_properties", "Get the settings of a server, without the folders of its files"), LLAMA_CPP),
     ];
     Group {
         tag: "models",
