@@ -13,11 +13,13 @@ use hyper::body::{Body as _, Bytes, Frame};
 use maia::selector::{Candidate, Health, Trust};
 use maia::view::Status;
 use maia::{NodeId, Url};
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// How long a request must have been silent before a failed health check can move it. The check begins after a second of these.
@@ -43,6 +45,23 @@ pub(crate) struct AskedNode {
     pub(crate) may_repeat: bool,
     /// If the node has another address now: the health check of the old one.
     old_address: OnceLock<Arc<AddressCheck>>,
+}
+
+/// The checks of old addresses. All requests at one address share theirs.
+#[derive(Debug, Default)]
+pub(crate) struct AddressChecks(Mutex<HashMap<Url, Weak<AddressCheck>>>);
+
+impl AddressChecks {
+    fn of(&self, url: &Url) -> Arc<AddressCheck> {
+        let mut checks = self.0.lock();
+        if let Some(check) = checks.get(url).and_then(Weak::upgrade) {
+            return check;
+        }
+        checks.retain(|_, check| check.strong_count() > 0);
+        let check = Arc::default();
+        checks.insert(url.clone(), Arc::downgrade(&check));
+        check
+    }
 }
 
 /// Finds out whether nobody answers at an address any more.
@@ -126,7 +145,9 @@ impl AskedNode {
         }
         let router = Arc::clone(router);
         let url = self.url.clone();
-        let check = self.old_address.get_or_init(Arc::default);
+        let check = self
+            .old_address
+            .get_or_init(|| router.address_checks.of(&url));
         check.has_failed(async move { router.responds(&url).await })
     }
 }
@@ -210,11 +231,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_old_address_is_checked_until_nobody_answers_there() {
-        let check = Arc::new(AddressCheck::default());
+        let checks = AddressChecks::default();
+        let url = "http://127.0.0.1:1".parse().unwrap();
+        let check = checks.of(&url);
         for result in [None, Some(true), Some(false)] {
             assert!(!check.has_failed(ready(result)));
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         assert!(check.has_failed(ready(None)));
+        assert!(
+            checks.of(&url).has_failed(ready(None)),
+            "another request needs no check of its own"
+        );
     }
 }
