@@ -360,7 +360,7 @@ fn doctor_names_the_servers_whose_slots_are_guessed() {
         _ => status.clone(),
     });
     let output = daemon.run_cli("doctor");
-    let line = "\nok  slots        only guessed for studio on gpu-1, whose models get no cache-aware routing: set `parallel` in spec.providers";
+    let line = "\nok  slots        only guessed for studio on gpu-1, which limits cache-aware routing: set `parallel` in spec.providers";
     assert!(output.stdout.contains(line), "{output:?}");
     assert_eq!(output.code, 0);
 }

@@ -1,5 +1,6 @@
 //! Slots, late binding and cache-aware routing in whole meshes, on a paused clock.
 
+mod cost;
 mod mesh;
 mod overload;
 
@@ -462,7 +463,7 @@ async fn prompts_stay_with_their_caches_through_all_gateways() {
         }
         assert_eq!(servers.len(), 1, "{servers:?}");
     }
-    let expected = "it has the lowest cost, by its load per slot and the prompts in its cache";
+    let expected = "it has the lowest cost, by its load, its speed and the prompts in its cache";
     assert_eq!(
         explanations,
         [vec![expected.to_owned()]].into(),
@@ -553,11 +554,12 @@ async fn no_prompt_is_sent_behind_a_long_one_that_the_server_still_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_asked_without_a_choice_or_with_guessed_slots() {
+async fn nobody_is_asked_without_a_choice_or_if_all_slots_are_guessed() {
     let known = &[Server::Slots(2)][..];
     for (nodes, is_asked) in [
         (&[known][..], false),
-        (&[known, &[Server::Unknown(2)]], false),
+        (&[&[Server::Unknown(2)], &[Server::Unknown(2)]], false),
+        (&[known, &[Server::Unknown(2)]], true),
         (&[known, known], true),
     ] {
         let mesh = Mesh::start(1, "", nodes).await;

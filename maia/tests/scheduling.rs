@@ -248,9 +248,65 @@ async fn without_reservations_a_request_waits_at_its_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cached_prompt_is_worth_eight_times_the_load() {
-    let service = Service::new(&[("a", 8), ("b", 8)]).with(cost(&[("b", 16, 0, 16)]));
-    assert_eq!(service.choose(9).await.0, "bbbbbbbab");
+async fn a_prompt_leaves_its_cache_when_it_would_delay_the_others_for_longer_than_reading_takes() {
+    // It costs 3 KiB for each request there, and 17 KiB elsewhere.
+    let service = Service::new(&[("a", 8), ("b", 8)]).with(cost(&[("b", 14, 0, 14)]));
+    assert_eq!(service.choose(7).await.0, "bbbbbab");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clearly_slower_member_gets_less_work() {
+    for (speed, expected) in [(6_000, 5), (2_400, 2), (200, 0)] {
+        let mut rule = cost(&[]);
+        rule.set_speed(id("a"), 10_000);
+        rule.set_speed(id("b"), speed);
+        let (names, _open) = Service::new(&[("a", 8), ("b", 8)])
+            .with(rule)
+            .choose(10)
+            .await;
+        assert_eq!(names.matches('b').count(), expected, "{speed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_without_a_speed_gets_one_prompt_at_a_time() {
+    for (backlog, expected) in [(0, 4), (KIB, 0)] {
+        let mut rule = cost(&[]);
+        rule.set_speed(id("a"), 40_000);
+        rule.set_backlog(id("b"), backlog);
+        let (names, _open) = Service::new(&[("a", 8), ("b", 8)])
+            .with(rule)
+            .choose(8)
+            .await;
+        assert_eq!(names.matches('b').count(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_waits_for_a_fast_member_as_long_as_a_slow_one_would_need_more() {
+    for (busy_for, expected) in [(3, "a at 3"), (60, "b at 16")] {
+        let mut rule = cost(&[]);
+        rule.set_speed(id("a"), 17 * 1_024);
+        rule.set_speed(id("b"), 1_024);
+        let service = Service::new(&[("a", 1), ("b", 1)]).with(rule);
+        let busy = service.occupy("a");
+        let request = service.run("ana", 1);
+        sleep(Duration::from_secs(busy_for)).await;
+        drop(busy);
+        assert_eq!(ended(request).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_prefix_spreads_once_to_each_member_unless_all_are_idle() {
+    // `c` has read it before, and has probably lost it.
+    let mut rule = cost(&[("a", 15, 0, 15), ("c", 15, 90_000, 0)]);
+    rule.set_shared_prefix(15 * KIB);
+    let service = Service::new(&[("a", 8), ("b", 8), ("c", 8)]).with(rule);
+    for _ in 0..8 {
+        let (names, _open) = service.choose(4).await;
+        assert!(names.starts_with("ab") && !names.contains('c'), "{names}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -104,6 +104,7 @@ impl Provider {
             self.slots.forget();
             self.stalls.detector.forget();
             self.prompts.lock().clear();
+            self.prefills.forget_speeds();
         };
         let ((), has_changed) = tokio::join!(memory, self.health.check(client, is_busy, forget));
         // A busy server may only be replacing its model, and its requests would show a restart.

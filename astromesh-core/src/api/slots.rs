@@ -101,4 +101,10 @@ pub struct PromptQuote {
     /// How much uncached text the server reads in a second with this model. Absent until the node has measured that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefill_bytes_per_second: Option<u64>,
+    /// Whether that is its speed. Otherwise the server is at least so fast. Absent in older releases.
+    #[serde(default)]
+    pub is_speed_exact: bool,
+    /// The part of `load` that runs on model servers without the model. Absent in older releases.
+    #[serde(default)]
+    pub other_load: u32,
 }

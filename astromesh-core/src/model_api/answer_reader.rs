@@ -301,7 +301,9 @@ impl AnswerReader {
             return DELTA.are_in(events);
         }
         let is_data = |line: &[u8]| {
-            !matches!(line.trim_ascii_start(), [] | [b':', ..]) && !PROGRESS.are_in(line)
+            !matches!(line.trim_ascii_start(), [] | [b':', ..])
+                && !PROGRESS.are_in(line)
+                && (self.has_output || !is_only_role(line))
         };
         !events.starts_with(b"event: ping\n") && Delimiter::Newline.split(events).any(is_data)
     }
@@ -319,6 +321,21 @@ impl AnswerReader {
             self.outcome = AnswerOutcome::CutOff(reason);
         }
     }
+}
+
+/// Some servers begin a chat with such an event before they have read the prompt.
+fn is_only_role(line: &[u8]) -> bool {
+    static ROLE: LazyLock<Markers> = LazyLock::new(|| Markers::new(&["\"role\""]));
+    let Some(data) = line.strip_prefix(b"data:").filter(|data| ROLE.are_in(data)) else {
+        return false;
+    };
+    let event: Value = serde_json::from_slice(data).unwrap_or_default();
+    let Some(delta) = event["choices"][0]["delta"].as_object() else {
+        return false;
+    };
+    delta
+        .iter()
+        .all(|(name, value)| name == "role" || value.is_null() || value == "")
 }
 
 /// Whether a choice has ended. Older releases of SGLang and Ollama send an empty reason with each token.

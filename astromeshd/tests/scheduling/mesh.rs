@@ -32,6 +32,8 @@ pub(super) enum Server {
     Slots(usize),
     /// The same, but the node has to guess.
     Unknown(usize),
+    /// Has only the model `other`, and runs so many requests at once.
+    OtherModel(usize),
     /// Runs one request at a time, and has no settings. It may have the model in memory.
     Ollama { is_loaded: bool },
 }
@@ -121,6 +123,9 @@ impl Mesh {
                 Server::Slots(slots) => {
                     format!("{{name: {name}, base_url: '{url}/v1', parallel: {slots}}}")
                 }
+                Server::OtherModel(slots) => format!(
+                    "{{name: {name}, base_url: '{url}/v1', parallel: {slots}, models: [other]}}"
+                ),
                 Server::Unknown(_) => format!("{{name: {name}, base_url: '{url}/v1'}}"),
                 Server::Ollama { .. } => {
                     format!("{{name: {name}, type: ollama, base_url: '{url}'}}")
@@ -134,6 +139,27 @@ impl Mesh {
         let spec = format!("providers: [{}]", providers.join(", "));
         let daemon = self.daemon(&node, &spec, &agent).await;
         self.nodes.push(daemon);
+    }
+
+    /// Replaces the first node, which has one server, by a new one with its name. The server keeps running.
+    pub(super) async fn restart_first_node(&mut self) {
+        let node = self.nodes.remove(0);
+        let (name, slots, server) = self
+            .servers
+            .iter()
+            .find(|(name, ..)| name == node.name())
+            .unwrap();
+        let spec = format!(
+            "providers: [{}]",
+            server.provider(name, &format!("parallel: {slots}"))
+        );
+        let name = name.clone();
+        node.stop().await;
+        let node = self
+            .daemon(&name, &spec, "http: {url: 'http://127.0.0.1:1'}")
+            .await;
+        self.nodes.push(node);
+        self.settle().await;
     }
 
     async fn daemon(&mut self, name: &str, spec: &str, agent: &str) -> Daemon {
@@ -299,14 +325,14 @@ impl Mesh {
 impl Server {
     fn slots(self) -> usize {
         match self {
-            Self::Slots(slots) | Self::Unknown(slots) => slots,
+            Self::Slots(slots) | Self::Unknown(slots) | Self::OtherModel(slots) => slots,
             Self::Ollama { .. } => 1,
         }
     }
 
     async fn start(self) -> engine::Server {
         let kind = match self {
-            Self::Slots(_) | Self::Unknown(_) => engine::Kind::Unknown,
+            Self::Slots(_) | Self::Unknown(_) | Self::OtherModel(_) => engine::Kind::Unknown,
             Self::Ollama { .. } => engine::Kind::Ollama,
         };
         let server = engine::Server::start(kind, self.slots()).await;

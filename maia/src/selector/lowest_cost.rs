@@ -1,10 +1,11 @@
-//! Cache-aware load balancing: the text that a member would have to read, times its load, plus the text that it has to read first.
+//! Cache-aware load balancing, by the time until a member has read a prompt and the delay that this causes for its other requests.
 
 use crate::id::NodeId;
 use crate::rng::Rng;
 use crate::selector::affinity::score;
 use crate::selector::prompt::Prompt;
 use crate::selector::prompt_cache::Quote;
+use crate::selector::routing_table::MAX_SLOTS;
 use crate::selector::{Candidate, Capacity, RequestInfo, Selector, Turn, is_any_half_open, least};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,10 +14,15 @@ use std::time::Duration;
 /// How fast a member is taken to read that does not say it: a small model on a processor, or a large one on a small GPU.
 const ASSUMED_BYTES_PER_SECOND: u64 = 2_048;
 
-/// Each number of slots up to 16 divides this, so that equal costs stay equal.
-const UNIT: u128 = 720_720;
+/// Writing an answer delays the other requests too, about as much as reading this text. So the load counts also for a cached prompt.
+const ANSWER_BYTES: usize = 1_024;
 
-/// Chooses the member with the lowest cost for one prompt: **((length − ⅞ × cached) × (load + 1) + backlog) ÷ slots**.
+/// The measured speeds of equal machines differ by less than this factor.
+const SPEED_NOISE: u64 = 2;
+
+/// Chooses the member with the lowest cost in seconds: **(backlog + uncached text × (load + 1)) ÷ speed**. That is the time until the member
+/// has read the prompt, plus the time for which this delays each request beside it. The answer counts as 1 KiB of uncached text, and a
+/// request counts for more on a member with fewer [slots](Candidate::slots) than the others.
 ///
 /// Make one for each request, from the [quotes](Quote) of the candidates. The longest match counts as cached, and the youngest among equal
 /// ones. On other members only the recent part counts, because their servers may have removed the rest. A member without a quote has
@@ -36,12 +42,25 @@ const UNIT: u128 = 720_720;
 #[derive(Clone, Debug)]
 pub struct LowestCost {
     prompt_bytes: usize,
-    /// The members that have a part of the prompt, with its length.
-    cached: BTreeMap<NodeId, usize>,
-    backlogs: BTreeMap<NodeId, usize>,
-    /// In bytes a second.
-    speeds: BTreeMap<NodeId, u64>,
+    members: BTreeMap<NodeId, MemberQuote>,
+    /// The member with the longest match, if there is any match.
+    best_match: Option<NodeId>,
+    /// The highest speed that any member has shown.
+    top_speed: u64,
+    /// Whether a member has a speed, and not only a minimum.
+    has_speeds: bool,
+    shared_prefix_bytes: usize,
     is_conversation: bool,
+}
+
+/// What is known of one member. Speeds are in bytes a second.
+#[derive(Clone, Copy, Debug, Default)]
+struct MemberQuote {
+    cache: Quote,
+    backlog_bytes: usize,
+    speed: Option<u64>,
+    min_speed: u64,
+    other_load: u32,
 }
 
 impl LowestCost {
@@ -55,38 +74,61 @@ impl LowestCost {
             let luck = score(&start, id.as_str());
             (quote.cached_bytes, Reverse(quote.age_bytes), luck)
         });
-        let cached = quotes.iter().filter_map(|(id, quote)| {
-            let is_best = best.is_some_and(|(best, _)| best == id);
-            let bytes = if is_best {
-                quote.cached_bytes
-            } else {
-                quote.recent_bytes
-            };
-            (bytes > 0).then(|| (id.clone(), bytes.min(prompt.bytes())))
-        });
-        Self {
+        let best = best.filter(|(_, quote)| quote.cached_bytes > 0);
+        let mut cost = Self {
             prompt_bytes: prompt.bytes(),
-            cached: cached.collect(),
-            backlogs: BTreeMap::new(),
-            speeds: BTreeMap::new(),
+            members: BTreeMap::new(),
+            best_match: best.map(|(id, _)| id.clone()),
+            top_speed: 0,
+            has_speeds: false,
+            shared_prefix_bytes: 0,
             is_conversation: false,
+        };
+        for (id, quote) in quotes {
+            cost.members.entry(id).or_default().cache = quote;
         }
+        cost
     }
 
     /// The member still has to read so many `bytes` of other prompts. A model server reads them in their order, so this one would wait.
     pub fn set_backlog(&mut self, member: NodeId, bytes: usize) {
-        self.backlogs.insert(member, bytes);
+        self.members.entry(member).or_default().backlog_bytes = bytes;
     }
 
-    /// The member reads so many bytes of uncached text in a second. Otherwise 2 KiB are assumed. It decides how long a
-    /// [conversation](Self::in_conversation) waits for its cache before this member may run it.
+    /// The member reads so many bytes of uncached text in a second. It counts as slower than others only if one of them is at least twice
+    /// as fast. A member without a speed counts as the fastest, but gets new prompts one at a time.
     pub fn set_speed(&mut self, member: NodeId, bytes_per_second: u64) {
-        self.speeds.insert(member, bytes_per_second.max(1));
+        self.members.entry(member).or_default().speed = Some(bytes_per_second.max(1));
+        self.top_speed = self.top_speed.max(bytes_per_second.max(1));
+        self.has_speeds = true;
+    }
+
+    /// The member reads at least so many bytes in a second, for example by the time for whole answers. It never counts as slower for that, and
+    /// a [conversation](Self::in_conversation) may move there sooner.
+    pub fn set_min_speed(&mut self, member: NodeId, bytes_per_second: u64) {
+        self.members.entry(member).or_default().min_speed = bytes_per_second;
+        self.top_speed = self.top_speed.max(bytes_per_second);
+    }
+
+    /// So many of the member's requests in flight do not count, because they run on other hardware.
+    pub fn set_other_load(&mut self, member: NodeId, requests: u32) {
+        self.members.entry(member).or_default().other_load = requests;
+    }
+
+    /// Most prompts begin with the first `bytes` of this one, as with a common system prompt. Unless all members are idle, that text costs
+    /// nothing on a member that has never read it. Otherwise all conversations would begin on the few members that have.
+    pub fn set_shared_prefix(&mut self, bytes: usize) {
+        self.shared_prefix_bytes = bytes.min(self.prompt_bytes);
+    }
+
+    /// Whether a member counts as [slower](Self::set_speed) than another one.
+    pub fn has_slow_member(&self) -> bool {
+        self.members.values().any(|it| self.low_speed(it).is_some())
     }
 
     /// Says whether the prompt contains an earlier answer. If so, and the chosen member has no free slot, the request waits for it about
     /// as long as reading again would take: another member may run it after the time that it [needs](Self::set_speed) for the text that
-    /// it has cached less.
+    /// it has cached less, at 2 KiB a second by default.
     #[must_use]
     pub fn in_conversation(self, is_conversation: bool) -> Self {
         Self {
@@ -95,10 +137,66 @@ impl LowestCost {
         }
     }
 
+    fn quote(&self, member: &Candidate<'_>) -> MemberQuote {
+        self.members.get(member.id()).copied().unwrap_or_default()
+    }
+
+    fn has_best_match(&self, member: &Candidate<'_>) -> bool {
+        self.best_match.as_ref() == Some(member.id())
+    }
+
     /// A member that must warm up has lost its cache.
     fn cached(&self, member: &Candidate<'_>) -> usize {
-        let cached = self.cached.get(member.id()).filter(|_| member.warm_up == 0);
-        cached.copied().unwrap_or(0)
+        let cache = self.quote(member).cache;
+        if member.warm_up > 0 {
+            0
+        } else if self.has_best_match(member) {
+            cache.cached_bytes.min(self.prompt_bytes)
+        } else {
+            cache.recent_bytes.min(self.prompt_bytes)
+        }
+    }
+
+    fn load(&self, member: &Candidate<'_>) -> u32 {
+        member
+            .load
+            .in_flight()
+            .saturating_sub(self.quote(member).other_load)
+    }
+
+    /// The speed of a member that is clearly slower than the fastest one.
+    fn low_speed(&self, quote: &MemberQuote) -> Option<u64> {
+        quote
+            .speed
+            .filter(|speed| *speed <= self.top_speed / SPEED_NOISE)
+    }
+
+    fn speed(&self, member: &Candidate<'_>) -> f64 {
+        let quote = self.quote(member);
+        if !self.has_speeds {
+            return ASSUMED_BYTES_PER_SECOND as f64;
+        }
+        // The prompt that it reads now will show whether it is slow.
+        let is_unknown = quote.speed.is_none() && quote.min_speed == 0;
+        if is_unknown && quote.backlog_bytes > 0 && !self.has_best_match(member) {
+            return self.top_speed.min(ASSUMED_BYTES_PER_SECOND) as f64;
+        }
+        self.low_speed(&quote).unwrap_or(self.top_speed) as f64
+    }
+
+    /// The cost in seconds on a member with so many `others` beside the request.
+    fn seconds(&self, member: &Candidate<'_>, others: f64, is_any_busy: bool) -> f64 {
+        let quote = self.quote(member);
+        let mut cached = self.cached(member);
+        if is_any_busy
+            && member.warm_up == 0
+            && quote.cache.cached_bytes < self.shared_prefix_bytes
+            && self.low_speed(&quote).is_none()
+        {
+            cached = self.shared_prefix_bytes;
+        }
+        let work = (self.prompt_bytes - cached + ANSWER_BYTES) as f64;
+        (quote.backlog_bytes as f64 + work * (others + 1.0)) / self.speed(member)
     }
 }
 
@@ -110,9 +208,12 @@ impl Selector for LowestCost {
         rng: &mut Rng,
     ) -> Option<Candidate<'a>> {
         let capacity = Capacity::common_to(available);
-        let slots = |member: &Candidate<'_>| u128::from(capacity.of(member));
+        let slots = available.iter().map(|member| capacity.of(member));
         // More slots do not load a model sooner.
-        let fewest_slots = available.iter().map(slots).min()?;
+        let fewest_slots = f64::from(slots.clone().min()?);
+        // A member with more has several servers, and the request delays only those on one of them.
+        let server_slots = f64::from(slots.max()?.min(MAX_SLOTS));
+        let is_any_busy = available.iter().any(|member| self.load(member) > 0);
         let has_turns = !self.follows_key() || is_any_half_open(available);
         // A conversation tests no other member, and does not move to one that has missed a request.
         let turn = |member: &Candidate<'_>| match member.turn() {
@@ -121,17 +222,15 @@ impl Selector for LowestCost {
             _ => Turn::Free,
         };
         let rank = |member: &Candidate<'_>| {
-            // A request with a short prompt still takes the time for its answer.
-            let length = self.prompt_bytes.max(Prompt::MIN_BYTES);
-            let backlog = 8 * self.backlogs.get(member.id()).copied().unwrap_or(0) as u128;
-            let unread = 8 * length as u128 - 7 * self.cached(member) as u128;
-            let load = (u128::from(member.load.in_flight()) + 1) * UNIT / slots(member);
-            let warm_up = u128::from(member.warm_up) * UNIT / fewest_slots;
+            let load = f64::from(self.load(member)) / f64::from(capacity.of(member));
+            let others = server_slots * (load + f64::from(member.warm_up) / fewest_slots);
+            // Whole nanoseconds have an order, and equal costs stay equal.
+            let cost = (1e9 * self.seconds(member, others, is_any_busy)).round() as u64;
             (
                 turn(member),
                 member.load.is_full(),
-                unread * (load + warm_up) + backlog * UNIT / slots(member),
-                member.pressure(capacity),
+                cost,
+                Reverse(capacity.of(member)),
                 member.swap,
             )
         };
@@ -145,7 +244,7 @@ impl Selector for LowestCost {
     }
 
     fn follows_key(&self) -> bool {
-        self.is_conversation && !self.cached.is_empty()
+        self.is_conversation && self.best_match.is_some()
     }
 
     fn spill_delay(
@@ -154,10 +253,19 @@ impl Selector for LowestCost {
         chosen: &Candidate<'_>,
         other: &Candidate<'_>,
     ) -> Option<Duration> {
-        let lost = self.cached(chosen).saturating_sub(self.cached(other));
-        let lost = if self.is_conversation { lost } else { 0 };
-        let speed = self.speeds.get(other.id()).copied();
-        let speed = speed.unwrap_or(ASSUMED_BYTES_PER_SECOND);
-        Some(Duration::from_secs_f64(lost as f64 / speed as f64))
+        let quote = self.quote(other);
+        let mut seconds = 0.0;
+        if self.is_conversation {
+            let lost = self.cached(chosen).saturating_sub(self.cached(other));
+            let speed = quote
+                .speed
+                .unwrap_or(quote.min_speed.max(ASSUMED_BYTES_PER_SECOND));
+            seconds += lost as f64 / speed as f64;
+        }
+        if let Some(speed) = self.low_speed(&quote) {
+            let work = (self.prompt_bytes - self.cached(chosen) + ANSWER_BYTES) as f64;
+            seconds += (work / speed as f64 - work / self.speed(chosen)).max(0.0);
+        }
+        Some(Duration::from_secs_f64(seconds))
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn guessed(servers: &ServerList) -> Option<Check> {
     (!guessed.is_empty()).then(|| Check {
         name: "slots",
         result: format!(
-            "only guessed for {guessed}, whose models get no cache-aware routing: set `parallel` in spec.providers to the number of \
+            "only guessed for {guessed}, which limits cache-aware routing: set `parallel` in spec.providers to the number of \
              requests that the server runs at once"
         ),
         problems: Vec::new(),

@@ -9,6 +9,7 @@ use crate::request::Wanted;
 use crate::request::continuation::has_tool_call;
 use crate::stall::progress::ProgressReporter;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::model_servers::Product;
 use maia::selector::Changes;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -56,7 +57,9 @@ impl OpenRequest {
         if is_output {
             self.answered();
             if let Some(prefill) = self.prefill.take() {
-                prefill.finish();
+                // Ollama sends a tool call when it is complete.
+                let is_ollama = || self.provider.catalog.product() == Product::ollama();
+                prefill.finish(self.wanted.has_tools() && is_ollama());
             }
         }
         self.rest

@@ -65,13 +65,16 @@ impl Provider {
     pub(crate) fn quote(&self, model: &str, prefixes: &[u64]) -> PromptQuote {
         let slots = self.slot_weight().count;
         let cached = self.prompts.lock().quote(prefixes, slots);
+        let speed = self.prefills.speed(self.endpoint.own_name(model));
         PromptQuote {
             cached_bytes: cached.cached_bytes,
             age_bytes: cached.age_bytes,
             recent_bytes: cached.recent_bytes,
             load: 0,
             backlog_bytes: self.backlog(),
-            prefill_bytes_per_second: self.prefills.speed(self.endpoint.own_name(model)),
+            prefill_bytes_per_second: speed.map(|it| it.bytes_per_second),
+            is_speed_exact: speed.is_some_and(|it| it.is_exact),
+            other_load: 0,
         }
     }
 

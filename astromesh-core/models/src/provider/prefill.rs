@@ -11,9 +11,17 @@ use tokio::time::Instant;
 /// The time for less text says more about the network than about the server.
 const MIN_SAMPLE_BYTES: usize = 2 * 1_024;
 
-/// How many samples are kept, for all models of a server together, and how many of them one model needs.
+/// So does a shorter time.
+const MIN_EXACT_TIME: Duration = Duration::from_millis(20);
+
+/// How many samples are kept, for all models of a server together.
 const MAX_SAMPLES: usize = 32;
+
+/// How many whole answers of one model give a speed.
 const MIN_SAMPLES: usize = 4;
+
+/// The first sample may include the warm-up of the server. It counts for so many times its own time, and then the server gets another chance.
+const FIRST_SAMPLE_FACTOR: u32 = 100;
 
 /// The prefills of one server.
 #[derive(Debug, Default)]
@@ -23,8 +31,36 @@ pub(crate) struct Prefills(Mutex<State>);
 struct State {
     unread: BTreeMap<u64, Unread>,
     last_id: u64,
-    /// The models and speeds of the last prefills, in bytes a second.
-    samples: VecDeque<(String, u64)>,
+    samples: VecDeque<Sample>,
+}
+
+/// How fast a server reads prompts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Speed {
+    pub(crate) bytes_per_second: u64,
+    /// Otherwise the server is at least so fast.
+    pub(crate) is_exact: bool,
+}
+
+/// The time from a request to its first output.
+#[derive(Debug)]
+struct Sample {
+    model: String,
+    bytes: usize,
+    start: Instant,
+    time: Duration,
+    /// Whether the server has done nothing else in that time, such as loading the model or writing the whole answer.
+    is_only_reading: bool,
+}
+
+impl Sample {
+    fn speed(&self) -> Speed {
+        let seconds = self.time.as_secs_f64().max(0.001);
+        Speed {
+            bytes_per_second: ((self.bytes as f64 / seconds) as u64).max(1),
+            is_exact: self.is_only_reading && self.time >= MIN_EXACT_TIME,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -39,25 +75,28 @@ struct Unread {
 pub(crate) struct Prefill {
     prefills: Arc<Prefills>,
     id: u64,
-    /// The model, the uncached bytes and the start, if the time will show the speed.
-    sample: Option<(String, usize, Instant)>,
+    /// `None` if the time will say nothing about the speed.
+    sample: Option<Sample>,
 }
 
 impl Prefills {
-    /// The server gets a request whose prompt has so many `cached` and `new` bytes, as far as this node knows.
+    /// The server gets a request whose prompt has so many `cached` and `new` bytes, as far as this node knows. `must_load` says that the
+    /// model is not in memory.
     pub(crate) fn begin(
         self: &Arc<Self>,
         request: &ModelRequest,
         cached: usize,
         new: usize,
+        must_load: bool,
     ) -> Prefill {
         let (mut state, now) = (self.0.lock(), Instant::now());
         let ahead = state.backlog(now);
         let speed = (!request.is_stream)
             .then(|| state.speed(&request.model))
             .flatten();
-        let until =
-            speed.map(|speed| now + Duration::from_secs_f64((ahead + new) as f64 / speed as f64));
+        let until = speed.map(|speed| {
+            now + Duration::from_secs_f64((ahead + new) as f64 / speed.bytes_per_second as f64)
+        });
         state.last_id += 1;
         let id = state.last_id;
         state.unread.insert(id, Unread { bytes: new, until });
@@ -67,7 +106,13 @@ impl Prefills {
         Prefill {
             prefills: Arc::clone(self),
             id,
-            sample: is_sample.then(|| (request.model.clone(), new, now)),
+            sample: is_sample.then(|| Sample {
+                model: request.model.clone(),
+                bytes: new,
+                start: now,
+                time: Duration::ZERO,
+                is_only_reading: request.is_stream && !must_load,
+            }),
         }
     }
 
@@ -76,9 +121,14 @@ impl Prefills {
         self.0.lock().backlog(Instant::now())
     }
 
-    /// How many bytes the server reads in a second with this model. `None` until there are enough samples.
-    pub(crate) fn speed(&self, model: &str) -> Option<u64> {
+    /// How fast the server reads with this model. `None` until there are enough samples.
+    pub(crate) fn speed(&self, model: &str) -> Option<Speed> {
         self.0.lock().speed(model)
+    }
+
+    /// The server was away, and may have other settings now.
+    pub(crate) fn forget_speeds(&self) {
+        self.0.lock().samples.clear();
     }
 }
 
@@ -89,27 +139,34 @@ impl State {
         unread.map(|it| it.bytes).sum()
     }
 
-    /// The upper quartile. Most errors make a sample too slow: the time to load the model, and the answer of a request that is no stream.
-    fn speed(&self, model: &str) -> Option<u64> {
-        let samples = self.samples.iter().filter(|(name, _)| name == model);
-        let mut speeds: Vec<u64> = samples.map(|(_, speed)| *speed).collect();
-        speeds.sort_unstable();
-        (speeds.len() >= MIN_SAMPLES).then(|| speeds[speeds.len() - 1 - speeds.len() / 4])
+    /// The median of the samples that show only reading. Without any, the upper quartile of the others, which are all too slow.
+    fn speed(&self, model: &str) -> Option<Speed> {
+        let mut samples: Vec<_> = self.samples.iter().filter(|it| it.model == model).collect();
+        samples.sort_by_cached_key(|it| it.speed().bytes_per_second);
+        let (reading, others): (Vec<_>, Vec<_>) =
+            samples.into_iter().partition(|it| it.is_only_reading);
+        let has_expired =
+            matches!(reading[..], [only] if only.start.elapsed() > only.time * FIRST_SAMPLE_FACTOR);
+        if !reading.is_empty() && !has_expired {
+            return Some(reading[reading.len() / 2].speed());
+        }
+        (others.len() >= MIN_SAMPLES).then(|| others[others.len() - 1 - others.len() / 4].speed())
     }
 }
 
 impl Prefill {
-    /// The server has read the prompt.
-    pub(crate) fn finish(mut self) {
-        let Some((model, bytes, start)) = self.sample.take() else {
+    /// The first output has come. `is_buffered` says that the server may have written for long before it sent that.
+    pub(crate) fn finish(mut self, is_buffered: bool) {
+        let Some(mut sample) = self.sample.take() else {
             return;
         };
-        let seconds = start.elapsed().as_secs_f64().max(0.001);
+        sample.time = sample.start.elapsed();
+        sample.is_only_reading &= !is_buffered;
         let samples = &mut self.prefills.0.lock().samples;
         if samples.len() == MAX_SAMPLES {
             samples.pop_front();
         }
-        samples.push_back((model, ((bytes as f64 / seconds) as u64).max(1)));
+        samples.push_back(sample);
     }
 }
 
@@ -138,9 +195,9 @@ mod tests {
     }
 
     async fn read(prefills: &Arc<Prefills>, request: &ModelRequest, kib: usize, seconds: u64) {
-        let prefill = prefills.begin(request, 0, kib * KIB);
+        let prefill = prefills.begin(request, 0, kib * KIB, false);
         sleep(Duration::from_secs(seconds)).await;
-        prefill.finish();
+        prefill.finish(false);
     }
 
     #[tokio::test(start_paused = true)]
@@ -162,7 +219,7 @@ mod tests {
             read(&prefills, &chat("large", true, &["user"]), 10, seconds).await;
         }
         assert_eq!(
-            ["large", "small"].map(|it| prefills.speed(it)),
+            ["large", "small"].map(|it| Some(prefills.speed(it)?.bytes_per_second)),
             [Some(256), Some(81_920)]
         );
     }
@@ -173,13 +230,33 @@ mod tests {
         for _ in 0..MIN_SAMPLES {
             read(&prefills, &stream, 10, 1).await;
         }
-        let first = prefills.begin(&stream, 0, 20 * KIB);
-        let _second = prefills.begin(&chat("m", false, &["user"]), 0, 30 * KIB);
+        let first = prefills.begin(&stream, 0, 20 * KIB, false);
+        let _second = prefills.begin(&chat("m", false, &["user"]), 0, 30 * KIB, false);
         sleep(Duration::from_millis(4_900)).await;
         assert_eq!(prefills.backlog(), 50 * KIB);
         sleep(Duration::from_millis(200)).await;
         assert_eq!(prefills.backlog(), 20 * KIB);
         drop(first);
         assert_eq!(prefills.backlog(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn whole_answers_give_only_a_minimum_and_a_single_stream_counts_for_a_while() {
+        let prefills = Arc::default();
+        for _ in 0..MIN_SAMPLES {
+            read(&prefills, &chat("m", false, &["user"]), 8, 8).await;
+        }
+        let speed = || {
+            prefills
+                .speed("m")
+                .map(|it| (it.bytes_per_second, it.is_exact))
+        };
+        assert_eq!(speed(), Some((1_024, false)));
+        for later in [(1_024, false), (4_096, true)] {
+            read(&prefills, &chat("m", true, &["user"]), 8, 2).await;
+            assert_eq!(speed(), Some((4_096, true)));
+            sleep(Duration::from_secs(200)).await;
+            assert_eq!(speed(), Some(later));
+        }
     }
 }

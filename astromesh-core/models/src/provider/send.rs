@@ -214,10 +214,11 @@ impl Provider {
         {
             let new = NewPrefixes::insert(self, prompt);
             let cached = (prompt.prefixes().len() - new.prefixes.len()) * Prompt::BLOCK_BYTES;
-            open.prefill = Some(
-                self.prefills
-                    .begin(request, cached, prompt.bytes() - cached),
-            );
+            open.prefill =
+                Some(
+                    self.prefills
+                        .begin(request, cached, prompt.bytes() - cached, must_load),
+                );
             remembered = Some(new);
         }
         let answer = tokio::select! {

@@ -5,6 +5,7 @@
 
 pub(crate) mod model_list;
 mod presence;
+mod quotes;
 pub(crate) mod reservations;
 pub(crate) mod route;
 
@@ -13,16 +14,15 @@ use crate::health::record::{HealthRecord, PauseState};
 use crate::request::Wanted;
 use crate::routing::fit::NodeFit;
 use crate::routing::fit::vectors::VectorSources;
+use crate::routing::nodes::quotes::QuoteMemory;
+use crate::routing::providers::echo::ECHO;
+use crate::routing::remembered::{MAX_REMEMBERED, Remembered};
 use astromesh_router::OtherNodes;
 use maia::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::hash::Hash;
 use std::sync::Arc;
 use tokio::time::Instant;
-
-/// Clients choose the names of models, so the memory for them is limited.
-const MAX_REMEMBERED: usize = 1_024;
 
 /// How well the other nodes fit a request.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +33,8 @@ pub(crate) struct NodeFits {
     pub(crate) best_name: Option<NameMatch>,
     /// What they have under the name, if the request is for vectors.
     pub(crate) vectors: Arc<VectorSources>,
+    /// The nodes that have a server with the model, and one without it.
+    mixed: Arc<Vec<NodeId>>,
 }
 
 /// What is known of the other nodes.
@@ -40,26 +42,7 @@ pub(crate) struct NodeFits {
 pub(crate) struct ModelNodes {
     recent: Mutex<Recent>,
     histories: Remembered<NodeId, HealthRecord>,
-}
-
-/// What is remembered under names that others choose.
-#[derive(Debug)]
-struct Remembered<K, V>(Mutex<HashMap<K, Arc<V>>>);
-
-impl<K, V> Default for Remembered<K, V> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
-
-impl<K: Eq + Hash, V: Default> Remembered<K, V> {
-    fn get(&self, key: K) -> Arc<V> {
-        let mut all = self.0.lock();
-        if all.len() >= MAX_REMEMBERED && !all.contains_key(&key) {
-            all.clear();
-        }
-        Arc::clone(all.entry(key).or_default())
-    }
+    quotes: QuoteMemory,
 }
 
 /// The fits for recent requests, as long as the lists stay the same.
@@ -85,7 +68,15 @@ impl NodeFits {
         let names = by_node.values().flatten().map(|fit| fit.best.name);
         let removed = others.removed().flat_map(|node| &node.models);
         let removed = removed.filter_map(|server| Some(names::find(server, &wanted.model)?.0));
+        let mixed = others.lists().filter(|(_, node, _)| {
+            let servers = node.models.iter().filter(|server| server.name != ECHO);
+            let mut matches = servers.map(|server| Some(names::find(server, &wanted.model)?.0));
+            matches
+                .next()
+                .is_some_and(|first| matches.any(|other| other != first))
+        });
         Self {
+            mixed: Arc::new(mixed.map(|(id, ..)| id.clone()).collect()),
             best_name: names.chain(removed).min(),
             vectors: match wanted.api.makes_vectors() {
                 true => {

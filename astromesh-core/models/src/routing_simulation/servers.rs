@@ -536,7 +536,7 @@ impl Server {
                 sleep(takes / tokens).await;
                 engine.wait().await;
             }
-            let frame = Ok(Frame::data(Bytes::from_static(b"data: word\n\n")));
+            let frame = Ok(Frame::data(Bytes::from_static(b"data: delta\n\n")));
             Some((frame, (sent + 1, engine, place)))
         });
         let end = Ok(Frame::data(Bytes::from_static(b"data: [DONE]\n\n")));

@@ -130,3 +130,16 @@ fn an_event_that_is_too_long_to_be_read_ends_an_answer_only_by_its_type() {
         );
     }
 }
+
+#[test]
+fn the_role_alone_is_no_output() {
+    for (content, is_output) in [("", false), ("Hi", true)] {
+        let event =
+            serde_json::json!({"choices": [{"delta": {"role": "assistant", "content": content}}]});
+        let part = format!("data: {event}\n\n").into();
+        assert_eq!(
+            reader(Some(TextAnswer::of(ChatCompletions))).read(&part),
+            is_output
+        );
+    }
+}

@@ -7,7 +7,6 @@ use crate::catalog::names::NameMatch;
 use crate::health::record::{Cause, NewPause, announce_pause};
 use crate::health::verdict;
 use crate::request::Wanted;
-use crate::request::cost::LONG_BACKLOG;
 use crate::request::read::ModelCall;
 use crate::routing::fit::NodeFit;
 use crate::routing::nodes::{NodeFits, reservations};
@@ -17,7 +16,7 @@ use crate::service::LIST_TIMEOUT;
 use crate::{ApiFormat, ModelRequest, Providers};
 use astromesh_core::api::{
     BROKEN_HEADER, CONTINUES_HEADER, DIGEST_HEADER, INFERENCE_NODE_HEADER, MATCH_HEADER,
-    PROVIDER_HEADER, PauseScope, PromptQuote, QuoteRequest, SlotTarget,
+    PROVIDER_HEADER, PauseScope, SlotTarget,
 };
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::{Response, forbid_retry, header_text};
@@ -35,7 +34,7 @@ use astromesh_telemetry::usage::ModelUse;
 use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Request, StatusCode};
 use maia::NodeId;
-use maia::selector::{Candidate, LowestCost, Prompt, Selector};
+use maia::selector::{Candidate, LowestCost, Selector};
 use maia::view::Capability;
 use parking_lot::Mutex;
 use std::borrow::Cow;
@@ -49,9 +48,6 @@ const WITHOUT_SERVER: Duration = Duration::from_secs(1);
 
 /// The same after one of its answers has failed. By then its list has the pause of that server.
 const AFTER_FAILED_ANSWER: Duration = Duration::from_secs(4);
-
-/// For how long short prompts ask for quotes too, after a quote has shown a long backlog.
-const BACKLOG_MEMORY: Duration = Duration::from_secs(60);
 
 impl ModelCall {
     /// Has the best node run `request`. It is the request of the call, or asks for the rest of the answer.
@@ -98,14 +94,11 @@ impl ModelCall {
             may_forward: models.may_forward(origin),
             is_rest: request.continues.is_some(),
         };
-        let may_have_backlog =
-            || (models.last_backlog.lock()).is_some_and(|at| at.elapsed() < BACKLOG_MEMORY);
-        if job.may_forward
-            && models.context.mesh.is_some()
-            && request.may_need_quotes(may_have_backlog)
+        if job.may_forward && models.context.mesh.is_some() && target.needs_quotes()
+// Short requests need no memory for this.
+&& let Some(cost) = Box::pin(target.lowest_cost(&job, &head.headers)).await
         {
-            // Short requests need no memory for this.
-            Box::pin(target.ask_for_quotes(&job, &head.headers)).await;
+            target.cost.get_or_init(|| cost);
         }
         let (client, body) = (self.sender.address.as_ref(), full(request.body.clone()));
         let forwarded = Request::from_parts(head, body);
@@ -248,16 +241,16 @@ fn set_wishes(request: &ModelRequest, headers: &mut HeaderMap) {
 }
 
 /// A request to a model as the router's target.
-struct ModelTarget<'a> {
-    models: &'a Arc<Models>,
+pub(super) struct ModelTarget<'a> {
+    pub(super) models: &'a Arc<Models>,
     /// Whether the client is a program on this machine.
     is_local: bool,
-    request: Cow<'a, ModelRequest>,
-    wanted: Wanted,
+    pub(super) request: Cow<'a, ModelRequest>,
+    pub(super) wanted: Wanted,
     /// How well the other nodes fit.
-    fits: Mutex<NodeFits>,
+    pub(super) fits: Mutex<NodeFits>,
     /// Servers that list the model worse would answer with another one.
-    worst_name: NameMatch,
+    pub(super) worst_name: NameMatch,
     /// The cache-aware rule, if the nodes were asked about the prompt.
     cost: OnceLock<LowestCost>,
     /// The node that has the request now, and since when.
@@ -268,7 +261,7 @@ struct ModelTarget<'a> {
 
 impl ModelTarget<'_> {
     /// The servers of this node that the client may use. A reload may replace them while the request waits.
-    fn providers(&self) -> Arc<Providers> {
+    pub(super) fn providers(&self) -> Arc<Providers> {
         self.models.providers_for(self.is_local)
     }
 
@@ -318,7 +311,7 @@ impl ModelTarget<'_> {
     }
 
     /// How well a node fits now.
-    fn fit(&self, node: &Candidate<'_>) -> Option<NodeFit> {
+    pub(super) fn fit(&self, node: &Candidate<'_>) -> Option<NodeFit> {
         if node.is_local {
             self.providers().refresh_loaded_models();
             self.providers().fit(&self.wanted)
@@ -326,61 +319,6 @@ impl ModelTarget<'_> {
             self.models
                 .nodes
                 .fit(&self.fits.lock(), node.id(), &self.wanted)
-        }
-    }
-
-    /// Asks the available nodes what they have cached of the prompt, if there is a choice. With guessed slots it asks none: the cache
-    /// would draw requests into the queue inside of a server, from which nothing moves.
-    async fn ask_for_quotes(&self, job: &Job<'_>, headers: &HeaderMap) {
-        let router = &self.models.router;
-        let candidates = router.candidates(job, self);
-        let nodes = candidates.suitable(|node| self.suits(node));
-        let has_known_slots = |node| {
-            self.fit(node)
-                .and_then(|fit| fit.slots)
-                .is_some_and(|slots| slots.is_known)
-        };
-        if nodes.len() < 2 || !nodes.iter().all(has_known_slots) {
-            return;
-        }
-        let prefixes = self.request.prefixes();
-        let question = || QuoteRequest {
-            model: reservations::describe(&self.request, self.worst_name),
-            prefixes: prefixes.to_vec(),
-        };
-        let own = nodes.iter().any(|node| node.is_local).then(|| {
-            let (quote, _) = self
-                .providers()
-                .quote(&self.wanted, self.worst_name, prefixes);
-            (self.models.context.node.id.clone(), quote)
-        });
-        // Nobody has to look for the cache of a short prompt.
-        let bytes = self.request.prompt().map_or(0, Prompt::bytes);
-        let has_most = |quote: &PromptQuote| quote.cached_bytes >= bytes / 2;
-        let is_sought = self.request.conversation.has_answer()
-            && !own.as_ref().is_some_and(|(_, quote)| has_most(quote));
-        let is_enough = |quote: &PromptQuote| !is_sought || has_most(quote);
-        let mut quotes = router.quotes(&nodes, headers, question, is_enough).await;
-        if quotes.is_empty() && !own.as_ref().is_some_and(|(_, quote)| has_most(quote)) {
-            self.models.context.metrics.quote_fallbacks.inc();
-            return;
-        }
-        quotes.extend(own);
-        // A conversation should not lose its node because a quote is late.
-        let last = (self.request.conversation).last_server(&self.models.conversations);
-        let last = last.filter(|last| nodes.iter().any(|node| node.id() == last));
-        if let Some(last) = last.filter(|last| quotes.iter().all(|(node, _)| node != last)) {
-            let quote = PromptQuote {
-                cached_bytes: bytes,
-                ..PromptQuote::default()
-            };
-            quotes.push((last, quote));
-        }
-        if quotes.iter().any(|(_, it)| it.backlog_bytes > LONG_BACKLOG) {
-            *self.models.last_backlog.lock() = Some(Instant::now());
-        }
-        if let Some(cost) = self.request.lowest_cost(&quotes) {
-            self.cost.get_or_init(|| cost);
         }
     }
 
@@ -484,7 +422,7 @@ impl Target for ModelTarget<'_> {
     /// The text does not depend on the quotes: they show what other clients have sent.
     fn reason(&self) -> Option<&'static str> {
         (self.cost.get())
-            .map(|_| "it has the lowest cost, by its load per slot and the prompts in its cache")
+            .map(|_| "it has the lowest cost, by its load, its speed and the prompts in its cache")
     }
 
     fn concurrency_limit(&self, member: &Candidate<'_>) -> Option<u32> {

@@ -5,7 +5,7 @@ use crate::ModelRequest;
 use crate::catalog::names::NameMatch;
 use crate::provider::Provider;
 use crate::request::Wanted;
-use crate::request::cost::LONG_BACKLOG;
+use crate::routing::cost::{Cost, Quoted};
 use crate::routing::fit::ServerFit;
 use astromesh_core::api::PromptQuote;
 use astromesh_core::identity::client_name::ClientName;
@@ -14,6 +14,7 @@ use maia::selector::{Candidate, LimitOffer, LowestCost};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// A node does not see how many requests wait at the gateways. So it loads a model on a further server when one of them has waited about as
 /// long as loading takes.
@@ -75,11 +76,42 @@ impl Providers {
         let quotes = servers
             .iter()
             .map(|provider| provider.quote(&wanted.model, prefixes));
-        let best =
-            quotes.max_by_key(|it| (it.cached_bytes, Reverse((it.backlog_bytes, it.age_bytes))));
+        let best = quotes.max_by_key(|it| {
+            let speed = it
+                .prefill_bytes_per_second
+                .filter(|_| it.is_speed_exact)
+                .unwrap_or(u64::MAX);
+            (
+                it.cached_bytes,
+                Reverse((it.backlog_bytes, it.age_bytes)),
+                speed,
+            )
+        });
+        let best = PromptQuote {
+            other_load: self.other_load(wanted, worst),
+            ..best.unwrap_or_default()
+        };
         // A reservation of a gateway stands in the queues of all of them.
         let reservations = servers.iter().map(|provider| provider.slots.reservations());
-        (best.unwrap_or_default(), reservations.max().unwrap_or(0))
+        (best, reservations.max().unwrap_or(0))
+    }
+
+    /// The requests at the servers that do not have the model.
+    pub(crate) fn other_load(&self, wanted: &Wanted, worst: NameMatch) -> u32 {
+        let mut load = 0;
+        if self.providers.len() < 2 {
+            return load;
+        }
+        for (provider, (_, requests)) in self.providers.iter().zip(self.servers.loads()) {
+            if requests > 0
+                && provider
+                    .fit(wanted, Instant::now())
+                    .is_none_or(|fit| fit.name > worst)
+            {
+                load += requests;
+            }
+        }
+        load
     }
 
     /// The ready servers that get requests for `wanted` first: no fallback, and none that would have to load the model, if there are others.
@@ -95,33 +127,40 @@ impl Providers {
         (self.is_fallback(provider), fit.warm_up)
     }
 
-    /// The cache-aware rule among the `available` servers, if there is a choice and all their slots are known.
+    /// The cache-aware rule among the `available` servers, if there is a choice and the slots of one are known.
     pub(super) fn lowest_cost<'a>(
         &self,
         request: &ModelRequest,
         available: impl FnOnce() -> Vec<Candidate<'a>>,
     ) -> Option<LowestCost> {
-        let has_backlog = || self.providers.iter().any(|it| it.backlog() > LONG_BACKLOG);
-        if self.providers.len() < 2 || !request.may_need_quotes(has_backlog) {
+        if self.providers.len() < 2 || !Cost::applies_to(request) {
             return None;
         }
         // Other nodes send turns to the same servers, so this one does not know what they have cached.
         if request.conversation.is_shared(&self.servers.conversations) {
             return None;
         }
-        let available = available();
-        let quote = |server: &Candidate<'_>| {
+        let mut quotes = Vec::new();
+        for candidate in available() {
             // A server that is in doubt has none. It looks idle, and would draw conversations from busy ones.
-            server.slots?;
-            let provider = self
-                .provider(server.id())
-                .filter(|it| it.slot_weight().is_known)?;
-            Some((
-                server.id().clone(),
-                provider.quote(&request.model, request.prefixes()),
-            ))
-        };
-        let quotes: Vec<_> = available.iter().map(quote).collect::<Option<_>>()?;
-        (quotes.len() > 1).then(|| request.lowest_cost(&quotes))?
+            candidate.slots?;
+            let provider = self.provider(candidate.id())?;
+            quotes.push(Quoted {
+                candidate,
+                quote: provider.quote(&request.model, request.prefixes()),
+                has_known_slots: provider.slot_weight().is_known,
+            });
+        }
+        if quotes.len() < 2 || !quotes.iter().any(|it| it.has_known_slots) {
+            return None;
+        }
+        Some(
+            Cost::of(
+                request,
+                &quotes,
+                &self.servers.prompts.get(request.model.clone()),
+            )?
+            .rule,
+        )
     }
 }

@@ -1,6 +1,8 @@
 //! The model servers of this node as candidates for a request. They are chosen by the same rules as nodes.
 
 use crate::ModelRequest;
+use crate::routing::cost::RecentPrompts;
+use crate::routing::remembered::Remembered;
 use astromesh_router::RecentSessions;
 use maia::selector::{Candidate, Candidates, LoadTracker, RoutingTable};
 use maia::view::{Capability, Member, View};
@@ -14,6 +16,8 @@ pub(crate) struct Servers {
     pub(crate) all: Candidates,
     loads: Arc<LoadTracker>,
     pub(crate) conversations: Arc<RecentSessions>,
+    /// By the name of the model.
+    pub(super) prompts: Remembered<String, RecentPrompts>,
 }
 
 impl Servers {
@@ -40,6 +44,7 @@ impl Servers {
             all: table.candidates(Capability::Service(&service)),
             loads: Arc::clone(&self.loads),
             conversations: Arc::clone(&self.conversations),
+            prompts: Remembered::default(),
         }
     }
 

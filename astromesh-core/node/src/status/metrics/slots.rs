@@ -31,7 +31,7 @@ pub(super) fn read(metrics: &mut Reading<'_>, app: &App) {
     );
     metrics.gauges(
         "provider_slots_guessed",
-        "1 if this node only guesses the slots of a model server, whose models then get no cache-aware routing",
+        "1 if this node only guesses the slots of a model server, which limits cache-aware routing",
         "provider",
         of_servers(|server| Some(u8::from(server.slots_known == Some(false)).into())),
     );

@@ -1,0 +1,163 @@
+//! What the cost of a request is made of in a whole mesh: caches, speeds, and the load of the right server.
+
+use super::mesh::{Mesh, Server, chat, post, send};
+use super::{Model, message, seconds_since, succeeded};
+use crate::support::chats::CHAT;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Sends a chat whose first token takes as long as any other, and returns its server.
+async fn ask(mesh: &Mesh, name: &str, messages: &[Value]) -> String {
+    let body = json!({"model": "m", "stream": true, "messages": messages, "test": {"name": name, "tokens": 2}});
+    succeeded(send(
+        mesh.gateways.first().unwrap_or(&mesh.nodes[0]),
+        post(CHAT, &body),
+    ))
+    .await;
+    mesh.arrival(name).await.server
+}
+
+/// Begins a long answer, and returns its server.
+async fn begin(mesh: &Mesh, name: &str, messages: &[Value]) -> String {
+    let body = json!({"model": "m", "stream": true, "messages": messages, "test": {"name": name, "tokens": 5_000}});
+    drop(send(&mesh.gateways[0], post(CHAT, &body)));
+    super::pause(0.2).await;
+    mesh.arrival(name).await.server
+}
+
+fn next_turn(messages: &[Value]) -> Vec<Value> {
+    [
+        messages,
+        &[message("assistant", "", 0), message("user", "next", 1)],
+    ]
+    .concat()
+}
+
+#[tokio::test(start_paused = true)]
+async fn agents_with_one_system_prompt_use_all_servers_and_stay_with_their_caches() {
+    let mesh = Mesh::with_slots(1, &[16; 4]).await;
+    let system = message("system", "tools", 48);
+    let mut servers = BTreeSet::new();
+    for agent in 0..6 {
+        let name = format!("task {agent}");
+        servers.insert(begin(&mesh, &name, &[system.clone(), message("user", &name, 1)]).await);
+    }
+    assert_eq!(servers.len(), 4);
+    let task = [system, message("user", "long task", 24)];
+    let home = ask(&mesh, "first", &task).await;
+    for _ in 0..8 {
+        mesh.occupy(&home, Model, 60.0).await;
+    }
+    assert_eq!(ask(&mesh, "second", &next_turn(&task)).await, home);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_server_gets_no_prompt_while_a_fast_one_is_idle() {
+    let two = &[Server::Slots(1); 2][..];
+    for (gateways, nodes, slow) in [(1, &[&two[..1]; 2][..], "b"), (0, &[two], "a1")] {
+        let mesh = Mesh::start(gateways, "", nodes).await;
+        mesh.engine(slow).set_token_gap(Duration::from_secs(3));
+        join_all(
+            ["one", "two"].map(async |name| ask(&mesh, name, &[message("user", name, 8)]).await),
+        )
+        .await;
+        for number in 0..24 {
+            let name = number.to_string();
+            let kib = if number < 12 { 8 } else { 1 };
+            assert_eq!(
+                ask(&mesh, &name, &[message("user", &name, kib)]).await,
+                "a",
+                "{number}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_for_whole_answers_does_not_keep_a_conversation_from_an_idle_server() {
+    let mesh = Mesh::with_slots(1, &[1, 1]).await;
+    let whole = |name: &str, seconds, messages: &[Value]| {
+        succeeded(send(
+            &mesh.gateways[0],
+            chat(name, seconds, &json!(messages)),
+        ))
+    };
+    for round in 0..4 {
+        join_all(
+            [format!("one {round}"), format!("two {round}")]
+                .map(|name| whole(&name, 12.0, &[message("user", &name, 3)])),
+        )
+        .await;
+    }
+    let task = [message("user", "task", 10)];
+    whole("first", 0.1, &task).await;
+    mesh.occupy(&mesh.arrival("first").await.server, Model, 100.0)
+        .await;
+    let start = Instant::now();
+    whole("second", 0.1, &next_turn(&task)).await;
+    assert_eq!(seconds_since(start), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_requests_of_a_node_s_other_server_are_no_load() {
+    for kib in [8, 0] {
+        let mesh = Mesh::start(
+            1,
+            "",
+            &[
+                &[Server::Slots(16), Server::OtherModel(20)],
+                &[Server::Slots(16)],
+            ],
+        )
+        .await;
+        for _ in 0..20 {
+            let mut request = post(CHAT, &json!({"model": "other", "test": {"seconds": 100}}));
+            request
+                .headers_mut()
+                .insert("x-astromesh-provider", "a1".parse().unwrap());
+            drop(send(&mesh.gateways[0], request));
+        }
+        super::pause(1.0).await;
+        let mut servers = String::new();
+        for number in 0..8 {
+            let name = number.to_string();
+            servers += &begin(&mesh, &name, &[message("user", &name, kib)]).await;
+        }
+        assert_eq!(servers.matches('a').count(), 4, "{kib} KiB: {servers}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn conversations_find_their_servers_after_a_rolling_restart_of_the_nodes() {
+    let mut mesh = Mesh::with_slots(1, &[8; 3]).await;
+    let mut conversations = Vec::new();
+    for number in 0..12 {
+        let task = [message("user", &number.to_string(), 8)];
+        conversations.push((ask(&mesh, &format!("first {number}"), &task).await, task));
+    }
+    for _ in 0..3 {
+        mesh.restart_first_node().await;
+    }
+    for (number, (home, task)) in conversations.iter().enumerate() {
+        assert_eq!(
+            ask(&mesh, &format!("second {number}"), &next_turn(task)).await,
+            *home
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_cache_of_a_server_with_guessed_slots_counts_until_it_is_much_busier() {
+    let mesh = Mesh::start(1, "", &[&[Server::Slots(8)], &[Server::Unknown(8)]]).await;
+    let busy = mesh.occupy("a", Model, 1.0).await;
+    let task = [message("user", "task", 64)];
+    assert_eq!(ask(&mesh, "first", &task).await, "b");
+    succeeded(busy).await;
+    for (name, expected) in [("second", "b"), ("third", "a")] {
+        mesh.occupy("b", Model, 60.0).await;
+        assert_eq!(ask(&mesh, name, &next_turn(&task)).await, expected);
+    }
+}
