@@ -1,8 +1,8 @@
 //! Starts a mesh on this machine: `cargo run --example local_cluster`.
 //!
 //! The mesh has a gateway, two workers and two inference nodes. Each is a real daemon with its own HTTP port on
-//! 127.0.0.1. Requests for an agent go through the gateway to the worker with the fewest requests in flight. A model tells a story
-//! on two inference nodes. The one that talks is killed, and the other one finishes the sentence.
+//! 127.0.0.1. They find each other and elect a leader. While one worker is busy, the gateway sends requests to the other one. Then a model
+//! tells a story on two inference nodes. The one that talks is killed, and the other one finishes the sentence.
 //!
 //! With `--chaos`, a worker is killed and restarted as well, while the others detect this and continue to answer.
 
@@ -10,7 +10,7 @@
 mod story;
 
 use argh::{ArgsInfo, FromArgs};
-use astromesh_core::api::{INFERENCE_NODE_HEADER, RunAnswer, RunRequest};
+use astromesh_core::api::{INFERENCE_NODE_HEADER, ROUTED_TO_HEADER, RunAnswer, RunRequest};
 use astromesh_core::config::arguments::{self, Parsed};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::{Client, full};
@@ -96,7 +96,8 @@ async fn run(options: &Options) -> Outcome<()> {
     let mut cluster = Cluster::start(options).await?;
     cluster.show_members();
     cluster.wait_until_joined().await?;
-    cluster.send_requests(6).await?;
+    cluster.wait_for_leader().await?;
+    cluster.pass_over_a_busy_worker().await?;
     cluster.kill_while_talking().await?;
     if options.chaos {
         cluster.kill_a_worker().await?;
@@ -186,6 +187,10 @@ impl Cluster {
         let mut settings = Settings::load(&Flags::default(), &environment)?;
         settings.api.host = Ipv4Addr::LOCALHOST.into();
         settings.api.port = port;
+        if role == "worker" {
+            settings.agents_dir =
+                Some(concat!(env!("CARGO_MANIFEST_DIR"), "/local_cluster").into());
+        }
         if let Some(mesh) = &mut settings.mesh {
             let config = &mut mesh.config;
             (
@@ -221,9 +226,44 @@ impl Cluster {
         Ok(())
     }
 
-    async fn send_requests(&self, count: usize) -> Outcome<()> {
-        say!("\nRequests for the agent \"echo\", sent to the gateway, which does not host it:");
-        for number in 1..=count {
+    /// Waits until all nodes name the same leader.
+    async fn wait_for_leader(&self) -> Outcome<()> {
+        let start = Instant::now();
+        let is_elected = |leader: &&Daemon| {
+            self.nodes.iter().all(|node| {
+                node.view()
+                    .is_some_and(|view| view.leader.as_ref() == Some(leader.id()))
+            })
+        };
+        loop {
+            if let Some(leader) = self.nodes.iter().find(is_elected) {
+                say!("They have elected {} as their leader.", leader.name());
+                return Ok(());
+            }
+            if start.elapsed() > Duration::from_secs(30) {
+                return Err("the nodes did not agree on a leader within 30 s".into());
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Sends short requests while a long one runs. That one is cancelled when its response is dropped.
+    async fn pass_over_a_busy_worker(&self) -> Outcome<()> {
+        let body = json!({"query": "Tell me a story.", "stream": true});
+        let request = Request::post("/v1/agents/narrator/run").body(full(body.to_string()))?;
+        let long_run = self
+            .client
+            .open_request(&self.gateway().url(), request)
+            .await?;
+        let busy = long_run
+            .headers()
+            .get(ROUTED_TO_HEADER)
+            .ok_or("no worker runs the agent narrator: start the example with `cargo run`")?;
+        say!(
+            "\nA long run keeps {} busy. The gateway chooses the worker with the fewest requests:",
+            busy.to_str()?
+        );
+        for number in 1..=3 {
             let answer = self.send_request(&format!("hello {number}")).await?;
             say!("  {:?} was answered by {}", answer.answer, answer.node);
         }
@@ -351,9 +391,11 @@ impl Cluster {
     fn print_commands(&self) {
         let url = self.gateway().url();
         say!("\nOpen {url} in a browser, or try in another terminal:");
-        say!("  cargo run -q --bin astromeshctl -- mesh status --url {url}");
-        say!("  cargo run -q --bin astromeshctl -- mesh nodes --url {url}");
-        say!("  cargo run -q --bin astromeshctl -- run echo \"hello\" --url {url}");
+        // Without the example, Cargo would select other features, and compile most packages again.
+        say!("  cargo build --bin astromeshd --bin astromeshctl --example local_cluster");
+        say!("  target/debug/astromeshctl mesh status --url {url}");
+        say!("  target/debug/astromeshctl mesh nodes --url {url}");
+        say!("  target/debug/astromeshctl run echo \"hello\" --url {url}");
         say!("  curl {url}/v1/mesh/state");
     }
 

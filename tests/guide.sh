@@ -75,6 +75,10 @@ the_local_cluster_answers() {
     start=$(extract sh 'cargo run --example local_cluster')
     bash -c "exec $start -- --port ${free[0]}" &>log &
     within 60 grep -q 'Running until Ctrl-C' log
+    expect log 'They have elected ' 'A long run keeps worker-' '"hello 3" was answered by worker-'
+    if grep -q "answered by $(sed -n 's/^A long run keeps \([^ ]*\) .*/\1/p' log)" log; then
+        fail "the busy worker got a request: $(cat log)"
+    fi
     extract sh 'hello, mesh' >ask.sh
     bash -e ask.sh &>answer || fail "$(cat answer)"
     expect answer inference-2 'x-astromesh-routed-to: worker-' '"answer":"hello, mesh"'

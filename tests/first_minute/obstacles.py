@@ -84,7 +84,7 @@ def the_readme_is_enough(home):
     page = (HERE.parent.parent / "docs" / "guides" / "home.md").read_text()
     box = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]
     assert [line.split(" #")[0].strip() for line in box.splitlines()][:4] == [build, begin, join, ask], box
-    assert build == "cargo build -p astromeshd -p astromeshctl && cd target/debug", build
+    assert build == "cargo build --bin astromeshd --bin astromeshctl --example local_cluster && cd target/debug", build
     home.serve_models("mac", *OLLAMA)
     _, found = home.type("mac", begin, r"--join (\S+)\s")
     home.type("pc", re.sub(r"\S+$", found[1], join), "Joined mac: 2 machines, 1 model")

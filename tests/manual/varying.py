@@ -15,10 +15,11 @@ PLACEHOLDERS = [
     (r"^\d+ of \d+ answered.*\n", ""),
     # The leader has the greatest of some random ids.
     (r"(?<=^Leader) +\S+", " NODE"),
+    (r"(?<=have elected )\S+", "NODE"),
     (r"^[*>]+ |, > this node", ""),
     # Of two equal nodes, either one may get a request.
     (r'(?<="node":")worker-\d|(?<=answered by )worker-\d|^(worker-\d|desk|mini)(?= ran it)', "NODE"),
-    (r"worker-\d(?= +healthy +\d+$| was chosen)", "NODE"),
+    (r"worker-\d(?= +healthy +\d+$| was chosen| busy)", "NODE"),
     (r"(?<=-node: )(desk|mini)|(?<=-routed-to: )(desk|mini|worker-\d)|(?<= on )(desk|mini)\b", "NODE"),
     (r"inference-\d(?=: |/ollama (broke off|went on))", "NODE"),
     # The widths of columns follow from all that.
