@@ -14,6 +14,9 @@ const MIN_SAMPLE_BYTES: usize = 2 * 1_024;
 /// So does a shorter time.
 const MIN_EXACT_TIME: Duration = Duration::from_millis(20);
 
+/// Samples that took less together may show only a short pause of the machine.
+const MIN_TOTAL_TIME: Duration = Duration::from_millis(500);
+
 /// How many samples are kept, for all models of a server together.
 const MAX_SAMPLES: usize = 32;
 
@@ -55,7 +58,7 @@ struct Sample {
 
 impl Sample {
     fn speed(&self) -> Speed {
-        let seconds = self.time.as_secs_f64().max(0.001);
+        let seconds = self.time.max(MIN_EXACT_TIME).as_secs_f64();
         Speed {
             bytes_per_second: ((self.bytes as f64 / seconds) as u64).max(1),
             is_exact: self.is_only_reading && self.time >= MIN_EXACT_TIME,
@@ -148,7 +151,9 @@ impl State {
         let has_expired =
             matches!(reading[..], [only] if only.start.elapsed() > only.time * FIRST_SAMPLE_FACTOR);
         if !reading.is_empty() && !has_expired {
-            return Some(reading[reading.len() / 2].speed());
+            let mut speed = reading[reading.len() / 2].speed();
+            speed.is_exact &= reading.iter().map(|it| it.time).sum::<Duration>() >= MIN_TOTAL_TIME;
+            return Some(speed);
         }
         (others.len() >= MIN_SAMPLES).then(|| others[others.len() - 1 - others.len() / 4].speed())
     }
@@ -257,6 +262,17 @@ mod tests {
             assert_eq!(speed(), Some((4_096, true)));
             sleep(Duration::from_secs(200)).await;
             assert_eq!(speed(), Some(later));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_pause_does_not_make_a_server_slow() {
+        let prefills = Arc::<Prefills>::default();
+        for is_exact in [false, false, true] {
+            let prefill = prefills.begin(&chat("m", true, &["user"]), 0, 8 * KIB, false);
+            sleep(Duration::from_millis(200)).await;
+            prefill.finish(false);
+            assert_eq!(prefills.speed("m").map(|it| it.is_exact), Some(is_exact));
         }
     }
 }

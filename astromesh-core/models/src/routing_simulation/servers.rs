@@ -512,8 +512,6 @@ impl Server {
     }
 
     /// The tokens of an answer. The `place` is free after the last one.
-    ///
-    /// They are no deltas of Messages or Responses, so a node measures no speed of prefills in these APIs.
     fn answer(&self, task: &Task, place: OwnedSemaphorePermit) -> Body {
         let takes = self.takes(task.answer);
         let tokens = match self.is {
