@@ -122,7 +122,7 @@ async fn one_voice_reads_a_whole_answer() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_that_need_no_model_work_without_one() {
-    let server = Mock::with(&["gpt-image-1.5"]).await;
+    let server = Mock::with(&["gpt-image-1.5", "gpt-5"]).await;
     server.respond_with(vec![answer(200, r#"{"voices":["af_heart"]}"#)]);
     let node = node(&[openai("p", &server)], &[KEY]).await;
     for (path, body, status) in [

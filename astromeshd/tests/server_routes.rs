@@ -76,7 +76,7 @@ async fn the_routes_of_llama_cpp_have_aliases_and_usage_and_show_no_folders() {
         );
     }
     let usage: Value = get(&nodes[1], "/v1/mesh/usage").await.json().unwrap();
-    for tokens in ["\"input_tokens\":18", "\"output_tokens\":24"] {
+    for tokens in ["\"prompt_tokens\":18", "\"completion_tokens\":24"] {
         assert!(usage.to_string().contains(tokens), "{usage}");
     }
     let properties: Value = get(&nodes[0], "/props?model=fast").await.json().unwrap();
