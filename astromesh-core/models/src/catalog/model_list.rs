@@ -21,7 +21,8 @@ const MAX_MODELS: usize = 4_096;
 const MAX_NAME_BYTES: usize = 256;
 
 /// What clients read of a model in the lists of vLLM, SGLang, llama.cpp, LM Studio, OpenRouter and Ollama: its window, and what it can do.
-const FIELDS: [&str; 7] = [
+const FIELDS: [&str; 9] = [
+    "aliases",
     "status",
     "max_model_len",
     "meta",
@@ -29,6 +30,7 @@ const FIELDS: [&str; 7] = [
     "max_context_length",
     "details",
     "capabilities",
+    "tags",
 ];
 
 /// The longest value of such a field.
