@@ -128,7 +128,7 @@ impl LowestCost {
 
     /// Says whether the prompt contains an earlier answer. If so, and the chosen member has no free slot, the request waits for it about
     /// as long as reading again would take: another member may run it after the time that it [needs](Self::set_speed) for the text that
-    /// it has cached less, at 2 KiB a second by default. If that member has requests, it is twice that time.
+    /// it has cached less, at 2 KiB a second by default. Each request there, up to eight, adds that time once more.
     #[must_use]
     pub fn in_conversation(self, is_conversation: bool) -> Self {
         Self {
@@ -261,10 +261,8 @@ impl Selector for LowestCost {
                 .speed
                 .unwrap_or(quote.min_speed.max(ASSUMED_BYTES_PER_SECOND));
             seconds += lost as f64 / speed as f64;
-            // There it would also keep the slot from the next request for that time, which may then leave its cache in turn.
-            if self.load(other) > 0 {
-                seconds *= 2.0;
-            }
+            // As in the cost, reading delays each request there. Otherwise busy members would drive each other's conversations out.
+            seconds *= f64::from(self.load(other).min(MAX_SLOTS) + 1);
         }
         if let Some(speed) = self.low_speed(&quote) {
             let work = (self.prompt_bytes - self.cached(chosen) + ANSWER_BYTES) as f64;
