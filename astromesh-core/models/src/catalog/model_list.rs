@@ -20,8 +20,9 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_MODELS: usize = 4_096;
 const MAX_NAME_BYTES: usize = 256;
 
-/// What clients read of a model in the lists of vLLM, SGLang, llama.cpp, LM Studio, OpenRouter and Ollama: its window, and what it can do.
-const FIELDS: [&str; 9] = [
+/// What clients read of a model in the lists of vLLM, SGLang, llama.cpp, LM Studio, OpenRouter and Ollama: its names, its window,
+/// and what it can do.
+const FIELDS: [&str; 10] = [
     "aliases",
     "status",
     "max_model_len",
@@ -31,6 +32,7 @@ const FIELDS: [&str; 9] = [
     "details",
     "capabilities",
     "tags",
+    "parent",
 ];
 
 /// The longest value of such a field.
