@@ -76,3 +76,20 @@ const _: fn(
 const _: fn(&ReplicaRequest, Outcome) = ReplicaRequest::answered;
 const _: fn(&ReplicaRequest) = ReplicaRequest::cancel;
 const _: [fn(&ReplicaRequest, &str); 2] = [ReplicaRequest::failed, ReplicaRequest::refused];
+
+#[expect(dead_code, reason = "it only has to compile")]
+fn fields_of_updates(
+    event: maia::Event,
+) -> Option<(NodeId, maia::Url, Option<(maia::Name, bool)>)> {
+    match event {
+        maia::Event::Updated {
+            id,
+            name,
+            url,
+            may_have_restarted,
+            ..
+        } => Some((id, url, Some((name, may_have_restarted)))),
+        maia::Event::DuplicateId { id, url, .. } => Some((id, url, None)),
+        _ => None,
+    }
+}

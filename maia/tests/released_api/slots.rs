@@ -4,9 +4,10 @@ use super::spawnable;
 use http_body_util::Full;
 use hyper::body::{Body, Bytes};
 use maia::selector::{
-    Candidate, Candidates, ConcurrencyLimit, Conversation, HeldSlots, LeastConnections, LowestCost,
-    MAX_SLOTS, Permit, Prompt, PromptCache, QueueFull, QueueKey, Quote, ReplicaRequest,
-    RequestInfo, Reservation, SLOTS_KEY, Selection, Selector, WaitingList,
+    Candidate, Candidates, Changes, ConcurrencyLimit, Conversation, HeldSlots, LeastConnections,
+    LimitOffer, LoadTracker, LowestCost, MAX_GRANT, MAX_SLOTS, Permit, Prompt, PromptCache,
+    QueueFull, QueueKey, Quote, ReplicaRequest, RequestInfo, Reservation, RoutingTable, SLOTS_KEY,
+    Selection, Selector, WaitingList,
 };
 use maia::tokio::{LimitedBody, LimitedService, Mesh, SystemClock};
 use maia::view::Member;
@@ -56,6 +57,20 @@ const _: fn(&ReplicaRequest) = ReplicaRequest::responded;
 const _: fn(Conversation) -> Conversation = Conversation::or_any_slot;
 const _: fn(&LowestCost, &RequestInfo<'_>, &Candidate<'_>, &Candidate<'_>) -> Option<Duration> =
     Selector::spill_delay;
+const _: usize = MAX_GRANT;
+const _: fn() -> Changes = Changes::default;
+const _: fn(&Changes) = Changes::notify;
+const _: fn(&LoadTracker) -> &Changes = LoadTracker::changes;
+const _: fn(&RoutingTable) -> &Changes = RoutingTable::changes;
+const _: fn(&Changes, usize, SystemClock) -> WaitingList<u64> = WaitingList::following;
+const _: fn(&WaitingList<u64>, &str) -> usize = WaitingList::waiting_in;
+const _: fn(&Limit) -> LimitOffer = LimitOffer::new;
+const _: fn(&LimitOffer, Duration) -> Duration = LimitOffer::delay;
+const _: fn(LimitOffer) -> (Limit, Duration, Duration) = |it| (it.limit, it.after, it.paused_for);
+const _: fn(&mut Selection<LeastConnections>, &NodeId) = Selection::allow_again;
+const _: fn(&mut Selection<LeastConnections>, Duration) = Selection::set_head_start;
+const _: fn(Candidates) -> Candidates = Candidates::with_unreachable;
+const _: fn(&ReplicaRequest, Duration, Duration) = ReplicaRequest::completed;
 
 // Cache-aware routing.
 const _: [usize; 3] = [Prompt::BLOCK_BYTES, Prompt::MAX_PREFIXES, Prompt::MIN_BYTES];
@@ -70,6 +85,10 @@ const _: fn(&Prompt, Quotes) -> LowestCost = LowestCost::new;
 const _: fn(LowestCost, bool) -> LowestCost = LowestCost::in_conversation;
 const _: fn(&mut LowestCost, NodeId, usize) = LowestCost::set_backlog;
 const _: fn(&mut LowestCost, NodeId, u64) = LowestCost::set_speed;
+const _: fn(&mut LowestCost, NodeId, u64) = LowestCost::set_min_speed;
+const _: fn(&mut LowestCost, NodeId, u32) = LowestCost::set_other_load;
+const _: fn(&mut LowestCost, usize) = LowestCost::set_shared_prefix;
+const _: fn(&LowestCost) -> bool = LowestCost::has_slow_member;
 const _: Quote = Quote {
     cached_bytes: 0,
     age_bytes: 0,
@@ -114,4 +133,15 @@ async fn limited_response(
     let request = http::Request::new(Full::<Bytes>::default());
     let response: http::Response<LimitedBody<_>> = spawnable(service.call(request)).await?;
     Ok(response.into_body())
+}
+
+#[expect(dead_code, reason = "it only has to compile")]
+async fn several_slots(
+    list: WaitingList<()>,
+    reservation: Reservation<u64>,
+) -> Result<(), QueueFull> {
+    let _: Option<Permit> = spawnable(list.acquire("ana", Duration::ZERO, Vec::new)).await?;
+    let _: Option<Permit> = spawnable(list.reserve("ana", Duration::ZERO, Vec::new)).await?;
+    spawnable(reservation.keep_many(|_: &str, _: Duration, _: usize| async { vec![1, 2] })).await;
+    Ok(())
 }

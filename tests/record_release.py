@@ -1,0 +1,162 @@
+#!/usr/bin/env python3
+"""Records what the programs of a release store, for astromeshd/tests/released_folders.rs.
+
+    cargo test --workspace --no-run
+    tests/isolated.sh tests/record_release.py target/debug tests/released/VERSION
+
+It writes `folders/DATE` below the second argument. The node listens on all addresses, so it needs a network of its own.
+"""
+
+import argparse
+import contextlib
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+NODE_PORT = 8123
+JOB_PORTS = {"a": 8124, "b": 8125}
+
+AGENT = """apiVersion: astromesh/v1
+kind: Agent
+metadata: {name: helper}
+spec:
+  model: {primary: {provider: openai, model: m}}
+  prompts: {system: Help.}
+"""
+
+# The model never answers these, so that their batch stays open.
+UNANSWERED = ["open 3", "open 4", "open 5"]
+
+
+class Model(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.reply({"data": [{"id": "m"}]})
+
+    def do_POST(self):
+        request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if self.path == "/v1/responses":
+            message = {"type": "message", "role": "assistant", "content": [{"type": "output_text", "text": "answer in the background"}]}
+            self.reply({"id": "resp_1", "object": "response", "status": "completed", "output": [message]})
+            return
+        prompt = request["messages"][-1]["content"]
+        if prompt in UNANSWERED:
+            threading.Event().wait()
+        choice = {"index": 0, "message": {"role": "assistant", "content": f"answer to {prompt}"}, "finish_reason": "stop"}
+        self.reply({"model": "m", "choices": [choice], "usage": {"prompt_tokens": 3, "completion_tokens": 3}})
+
+    def reply(self, value):
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(value).encode())
+
+    def log_message(self, *_):
+        pass
+
+
+def call(port, path, body=None, kind="application/json"):
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body and body.encode(), {"Content-Type": kind})
+    with urllib.request.urlopen(request, timeout=30) as response:
+        return response.read().decode()
+
+
+def node(path, body=None):
+    return json.loads(call(NODE_PORT, path, body and json.dumps(body)))
+
+
+def wait_for(what, holds):
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            if holds():
+                return
+        time.sleep(0.2)
+    sys.exit(f"not within 120 s: {what}")
+
+
+@contextlib.contextmanager
+def running(*command, **options):
+    """Kills the program at the end, so that it finishes nothing and hands nothing over."""
+    with subprocess.Popen([str(word) for word in command], **options) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def run_batch(prompts):
+    """Returns when three requests are answered."""
+    url, lines = "/v1/chat/completions", ""
+    for number, prompt in enumerate(prompts):
+        body = {"model": "m", "messages": [{"role": "user", "content": prompt}]}
+        lines += json.dumps({"custom_id": f"r{number}", "method": "POST", "url": url, "body": body}) + "\n"
+    field = "--x\r\nContent-Disposition: form-data; name="
+    form = f'{field}"purpose"\r\n\r\nbatch\r\n{field}"file"; filename="in.jsonl"\r\n\r\n{lines}\r\n--x--\r\n'
+    file = json.loads(call(NODE_PORT, "/v1/files", form, "multipart/form-data; boundary=x"))
+    batch = node("/v1/batches", {"input_file_id": file["id"], "endpoint": url, "completion_window": "24h"})
+    wait_for("three answers of a batch", lambda: node(f"/v1/batches/{batch['id']}")["request_counts"]["completed"] == 3)
+
+
+def record_node(programs, home, recording):
+    model = ThreadingHTTPServer(("127.0.0.1", 0), Model)
+    threading.Thread(target=model.serve_forever, daemon=True).start()
+    own = home / ".astromesh"
+    (own / "agents").mkdir(parents=True)
+    (own / "agents/helper.agent.yaml").write_text(AGENT)
+    variables = {"HOME": str(home), "ASTROMESH_NODE_NAME": "one", "OPENAI_BASE_URL": f"http://127.0.0.1:{model.server_port}/v1"}
+    with running(programs / "astromeshd", "--invite", "--port", NODE_PORT, env=variables, cwd=home):
+        wait_for("the node has its model", lambda: node("/v1/models/m"))
+        node("/v1/agents/helper/run", {"query": "my colour is green", "session_id": "kept-session"})
+        background = node("/v1/responses", {"model": "m", "input": "hello", "background": True})
+        wait_for("the background response", lambda: node(f"/v1/responses/{background['id']}")["status"] == "completed")
+        run_batch(["first", "second", "third"])
+        run_batch(["open 0", "open 1", "open 2", *UNANSWERED])
+        token = subprocess.check_output([programs / "astromeshctl", "key", "client", "phone", "--can", "models"], env=variables, cwd=home)
+        wait_for("the usage is stored", lambda: any("machine:one" in file.read_text() for file in own.rglob("usage.json")))
+    # These hold no data, and a node makes them again.
+    shutil.copytree(own, recording / "node", ignore=shutil.ignore_patterns("lock", "reserve"))
+    settings = recording / "node/runtime.yaml"
+    settings.write_text(settings.read_text().replace(str(home), "@HOME@"))
+    (recording / "background.json").write_text(json.dumps(background))
+    (recording / "token").write_bytes(token)
+
+
+def record_jobs(programs, folder):
+    first, lines = JOB_PORTS["a"], ""
+    with contextlib.ExitStack() as members:
+        for name, port in JOB_PORTS.items():
+            members.enter_context(running(programs / "examples/jobs", f"127.0.0.1:{port}", folder / name, f"http://127.0.0.1:{first}"))
+        wait_for("both members", lambda: all(call(port, "/v1/mesh/state").count('"alive"') == 2 for port in JOB_PORTS.values()))
+        for customer in ["ana", "bob"]:
+            job = call(first, "/jobs", customer)
+            lines += f"done {job} {call(first, f'/jobs/{job}')}"
+        job = call(first, "/jobs", "open")
+        wait_for("the last job has begun", lambda: any(folder.glob(f"*/{job}.attempt")))
+    (folder / "ids").write_text(f"{lines}open {job} report of open\n")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("programs", type=Path)
+    parser.add_argument("release", type=Path)
+    options = parser.parse_args()
+    target = options.release / "folders" / time.strftime("%Y-%m-%d", time.gmtime())
+    if target.exists():
+        sys.exit(f"{target} exists: remove it to record it again")
+    with tempfile.TemporaryDirectory() as scratch:
+        recording = Path(scratch, "recording")
+        record_node(options.programs.resolve(), Path(scratch, "home"), recording)
+        record_jobs(options.programs.resolve(), recording / "jobs")
+        (recording / "time").write_text(f"{int(time.time())}\n")
+        shutil.copytree(recording, target)
+
+
+if __name__ == "__main__":
+    main()
