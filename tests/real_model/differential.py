@@ -38,6 +38,9 @@ TEMPLATE = (
 )
 TOOLS = [{"type": "function", "function": {"name": "write_file", "parameters": {"type": "object", "properties": {}}}}]
 
+# The model has no tokens for /infill, so three others stand in.
+INFILL_TOKENS = ",".join(f"tokenizer.ggml.fim_{name}_token_id=int:{number}" for number, name in enumerate(["pre", "suf", "mid"], 5))
+
 # A node raises an alarm after 10 s at the earliest. A scene about alarms says nothing unless a stream is silent for longer.
 LONG_SILENCE = 13
 
@@ -80,6 +83,9 @@ class Ollama(Program):
         super().__init__(["ollama", "serve"], port, "/api/version", OLLAMA_HOST=f"127.0.0.1:{port}", **variables)
         self.provider = {"type": "ollama", "base_url": f"http://127.0.0.1:{port}"}
 
+    def answered(self):
+        return self.count(r'\| 200 \|.*POST +"/(?:api/chat|v1/chat/completions)"')
+
     def loads(self):
         return self.count('msg="loaded runners"')
 
@@ -96,6 +102,13 @@ class Llama(Program):
         command = ["llama-server", *model, "--port", port, "--threads", 1, "--ctx-size", 8192, *options]
         super().__init__([*command, "--chat-template-file", FOLDER / "template.jinja"], port, "/health")
         self.provider = {"base_url": f"http://127.0.0.1:{port}/v1"}
+
+    def restart(self, *options):
+        self.close()
+        Program.__init__(self, [*self.process.args, *options], self.port, "/health")
+
+    def answered(self):
+        return self.count("total time =")
 
     def loads(self):
         return self.count("model loaded")
@@ -137,6 +150,8 @@ class Answer:
     # When each part came.
     times: list = field(default_factory=list)
     is_complete: bool = False
+    # What must be the same directly and through nodes.
+    content: object = None
     provider: str = ""
 
     def longest_silence(self):
@@ -146,8 +161,9 @@ class Answer:
 class Clients:
     """Sends streamed chats to one port."""
 
-    def __init__(self, port):
+    def __init__(self, port, server=None):
         self.port, self.answers, self.futures = port, [], []
+        self.server = server
         self.pool = ThreadPoolExecutor(32)
 
     def send(self, tokens, model="a", prompt=COUNTING, user=None, headers=None, stop_after=None, **fields):
@@ -169,6 +185,16 @@ class Clients:
         self.answers.append(answer)
         self.futures.append(self.pool.submit(self.read, connection, answer))
         return answer
+
+    def call(self, path, body=None):
+        """Calls a route, and keeps the names of the fields of its answer, and what does not vary among their values."""
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=300)) as connection:
+            connection.request("POST" if body else "GET", path, body and json.dumps(body), {"Content-Type": "application/json"})
+            response = connection.getresponse()
+            text = response.read()
+        last = json.loads(re.findall(rb"^data: (\{.*)", text, re.MULTILINE)[-1] if text.startswith(b"data:") else text)
+        fields = {name: last[name] if name in ("content", "tokens", "prompt", "status", "total_slots") else None for name in last}
+        self.answers.append(Answer(is_complete=response.status == 200, content=(path, response.status, fields)))
 
     @staticmethod
     def read(connection, answer):
@@ -233,11 +259,62 @@ def several_users(clients):
         clients.send(30, user=user)
 
 
-def two_models(clients):
-    first = [clients.send(40, model="a") for _ in range(6)]
+def two_models(clients, users=(None, None)):
+    first = [clients.send(40, model="a", user=users[0]) for _ in range(6)]
     wait_for("an answer flows", lambda: any(answer.times for answer in first))
     for _ in range(6):
-        clients.send(5, model="b")
+        clients.send(5, model="b", user=users[1])
+
+
+def routes_of_llama(clients):
+    short = {"n_predict": 4, "temperature": 0}
+    chat = {"messages": [{"role": "user", "content": COUNTING}], **short}
+    for path in ["/health", "/props"]:
+        clients.call(path)
+    for path in ["/completion", "/completions", "/v1/completions"]:
+        clients.call(path, {"prompt": COUNTING, **short})
+    clients.call("/completion", {"prompt": COUNTING, "stream": True, **short})
+    clients.call("/infill", {"input_prefix": COUNTING, "input_suffix": "20", **short})
+    clients.call("/tokenize", {"content": COUNTING})
+    clients.call("/detokenize", {"tokens": [100, 200]})
+    clients.call("/apply-template", chat)
+    clients.call("/chat/completions", chat)
+    clients.call("/chat/completions", {**chat, "stream": True})
+    clients.call("/responses", {"input": COUNTING, "max_output_tokens": 4})
+    if failed := [answer.content for answer in clients.answers if not answer.is_complete]:
+        sys.exit(f"these routes fail: {failed}")
+
+
+def cancelled_completions(clients):
+    """An editor cancels at each key. The server must finish none of these answers."""
+    tokens = tokens_for(1.5)
+    one_user(clients)
+    for _ in range(6):
+        clients.send(tokens, stream=False, stop_after=0.15)
+        clients.wait()
+    clients.send(tokens)
+
+
+def agents_with_tool_calls(clients):
+    """The answers begin with 30, so Ollama sends each in one piece. The short ones end first only if they have slots of their own."""
+    prompt = ", ".join(map(str, range(1, 30))) + ","
+    clients.send(10, prompt=prompt, user=1, tools=TOOLS)
+    clients.wait()
+    long = clients.send(tokens_for(8), prompt=prompt, user=1, tools=TOOLS)
+    time.sleep(1)
+    short = [clients.send(10, prompt=prompt, user=user, tools=TOOLS) for user in (2, 3)]
+    clients.wait()
+    if len(long.times) > 4:
+        sys.exit("the scene shows nothing, because Ollama has streamed the tool call")
+    long.content = [answer.times[-1] < long.times[-1] for answer in short]
+
+
+def restart_with_more_slots(clients):
+    one_user(clients)
+    clients.server.restart("--parallel", 4)
+    if clients.port != clients.server.port:
+        time.sleep(30)
+    six_at_once(clients)
 
 
 def no_keep_alive(clients):
@@ -297,6 +374,11 @@ SCENES = [
     Scene("several users, Ollama", several_users, Ollama),
     Scene("several users, llama.cpp", several_users, Llama),
     Scene("two models with room for one, Ollama", two_models, Ollama),
+    Scene("two users with a model each, Ollama", lambda clients: two_models(clients, (1, 2)), Ollama),
+    Scene("agents with tool calls, Ollama", agents_with_tool_calls, lambda: Ollama(4)),
+    Scene("cancelled completions, Ollama", cancelled_completions, Ollama),
+    Scene("a restart with more slots, llama.cpp", restart_with_more_slots, lambda: Llama("--parallel", 1)),
+    Scene("each route, two llama.cpp", routes_of_llama, lambda: Llama("--override-kv", INFILL_TOKENS), machines=2),
     Scene("keep_alive 0, Ollama", no_keep_alive, Ollama),
     Scene("parallel slots, Ollama", six_at_once, lambda: Ollama(4)),
     Scene("parallel slots and several users, Ollama", three_users_at_once, lambda: Ollama(4)),
@@ -348,7 +430,7 @@ def play(scene, program):
         servers = [stack.enter_context(contextlib.closing(scene.server())) for _ in range(machines)]
         loads_at_start = sum(server.loads() for server in servers)
         nodes = start_nodes(program, scene, servers, stack) if program else []
-        clients = Clients((nodes or servers)[0].port)
+        clients = Clients((nodes or servers)[0].port, servers[0])
         scene.play(clients)
         clients.wait()
         # A probe that still waits in a server would run now, and the server would write its last lines.
@@ -356,9 +438,11 @@ def play(scene, program):
         counts = {
             "complete": sum(answer.is_complete for answer in clients.answers),
             "runs": sum(server.runs() for server in servers),
+            "answered": sum(server.answered() for server in servers),
             "loads": sum(server.loads() for server in servers) - loads_at_start,
             "at once": clients.most_at_once(),
             "alarms": sum(node.count("has stalled|broke off") for node in nodes),
+            "content": [answer.content for answer in clients.answers],
         }
         return counts, max(answer.longest_silence() for answer in clients.answers)
 
@@ -368,6 +452,8 @@ def compare(scene, direct, through):
     is_fine = {
         "complete": through["complete"] >= direct["complete"],
         "runs": through["runs"] <= direct["runs"] + scene.probes,
+        "answered": through["answered"] <= direct["answered"] + scene.probes,
+        "content": through["content"] == direct["content"],
         "loads": through["loads"] <= scene.busy_servers * direct["loads"],
         "at once": through["at once"] >= scene.busy_servers * direct["at once"],
         "alarms": through["alarms"] == 0,
@@ -394,7 +480,7 @@ def main():
             faults.append("the server alone does not answer")
         if scene.is_silent and not faults and silence < LONG_SILENCE:
             faults.append(f"the scene shows nothing, because the longest silence was {silence:.0f} s")
-        counts = ", ".join(f"{name} {direct[name]}/{through[name]}" for name in direct)
+        counts = ", ".join(f"{name} {direct[name]}/{through[name]}" for name in direct if name != "content" or direct[name] != through[name])
         print(f"{scene.name}: {counts}: {'; '.join(faults) or 'ok'} ({time.monotonic() - start:.0f} s)", flush=True)
         failed += bool(faults)
     print(f"{len(scenes) - failed} passed, {failed} failed")
