@@ -39,6 +39,8 @@ class Machine:
     context_seconds_per_byte: float = 0
     # Whether Maia gets the number of slots as `parallel`.
     needs_parallel: bool = True
+    # Each step takes so many times as long.
+    slowdown: float = 1
 
 
 @dataclass(eq=False)
@@ -88,7 +90,7 @@ class Engine:
             writers = [job for job in self.running if not math.isnan(job.first_token)]
             seconds = STEP_SECONDS + sum(reads.values()) / self.machine.prefill_bytes_per_second
             seconds += sum(self.machine.answer_seconds + len(job.prompt) * self.machine.context_seconds_per_byte for job in writers)
-            seconds /= self.speed
+            seconds *= self.machine.slowdown / self.speed
             steps = 1 if reads else await self.join_steps(now, seconds, min(job.steps_left for job in writers))
             now += steps * seconds
             await asyncio.sleep(now - time.monotonic())

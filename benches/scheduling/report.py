@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from trial import Result, Trial
-from workloads import REAL_MODEL, TRACE, WORKLOADS, Workload
+from workloads import REAL_MODEL, WORKLOADS, Workload
 
 MAIA = "Maia"
 
@@ -132,8 +132,9 @@ def report(results: Results) -> str:
         parts += ["Each figure is that of the product's best settings for it.", best_settings(results)]
         if len(results.contenders) > len(results.labels):
             parts += ["The figures of all settings:", all_settings(results)]
-    if TRACE in results.workloads:
-        parts += ["The production trace:", times(results, TRACE)]
+    for key in results.workloads:
+        if WORKLOADS[key].is_accelerated:
+            parts += [f"The times of the workload {key}:", times(results, key)]
     if MAIA in results.labels and len(results.labels) > 1:
         parts.append(wins_of_others(results))
     requests = sum(result.requests for _, result in results.trials)

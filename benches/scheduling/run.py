@@ -22,7 +22,7 @@ from picture import draw
 from processes import ISOLATED, can_isolate
 from report import MAIA, Results, report
 from trial import Result, Trial
-from workloads import REAL_MODEL, TRACE, WORKLOADS
+from workloads import REAL_MODEL, WORKLOADS
 
 TRIAL_TIMEOUT_SECONDS = 900
 
@@ -42,9 +42,9 @@ def parse_options() -> argparse.Namespace:
     add("--products", nargs="+", choices=list(SETTINGS), default=list(SETTINGS), help="haproxy and smg must be on the PATH (all)")
     add("--settings", nargs="+", choices=[name for names in SETTINGS.values() for name in names], help="only these settings of the peers (all)")
     add("--workloads", nargs="+", choices=mocked, default=mocked, help="(all)")
-    add("--trace", metavar="FILE", default="", help="requests in the format of Mooncake; without them, the workload trace is left out")
+    add("--trace", metavar="FILE", default="", help="requests in the format of Mooncake; without them, the workloads that replay them are left out")
     add("--trace-seconds", type=positive, default=1200, help="how much of the trace is sent (%(default)s)")
-    add("--speed", type=positive, default=8, help="how many times as fast as the real time the trace and its servers run (%(default)s)")
+    add("--speed", type=positive, default=8, help="how many times as fast as the real time the workloads with GPUs run (%(default)s)")
     add("--model", metavar="GGUF", help="in place of the workloads with mocks, run llama-server from the PATH with this model")
     add("--gateways", nargs="+", type=positive, default=[1, 4, 8], help="numbers of gateways (1 4 8)")
     add("--seeds", nargs="+", type=int, default=[1], help="each figure is the mean of a trial with each seed (1)")
@@ -74,15 +74,20 @@ def plan(options: argparse.Namespace) -> list[Trial]:
             sys.exit(f"cannot find the model {options.model}: name a GGUF file with --model")
         llama = (find("llama-server", "install llama.cpp"), os.path.abspath(options.model))
     workloads = [REAL_MODEL] if options.model else options.workloads
-    if TRACE in workloads and not options.trace:
-        workloads = [name for name in workloads if name != TRACE]
-        print("the workload trace is left out: name a file with --trace (see benches/README.md)", file=sys.stderr)
+    replays = [name for name in workloads if WORKLOADS[name].needs_trace]
+    if replays and not options.trace:
+        workloads = [name for name in workloads if name not in replays]
+        print(f"left out: {', '.join(replays)}; name a file with --trace (see benches/README.md)", file=sys.stderr)
     if options.trace and not os.path.isfile(options.trace):
         sys.exit(f"cannot find the trace {options.trace}: name a file with --trace")
     if not workloads:
         sys.exit("no workload is left to run")
     timings = dict.fromkeys(workloads, (options.seconds, "", 1))
-    timings[TRACE] = (options.trace_seconds, os.path.abspath(options.trace), options.speed)
+    for name in workloads:
+        if WORKLOADS[name].needs_trace:
+            timings[name] = (options.trace_seconds, os.path.abspath(options.trace), options.speed)
+        elif WORKLOADS[name].is_accelerated:
+            timings[name] = (options.seconds * options.speed, "", options.speed)
     # The contenders take turns, so that a busy period of the machine affects all of them.
     return [
         Trial(label, product, setting, program, workload, gateways, seed, *timings[workload], *llama)

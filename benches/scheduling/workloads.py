@@ -5,8 +5,8 @@ import math
 import random
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
-from functools import cache
+from dataclasses import dataclass, field, replace
+from functools import cache, partial
 from pathlib import Path
 
 import mooncake
@@ -71,12 +71,12 @@ def message(role: str, content: str) -> Messages:
     return [{"role": role, "content": content}]
 
 
-async def trace(clients: Clients) -> None:
-    """Every second conversation of the trace, as streams. The first fifth of the time fills the caches."""
+async def trace(clients: Clients, share: float = 0.5) -> None:
+    """This share of the conversations of the trace, as streams. The first fifth of the time fills the caches."""
     requests = mooncake.read(Path(clients.trace), clients.seconds)
     # Mooncake rounds its times to 3 s. All prompts have the same first block, so the second one names the conversation.
     timed = [(it.second + 3 * clients.rng(number).random(), number, it) for number, it in enumerate(requests)]
-    timed = [it for it in timed if random.Random(it[2].blocks[:2][-1]).random() >= 0.5]
+    timed = [it for it in timed if random.Random(it[2].blocks[:2][-1]).random() >= 1 - share]
     block_text = cache(lambda block: clients.text(mooncake.BLOCK_BYTES, block))
     # Making the texts would delay the requests that are measured.
     for _, _, request in timed:
@@ -88,6 +88,29 @@ async def trace(clients: Clients) -> None:
             chat = Chat(request.messages(block_text), request.output_tokens * STEP_SECONDS, second >= clients.seconds / 5, is_stream=True)
             await asyncio.sleep(begin + second / clients.speed - time.monotonic())
             running.create_task(clients.send(clients.rng(number, "gateway"), chat))
+
+
+async def gpu_agents(clients: Clients) -> None:
+    """48 agents with the same 48 KiB of tools work on tasks of 10 to 40 turns, as streams. The first fifth of the time is not counted."""
+    prompt, begin = message("system", clients.text(48 * KIB, "system")), time.monotonic()
+
+    async def agent(number: int) -> None:
+        rng, messages, turns_left = clients.rng(number), prompt, 0
+        # The requests follow from this plan and not from the clock, so that all load balancers get the same ones.
+        planned = rng.uniform(0, clients.seconds / 5)
+        await asyncio.sleep(begin + planned / clients.speed - time.monotonic())
+        while planned < clients.seconds:
+            if turns_left == 0:
+                messages, turns_left = prompt + message("user", clients.text(KIB, number, planned)), rng.randint(10, 40)
+            tokens, tool_seconds = 20 + int(rng.expovariate(1 / 250)), rng.expovariate(1 / 8)
+            await clients.send(rng, Chat(messages, tokens * STEP_SECONDS, planned >= clients.seconds / 5, is_stream=True))
+            messages = messages + message("assistant", clients.text(tokens * mooncake.TOKEN_BYTES, number, planned, "answer"))
+            messages = messages + message("user", clients.text(128 + int(rng.expovariate(1 / (5 * KIB))), number, planned, "result"))
+            turns_left -= 1
+            planned += tokens * STEP_SECONDS + tool_seconds
+            await asyncio.sleep(tool_seconds / clients.speed)
+
+    await asyncio.gather(*map(agent, range(48)))
 
 
 async def system_prompts(clients: Clients) -> None:
@@ -204,15 +227,21 @@ class Workload:
     figure: Figure
     # What Maia has to reach with any number of gateways.
     goal: float | None = None
+    needs_trace: bool = False
+    # Whether it runs faster than the real time, by --speed.
+    is_accelerated: bool = False
 
 
-TRACE, REAL_MODEL = "trace", "llama.cpp"
+REAL_MODEL = "llama.cpp"
 
 # It caches a million tokens, and reads 10,000 in a second. A step takes 0.1 ms more for each answer, and 40 ns for each token of its prompt.
 GPU = Machine(64, 4_000_000, 40_000, answer_seconds=1e-4, context_seconds_per_byte=1e-8, needs_parallel=False)
+UNEQUAL_GPUS = [GPU, GPU, replace(GPU, slowdown=4), replace(GPU, slowdown=4)]
 
 WORKLOADS = {
-    TRACE: Workload("production trace", [GPU] * 4, trace, FIRST_TOKEN),
+    "trace": Workload("production trace", [GPU] * 4, trace, FIRST_TOKEN, needs_trace=True, is_accelerated=True),
+    "unequal-gpus": Workload("unequal GPUs", UNEQUAL_GPUS, partial(trace, share=2.5 / 8), FIRST_TOKEN, needs_trace=True, is_accelerated=True),
+    "gpu-agents": Workload("agents on GPUs", [GPU] * 16, gpu_agents, FIRST_TOKEN, is_accelerated=True),
     "system-prompts": Workload("shared system prompts", [Machine(256, 90 * KIB)] * 8, system_prompts, CACHED, 75),
     "conversations": Workload("conversations", [Machine(256)] * 8, conversations, CACHED, 92),
     "unequal": Workload("unequal machines", [Machine(slots) for slots in (8, 4, 1, 1)], unequal, NEEDLESS_WAITS, 1),
