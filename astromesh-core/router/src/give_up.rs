@@ -232,7 +232,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_old_address_is_checked_until_nobody_answers_there() {
         let checks = AddressChecks::default();
-        let url = "http://127.0.0.1:1".parse().unwrap();
+        let url = "http://127.0.0.1:1".parse().expect("a URL");
         let check = checks.of(&url);
         for result in [None, Some(true), Some(false)] {
             assert!(!check.has_failed(ready(result)));

@@ -78,9 +78,7 @@ const _: fn(&ReplicaRequest) = ReplicaRequest::cancel;
 const _: [fn(&ReplicaRequest, &str); 2] = [ReplicaRequest::failed, ReplicaRequest::refused];
 
 #[expect(dead_code, reason = "it only has to compile")]
-fn fields_of_updates(
-    event: maia::Event,
-) -> Option<(NodeId, maia::Url, Option<(maia::Name, bool)>)> {
+fn fields_of_updates(event: maia::Event) -> Option<(NodeId, maia::Url)> {
     match event {
         maia::Event::Updated {
             id,
@@ -88,8 +86,11 @@ fn fields_of_updates(
             url,
             may_have_restarted,
             ..
-        } => Some((id, url, Some((name, may_have_restarted)))),
-        maia::Event::DuplicateId { id, url, .. } => Some((id, url, None)),
+        } => {
+            let _: (maia::Name, bool) = (name, may_have_restarted);
+            Some((id, url))
+        }
+        maia::Event::DuplicateId { id, url, .. } => Some((id, url)),
         _ => None,
     }
 }
