@@ -2,18 +2,13 @@
 //! first node writes both into the request.
 
 use crate::catalog::names;
-use crate::request::json_reader::place_of_field;
-use crate::request::multipart_form::Form;
 use crate::routing::providers::echo::ECHO;
-use crate::{ModelRequest, Models, Sender};
+use crate::{ModelRequest, Models};
 use astromesh_core::api::{ModelServer, NodeServers};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::{Product, SlotSource};
 use astromesh_core::text::excerpt;
-use astromesh_router::Need;
-use hyper::body::Bytes;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use astromesh_router::{Need, RequestOrigin};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,8 +24,13 @@ pub(super) struct KnownServers<'a> {
 
 impl<'a> KnownServers<'a> {
     /// Waits for lists only if no model is known yet: a silent node must not delay each request.
-    pub(super) async fn of(models: &Models, sender: &Sender, provider: Option<&'a str>) -> Self {
-        let providers = models.providers_for(sender.is_local);
+    pub(super) async fn of(
+        models: &Models,
+        origin: RequestOrigin,
+        is_local: bool,
+        provider: Option<&'a str>,
+    ) -> Self {
+        let providers = models.providers_for(is_local);
         let own = NodeServers {
             models: providers.servers(),
             ..NodeServers::default()
@@ -50,7 +50,7 @@ impl<'a> KnownServers<'a> {
         );
         let is_starting = providers.providers.iter().any(|it| it.catalog.is_new());
         if is_starting || known.servers().all(|server| server.models.is_empty()) {
-            (known.nodes, _) = models.nodes(sender.origin, &providers, Need::Missing).await;
+            (known.nodes, _) = models.nodes(origin, &providers, Need::Missing).await;
         }
         known
     }
@@ -122,47 +122,4 @@ impl<'a> KnownServers<'a> {
 
 fn offers(server: &ModelServer, api: ModelApi) -> bool {
     server.apis.iter().any(|name| name == api.name())
-}
-
-/// The query and the body of a request with this `name` as its model. The rest stays as it is.
-pub(super) fn with_model(
-    api: ModelApi,
-    form: Option<&Form>,
-    query: Option<&str>,
-    body: &Bytes,
-    name: &str,
-) -> (Option<String>, Bytes) {
-    if api.only_reads() {
-        let model = format!("model={}", utf8_percent_encode(name, NON_ALPHANUMERIC));
-        let fields = query.unwrap_or_default().split_terminator('&');
-        let mut fields: Vec<_> = fields
-            .filter(|field| !field.starts_with("model="))
-            .collect();
-        fields.push(&model);
-        return (Some(fields.join("&")), body.clone());
-    }
-    let (place, text) = if let Some(form) = form {
-        match form.field(body, "model") {
-            Some(place) => (place, name.to_owned()),
-            None => {
-                let (start, field) = form.first_field(body, "model", name);
-                (start..start, field)
-            }
-        }
-    } else if let Some(place) = place_of_field(body, "model") {
-        (place, Value::from(name).to_string())
-    } else {
-        let start = memchr::memchr(b'{', body).map_or(0, |brace| brace + 1);
-        let comma = if body[start..].trim_ascii_start().starts_with(b"}") {
-            ""
-        } else {
-            ","
-        };
-        (
-            start..start,
-            format!("\"model\":{}{comma}", Value::from(name)),
-        )
-    };
-    let body = [&body[..place.start], text.as_bytes(), &body[place.end..]].concat();
-    (query.map(str::to_owned), body.into())
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod model_list;
 mod presence;
+mod quote_memory;
 mod quotes;
 pub(crate) mod reservations;
 pub(crate) mod route;
@@ -14,7 +15,7 @@ use crate::health::record::{HealthRecord, PauseState};
 use crate::request::Wanted;
 use crate::routing::fit::NodeFit;
 use crate::routing::fit::vectors::VectorSources;
-use crate::routing::nodes::quotes::QuoteMemory;
+use crate::routing::nodes::quote_memory::QuoteMemory;
 use crate::routing::providers::echo::ECHO;
 use crate::routing::remembered::{MAX_REMEMBERED, Remembered};
 use astromesh_router::OtherNodes;

@@ -1,32 +1,15 @@
 //! A gateway asks the nodes for their quotes, and fills the gaps from its own memory.
 
-use crate::routing::cost::{Cost, Quoted, RecentPrompts};
+use crate::routing::cost::{Cost, Quoted};
 use crate::routing::nodes::reservations;
 use crate::routing::nodes::route::ModelTarget;
-use crate::routing::remembered::Remembered;
 use astromesh_core::api::{PromptQuote, QuoteRequest};
 use astromesh_router::{Job, Target};
 use hyper::HeaderMap;
+use maia::NodeId;
 use maia::selector::{Candidate, LowestCost, Prompt};
-use maia::{Name, NodeId};
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-/// What a gateway keeps from one round of quotes to the next.
-#[derive(Debug, Default)]
-pub(super) struct QuoteMemory {
-    models: Remembered<String, ModelMemory>,
-    /// A node has a new id after a restart, and the same name.
-    names: Remembered<NodeId, OnceLock<Name>>,
-}
-
-#[derive(Debug, Default)]
-struct ModelMemory {
-    prompts: RecentPrompts,
-    /// Whether the last quotes were [uneven](Cost::is_uneven).
-    is_uneven: AtomicBool,
-}
+use std::sync::atomic::Ordering;
 
 impl ModelTarget<'_> {
     /// Whether quotes are worth their round trip.

@@ -1,0 +1,21 @@
+//! What a gateway keeps from one round of quotes to the next.
+
+use crate::routing::cost::RecentPrompts;
+use crate::routing::remembered::Remembered;
+use maia::{Name, NodeId};
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
+
+#[derive(Debug, Default)]
+pub(super) struct QuoteMemory {
+    pub(super) models: Remembered<String, ModelMemory>,
+    /// A node has a new id after a restart, and the same name.
+    pub(super) names: Remembered<NodeId, OnceLock<Name>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ModelMemory {
+    pub(super) prompts: RecentPrompts,
+    /// Whether the last quotes were [uneven](crate::routing::cost::Cost::is_uneven).
+    pub(super) is_uneven: AtomicBool,
+}
