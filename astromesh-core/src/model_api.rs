@@ -208,7 +208,7 @@ impl ModelApi {
         self == Self::Compact || !(self.path().starts_with("/v1/") || self.is_ollama())
     }
 
-    /// The API that its path means for other servers than llama.cpp: that of OpenAI without `/v1`.
+    /// For servers other than llama.cpp, the same path means this OpenAI API.
     pub const fn for_other_servers(self) -> Option<Self> {
         match self {
             Self::LlamaCompletions => Some(Self::Completions),

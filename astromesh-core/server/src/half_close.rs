@@ -1,4 +1,4 @@
-//! Tells a client that has cancelled its request from one that has only closed its sending side, as `nc -N` does.
+//! Distinguishes a cancelled request from a TCP half-close, which `nc -N` sends.
 //!
 //! Both look the same until something is written to them, which a closed socket answers with a reset. Each response begins with the same
 //! bytes, so these are sent early. They go one at a time, because a TCP proxy notices the reset only with its next write.

@@ -80,7 +80,7 @@ impl Cost {
         recent: &RecentPrompts,
     ) -> Option<Self> {
         let least_load = quotes.iter().map(Quoted::load).min()?;
-        // Its cache would draw requests into a queue inside the server, from which nothing moves. The bound is that of session affinity.
+        // Its cache would draw requests into a queue inside the server, from which nothing moves. Session affinity has the same bound.
         let may_queue = |it: &Quoted<'_>| !it.has_known_slots && it.load() > least_load * 3 / 2 + 1;
         let caches = quotes.iter().filter(|it| !may_queue(it)).map(|it| {
             let PromptQuote {
