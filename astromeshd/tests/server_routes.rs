@@ -23,7 +23,7 @@ async fn server(owner: &'static str, model: &'static str) -> MockServer {
         let answer = if request.path == "/v1/models" {
             json!({"data": [{"id": model, "owned_by": owner}]})
         } else if request.path.starts_with("/props") {
-            json!({"total_slots": 2, "model_path": "/home/ana/m.gguf", "lora": [{"path": "C:\\ana\\l.bin"}], "got": request.path})
+            json!({"total_slots": 2, "model_path": "/srv/private/m.gguf", "lora": [{"path": "C:\\private\\l.bin"}], "got": request.path})
         } else {
             json!({"path": request.path, "body": request.body, "timings": {"cache_n": 1, "prompt_n": 2, "predicted_n": 4}})
         };
