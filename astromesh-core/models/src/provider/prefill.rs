@@ -26,6 +26,10 @@ const MIN_SAMPLES: usize = 4;
 /// The first sample may include the warm-up of the server. It counts for so many times its own time, and then the server gets another chance.
 const FIRST_SAMPLE_FACTOR: u32 = 100;
 
+/// A request that is no stream may have been read long ago. So much of such text does not count: avoiding it loses more
+/// cached prompts than it saves time.
+const IGNORED_GUESS_BYTES: usize = 16 * 1_024;
+
 /// The prefills of one server.
 #[derive(Debug, Default)]
 pub(crate) struct Prefills(Mutex<State>);
@@ -69,6 +73,7 @@ impl Sample {
 #[derive(Debug)]
 struct Unread {
     bytes: usize,
+    is_stream: bool,
     /// When the server has probably read them, if the request is no stream and cannot show that.
     until: Option<Instant>,
 }
@@ -93,7 +98,7 @@ impl Prefills {
         must_load: bool,
     ) -> Prefill {
         let (mut state, now) = (self.0.lock(), Instant::now());
-        let ahead = state.backlog(now);
+        let ahead: usize = state.unread(now).map(|it| it.bytes).sum();
         let speed = (!request.is_stream)
             .then(|| state.speed(&request.model))
             .flatten();
@@ -102,7 +107,12 @@ impl Prefills {
         });
         state.last_id += 1;
         let id = state.last_id;
-        state.unread.insert(id, Unread { bytes: new, until });
+        let unread = Unread {
+            bytes: new,
+            is_stream: request.is_stream,
+            until,
+        };
+        state.unread.insert(id, unread);
         // The server may have got the earlier turns from another node, or before a restart of this one.
         let may_be_cached = request.conversation.has_answer() && cached < new;
         let is_sample = new >= MIN_SAMPLE_BYTES && ahead <= new / 4 && !may_be_cached;
@@ -121,7 +131,15 @@ impl Prefills {
 
     /// How many bytes the server still has to read.
     pub(crate) fn backlog(&self) -> usize {
-        self.0.lock().backlog(Instant::now())
+        let (mut known, mut guessed) = (0, 0_usize);
+        for unread in self.0.lock().unread(Instant::now()) {
+            if unread.is_stream {
+                known += unread.bytes;
+            } else {
+                guessed += unread.bytes;
+            }
+        }
+        known + guessed.saturating_sub(IGNORED_GUESS_BYTES)
     }
 
     /// How fast the server reads with this model. `None` until there are enough samples.
@@ -136,10 +154,10 @@ impl Prefills {
 }
 
 impl State {
-    fn backlog(&self, now: Instant) -> usize {
-        let unread = self.unread.values();
-        let unread = unread.filter(|it| it.until.is_none_or(|until| until > now));
-        unread.map(|it| it.bytes).sum()
+    fn unread(&self, now: Instant) -> impl Iterator<Item = &Unread> {
+        self.unread
+            .values()
+            .filter(move |it| it.until.is_none_or(|until| until > now))
     }
 
     /// The median of the samples that show only reading. Without any, the upper quartile of the others, which are all too slow.
@@ -238,11 +256,21 @@ mod tests {
         let first = prefills.begin(&stream, 0, 20 * KIB, false);
         let _second = prefills.begin(&chat("m", false, &["user"]), 0, 30 * KIB, false);
         sleep(Duration::from_millis(4_900)).await;
-        assert_eq!(prefills.backlog(), 50 * KIB);
+        assert_eq!(prefills.backlog(), 50 * KIB - IGNORED_GUESS_BYTES);
         sleep(Duration::from_millis(200)).await;
         assert_eq!(prefills.backlog(), 20 * KIB);
         drop(first);
         assert_eq!(prefills.backlog(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_backlog_counts_only_if_streams_show_it() {
+        let prefills = Arc::<Prefills>::default();
+        let mut open = Vec::new();
+        for (is_stream, expected) in [(false, 0), (true, 7), (false, 7), (false, 12)] {
+            open.push(prefills.begin(&chat("m", is_stream, &["user"]), 0, 7 * KIB, false));
+            assert_eq!(prefills.backlog(), expected * KIB);
+        }
     }
 
     #[tokio::test(start_paused = true)]
