@@ -207,6 +207,27 @@ async fn a_body_one_byte_too_long_is_rejected_and_counted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_url_that_is_too_long_to_be_forwarded_is_rejected() {
+    let daemon = limited("header_bytes: 100000").await;
+    for (path, query_bytes, status) in [
+        ("/v1/chat/completions", 61_000, 200),
+        ("/rerank", 65_525, 414),
+    ] {
+        let body = r#"{"model": "echo", "messages": [{"role": "user", "content": "hi"}]}"#;
+        let request = format!(
+            "POST {path}?{} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+            "a".repeat(query_bytes),
+            body.len()
+        );
+        let answer = send_raw(&daemon, request.as_bytes()).await;
+        assert!(
+            answer.starts_with(&format!("HTTP/1.1 {status} ")),
+            "{path}: {answer}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn headers_over_the_limit_are_rejected_and_counted() {
     let daemon = limited("headers: 10, header_bytes: 8192").await;
     let fields = |count: usize| {
