@@ -690,6 +690,17 @@ async fn commands_of_ollama_work_through_the_mesh() {
     let stopped = change(&desk.node, Method::POST, "/api/generate", &body).await;
     assert_eq!(stopped.status, 200, "{}", stopped.detail());
     assert!(desk.ollama.loaded().is_empty() && laptop.ollama.loaded().is_empty());
+    // The clients of Ollama require these fields.
+    let body = json!({"model": "own", "messages": [], "keep_alive": 0});
+    let stopped: Value = change(&desk.node, Method::POST, "/api/chat", &body)
+        .await
+        .json()
+        .unwrap();
+    assert_eq!(
+        stopped["message"],
+        json!({"role": "assistant", "content": ""})
+    );
+    assert!(stopped["created_at"].is_string(), "{stopped}");
 
     // `ollama rm` on the laptop: the model of the desk was there before the mesh.
     let body = json!({"model": "", "name": "own"});

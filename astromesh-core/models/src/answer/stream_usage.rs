@@ -143,6 +143,8 @@ fn is_usage(event: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hyper::HeaderMap;
+    use memchr::memmem;
 
     #[test]
     fn the_timings_of_llama_cpp_stay_in_the_stream() {
@@ -160,8 +162,6 @@ mod tests {
             );
         }
     }
-    use hyper::HeaderMap;
-    use memchr::memmem;
 
     #[test]
     fn only_the_option_changes_in_a_request() {

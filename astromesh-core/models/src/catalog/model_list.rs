@@ -220,6 +220,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_adapter_keeps_its_parent_and_not_its_folder() {
+        let list = br#"{"data":[{"id":"sql","parent":"base","root":"/srv/adapters/sql"}]}"#;
+        let more = parse("p", list).expect("a list").remove(0).more;
+        assert_eq!(
+            (more.get("parent"), more.get("root")),
+            (Some(&Value::from("base")), None)
+        );
+    }
+
+    #[test]
     fn lists_of_both_apis_are_read() {
         let openai = br#"{"object":"list","data":[{"id":"a","object":"model","created":1700000000,"owned_by":"me"},{"id":7},{"no":1},7,{"id":"b"}]}"#;
         let models = parse("p", openai).expect("a list");

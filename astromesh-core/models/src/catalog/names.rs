@@ -125,6 +125,8 @@ mod tests {
             ("llama3.2:latest", "llama3.2:latest", Some(Listed)),
             ("llama3.2:latest", "llama3.2", Some(Listed)),
             ("llama3.2:latest", "Llama3.2", Some(Listed)),
+            ("llama3.2:latest", "library/llama3.2", Some(Listed)),
+            ("llama3.2:latest", "team/llama3.2", None),
             ("llama3.2:latest", "llama3.2:1b", None),
             ("llama3.2:1b", "llama3.2", None),
             ("llama3.2:1b", "llama3.2:latest", None),

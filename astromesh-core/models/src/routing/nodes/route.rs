@@ -94,9 +94,11 @@ impl ModelCall {
             may_forward: models.may_forward(origin),
             is_rest: request.continues.is_some(),
         };
-        if job.may_forward && models.context.mesh.is_some() && target.needs_quotes()
-// Short requests need no memory for this.
-&& let Some(cost) = Box::pin(target.lowest_cost(&job, &head.headers)).await
+        // With the box, short requests need no memory for quotes.
+        if job.may_forward
+            && models.context.mesh.is_some()
+            && target.needs_quotes()
+            && let Some(cost) = Box::pin(target.lowest_cost(&job, &head.headers)).await
         {
             target.cost.get_or_init(|| cost);
         }
