@@ -17,7 +17,7 @@ const MIN_EXACT_TIME: Duration = Duration::from_millis(20);
 /// Samples that took less together may show only a short pause of the machine.
 const MIN_TOTAL_TIME: Duration = Duration::from_millis(500);
 
-/// How many samples are kept, for all models of a server together.
+/// How many samples of first turns are kept, and how many of later ones, for all models of a server together.
 const MAX_SAMPLES: usize = 32;
 
 /// How many whole answers of one model give a speed.
@@ -58,6 +58,8 @@ struct Sample {
     time: Duration,
     /// Whether the server has done nothing else in that time, such as loading the model or writing the whole answer.
     is_only_reading: bool,
+    /// Later turns can be far off: the server may have cached its own last answer, or have lost the earlier turns.
+    is_first_turn: bool,
 }
 
 impl Sample {
@@ -125,6 +127,7 @@ impl Prefills {
                 start: now,
                 time: Duration::ZERO,
                 is_only_reading: request.is_stream && !must_load,
+                is_first_turn: !request.conversation.has_answer(),
             }),
         }
     }
@@ -160,21 +163,33 @@ impl State {
             .filter(move |it| it.until.is_none_or(|until| until > now))
     }
 
-    /// The median of the samples that show only reading. Without any, the upper quartile of the others, which are all too slow.
+    /// The median of the samples that show only reading, of first turns if possible. Without any, the upper quartile of the others, which are
+    /// all too slow.
     fn speed(&self, model: &str) -> Option<Speed> {
         let mut samples: Vec<_> = self.samples.iter().filter(|it| it.model == model).collect();
         samples.sort_by_cached_key(|it| it.speed().bytes_per_second);
         let (reading, others): (Vec<_>, Vec<_>) =
             samples.into_iter().partition(|it| it.is_only_reading);
-        let has_expired =
-            matches!(reading[..], [only] if only.start.elapsed() > only.time * FIRST_SAMPLE_FACTOR);
-        if !reading.is_empty() && !has_expired {
-            let mut speed = reading[reading.len() / 2].speed();
-            speed.is_exact &= reading.iter().map(|it| it.time).sum::<Duration>() >= MIN_TOTAL_TIME;
+        let first_turns: Vec<_> = reading
+            .iter()
+            .copied()
+            .filter(|it| it.is_first_turn)
+            .collect();
+        if let Some(speed) = median(&first_turns).or_else(|| median(&reading)) {
             return Some(speed);
         }
         (others.len() >= MIN_SAMPLES).then(|| others[others.len() - 1 - others.len() / 4].speed())
     }
+}
+
+/// The speed by `samples` in the order of their speeds. `None` without any, or if the only one has expired.
+fn median(samples: &[&Sample]) -> Option<Speed> {
+    if matches!(samples, [only] if only.start.elapsed() > only.time * FIRST_SAMPLE_FACTOR) {
+        return None;
+    }
+    let mut speed = samples.get(samples.len() / 2)?.speed();
+    speed.is_exact &= samples.iter().map(|it| it.time).sum::<Duration>() >= MIN_TOTAL_TIME;
+    Some(speed)
 }
 
 impl Prefill {
@@ -186,8 +201,11 @@ impl Prefill {
         sample.time = sample.start.elapsed();
         sample.is_only_reading &= !is_buffered;
         let samples = &mut self.prefills.0.lock().samples;
-        if samples.len() == MAX_SAMPLES {
-            samples.pop_front();
+        let is_alike = |other: &Sample| other.is_first_turn == sample.is_first_turn;
+        if samples.iter().filter(|it| is_alike(it)).count() == MAX_SAMPLES
+            && let Some(oldest) = samples.iter().position(is_alike)
+        {
+            samples.remove(oldest);
         }
         samples.push_back(sample);
     }
@@ -290,6 +308,27 @@ mod tests {
             assert_eq!(speed(), Some((4_096, true)));
             sleep(Duration::from_secs(200)).await;
             assert_eq!(speed(), Some(later));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn later_turns_give_the_speed_only_without_first_turns() {
+        for (first_turns, expected) in [(0, 8_192), (2, 2_048)] {
+            let prefills = Arc::<Prefills>::default();
+            for _ in 0..first_turns {
+                read(&prefills, &chat("m", true, &["user"]), 8, 4).await;
+            }
+            // Most of the new text is the last answer, which the server has cached.
+            let later = chat("m", true, &["user", "assistant", "user"]);
+            for _ in 0..2 * MAX_SAMPLES {
+                let prefill = prefills.begin(&later, 40 * KIB, 8 * KIB, false);
+                sleep(Duration::from_secs(1)).await;
+                prefill.finish(false);
+            }
+            assert_eq!(
+                prefills.speed("m").map(|it| it.bytes_per_second),
+                Some(expected)
+            );
         }
     }
 

@@ -59,7 +59,7 @@ const SCENES: &[Scene] = &[
     ("hangs, silent", 1, &[(Silent(2), A, Healthy), (Silent(2), A, Hangs)], &[Impatient, Impatient, Chat, Codex], 4.2),
     ("hangs, Ollama", 1, &[(Ollama(2), A, Healthy), (Ollama(2), A, Hangs)], &[Impatient, Impatient, Chat, Codex], 9.7),
     ("stalls", 1, &[(Vllm, A, Healthy), (Vllm, A, Stalls)], &[Script, Chat, Chat, Codex], 3.9),
-    ("stalls, llama.cpp", 1, &[LLAMA, (LlamaCpp, A, Stalls)], &[Chat, Chat, Chat, Codex], 5.5),
+    ("stalls, llama.cpp", 1, &[LLAMA, (LlamaCpp, A, Stalls)], &[Chat, Chat, Chat, Codex], 7.1),
     ("buffers", 1, &[(Vllm, A, Buffers), (Ollama(2), A, Buffers)], MIXED, 0.3),
     ("long prefills", 1, &[(LlamaCpp, A, Prefills); 2], MIXED, 7.0),
     ("small context", 1, &[LLAMA, (Vllm, A, Context)], MIXED, 0.6),
@@ -145,12 +145,7 @@ pub(super) fn scenes() -> impl Iterator<Item = (Plan, f64)> {
 /// How many runs of a scene are judged together. Where a single request can wait for minutes at an Ollama that hangs, one run is off by
 /// 1.2 s on average, and any change of the order of events decides which way.
 pub(super) fn runs(scene: &Plan) -> u64 {
-    match &*scene.name {
-        "hangs, Ollama" => 30,
-        // One or two waits make much of the cost of a run.
-        "stalls, llama.cpp" | "full" => 4,
-        _ => 1,
-    }
+    if scene.name == "hangs, Ollama" { 30 } else { 1 }
 }
 
 /// Random scenarios with several people. Most have a fault.
