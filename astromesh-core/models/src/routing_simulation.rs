@@ -124,6 +124,23 @@ async fn scenes_stay_within_their_limits() {
     assert!(report.is_empty(), "\n{report}");
 }
 
+/// In some runs of the first scene, a short prompt could avoid a backlog by loading the model elsewhere. In some of the second one, a wait
+/// inside Ollama could make it count as slow.
+#[tokio::test(start_paused = true)]
+async fn the_cost_causes_no_needless_loads() {
+    for (name, limit) in [("slow server", 0.25), ("titles", 3.9)] {
+        let (plan, _) = scenarios::scenes()
+            .find(|(plan, _)| plan.name == name)
+            .expect("a scene");
+        let mut questions = Vec::new();
+        for seed in 0..6 {
+            questions.extend(simulate(&plan, Policy::Product, seed).await);
+        }
+        let cost = cost(questions.iter());
+        assert!(cost <= limit, "{name}: {cost:.2} s of {limit} s");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn few_people_are_better_off_with_the_plainest_policy() {
     /// One run says little about a person.

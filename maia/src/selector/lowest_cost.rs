@@ -17,6 +17,9 @@ const ASSUMED_BYTES_PER_SECOND: u64 = 2_048;
 /// Writing an answer delays the other requests too, about as much as reading this text. So the load counts also for a cached prompt.
 const ANSWER_BYTES: usize = 1_024;
 
+/// A warm-up takes at least as long as reading this text, however short the prompt is.
+const WARM_UP_BYTES: usize = 16 * 1_024;
+
 /// The measured speeds of equal machines differ by less than this factor.
 const SPEED_NOISE: u64 = 2;
 
@@ -196,7 +199,11 @@ impl LowestCost {
             cached = self.shared_prefix_bytes;
         }
         let work = (self.prompt_bytes - cached + ANSWER_BYTES) as f64;
-        (quote.backlog_bytes as f64 + work * (others + 1.0)) / self.speed(member)
+        let mut backlog = quote.backlog_bytes as f64;
+        if member.warm_up > 0 {
+            backlog += WARM_UP_BYTES as f64;
+        }
+        (backlog + work * (others + 1.0)) / self.speed(member)
     }
 }
 

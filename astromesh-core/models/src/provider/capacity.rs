@@ -8,6 +8,7 @@ use crate::slots::Places;
 use astromesh_core::api::PromptQuote;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::model_servers::Queue;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -59,6 +60,16 @@ impl Provider {
     pub(crate) fn slot_weight(&self) -> SlotWeight {
         let (limit, is_known) = self.slot_count();
         SlotWeight::new(limit, is_known)
+    }
+
+    /// Whether a further request for `model` may wait inside the server. Ollama also lets it wait for the memory of another model.
+    pub(crate) fn may_queue(&self, model: &str) -> bool {
+        let has_hidden_queue = match self.catalog.queue() {
+            Queue::None => false,
+            Queue::ForEachModel => true,
+            Queue::Unknown => self.slots.named(model).is_none(),
+        };
+        has_hidden_queue && self.health.busy.busy_since().is_some()
     }
 
     /// How much of a prompt for `model` with these prefixes the server has got before, and how soon it would read the rest.

@@ -90,14 +90,14 @@ pub(crate) struct Prefill {
 }
 
 impl Prefills {
-    /// The server gets a request whose prompt has so many `cached` and `new` bytes, as far as this node knows. `must_load` says that the
-    /// model is not in memory.
+    /// The server gets a request whose prompt has so many `cached` and `new` bytes, as far as this node knows. `may_wait` says that the
+    /// server may not begin at once, because it must load the model or has no free slot.
     pub(crate) fn begin(
         self: &Arc<Self>,
         request: &ModelRequest,
         cached: usize,
         new: usize,
-        must_load: bool,
+        may_wait: bool,
     ) -> Prefill {
         let (mut state, now) = (self.0.lock(), Instant::now());
         let ahead: usize = state.unread(now).map(|it| it.bytes).sum();
@@ -126,7 +126,7 @@ impl Prefills {
                 bytes: new,
                 start: now,
                 time: Duration::ZERO,
-                is_only_reading: request.is_stream && !must_load,
+                is_only_reading: request.is_stream && !may_wait,
                 is_first_turn: !request.conversation.has_answer(),
             }),
         }

@@ -196,6 +196,7 @@ impl Provider {
                 .begin_loading(&wanted.model, wanted.window);
             self.catalog.update_description();
         }
+        let may_wait = must_load || self.may_queue(&wanted.model);
         let mut open = OpenRequest {
             prefill: None,
             provider: Arc::clone(self),
@@ -214,11 +215,8 @@ impl Provider {
         {
             let new = NewPrefixes::insert(self, prompt);
             let cached = (prompt.prefixes().len() - new.prefixes.len()) * Prompt::BLOCK_BYTES;
-            open.prefill =
-                Some(
-                    self.prefills
-                        .begin(request, cached, prompt.bytes() - cached, must_load),
-                );
+            let uncached = prompt.bytes() - cached;
+            open.prefill = Some(self.prefills.begin(request, cached, uncached, may_wait));
             remembered = Some(new);
         }
         let answer = tokio::select! {
