@@ -270,15 +270,26 @@ async fn a_clearly_slower_member_gets_less_work() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_without_a_speed_gets_one_prompt_at_a_time() {
-    for (backlog, expected) in [(0, 4), (KIB, 0)] {
-        let mut rule = cost(&[]);
+    for (backlog, cached, min_speed, expected) in [
+        (0, 0, 0, 4),
+        (KIB, 0, 0, 0),
+        (KIB, 2, 0, 0),
+        (KIB, 0, 900, 0),
+        (KIB, 16, 0, 8),
+    ] {
+        let mut rule = cost(&[("b", cached, 0, cached)]);
+        rule.set_min_speed(id("b"), min_speed);
         rule.set_speed(id("a"), 40_000);
         rule.set_backlog(id("b"), backlog);
         let (names, _open) = Service::new(&[("a", 8), ("b", 8)])
             .with(rule)
             .choose(8)
             .await;
-        assert_eq!(names.matches('b').count(), expected);
+        assert_eq!(
+            names.matches('b').count(),
+            expected,
+            "{backlog}, {cached}, {min_speed}"
+        );
     }
 }
 

@@ -66,6 +66,14 @@ struct MemberQuote {
     other_load: u32,
 }
 
+impl MemberQuote {
+    /// The speed that a request can count on.
+    fn least_speed(&self) -> u64 {
+        self.speed
+            .unwrap_or(self.min_speed.max(ASSUMED_BYTES_PER_SECOND))
+    }
+}
+
 impl LowestCost {
     /// The rule for `prompt`, with what the members say about it.
     pub fn new(prompt: &Prompt, quotes: impl IntoIterator<Item = (NodeId, Quote)>) -> Self {
@@ -106,7 +114,7 @@ impl LowestCost {
         self.has_speeds = true;
     }
 
-    /// The member reads at least so many bytes in a second, for example by the time for whole answers. It never counts as slower for that, and
+    /// The member reads at least so many bytes in a second, for example by the time for whole answers. That counts only while it has a backlog, and
     /// a [conversation](Self::in_conversation) may move there sooner.
     pub fn set_min_speed(&mut self, member: NodeId, bytes_per_second: u64) {
         self.members.entry(member).or_default().min_speed = bytes_per_second;
@@ -179,10 +187,10 @@ impl LowestCost {
         if !self.has_speeds {
             return ASSUMED_BYTES_PER_SECOND as f64;
         }
-        // The prompt that it reads now will show whether it is slow.
-        let is_unknown = quote.speed.is_none() && quote.min_speed == 0;
-        if is_unknown && quote.backlog_bytes > 0 && !self.has_best_match(member) {
-            return self.top_speed.min(ASSUMED_BYTES_PER_SECOND) as f64;
+        // The prompt that it reads now will show whether it is slow. A few common bytes do not make another one its own.
+        let is_own = self.has_best_match(member) && self.cached(member) > self.prompt_bytes / 2;
+        if quote.speed.is_none() && quote.backlog_bytes > 0 && !is_own {
+            return self.top_speed.min(quote.least_speed()) as f64;
         }
         self.low_speed(&quote).unwrap_or(self.top_speed) as f64
     }
@@ -264,9 +272,7 @@ impl Selector for LowestCost {
         let mut seconds = 0.0;
         if self.is_conversation {
             let lost = self.cached(chosen).saturating_sub(self.cached(other));
-            let speed = quote
-                .speed
-                .unwrap_or(quote.min_speed.max(ASSUMED_BYTES_PER_SECOND));
+            let speed = quote.least_speed();
             seconds += lost as f64 / speed as f64;
             // As in the cost, reading delays each request there. Otherwise busy members would drive each other's conversations out.
             seconds *= f64::from(self.load(other).min(MAX_SLOTS) + 1);
