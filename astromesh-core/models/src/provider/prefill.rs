@@ -37,6 +37,8 @@ pub(crate) struct Prefills(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     unread: BTreeMap<u64, Unread>,
+    /// When the server has begun with the oldest of these.
+    reading_since: Option<Instant>,
     last_id: u64,
     samples: VecDeque<Sample>,
 }
@@ -76,6 +78,7 @@ impl Sample {
 struct Unread {
     bytes: usize,
     is_stream: bool,
+    speed: Option<Speed>,
     /// When the server has probably read them, if the request is no stream and cannot show that.
     until: Option<Instant>,
 }
@@ -101,10 +104,8 @@ impl Prefills {
     ) -> Prefill {
         let (mut state, now) = (self.0.lock(), Instant::now());
         let ahead: usize = state.unread(now).map(|it| it.bytes).sum();
-        let speed = (!request.is_stream)
-            .then(|| state.speed(&request.model))
-            .flatten();
-        let until = speed.map(|speed| {
+        let speed = state.speed(&request.model);
+        let until = speed.filter(|_| !request.is_stream).map(|speed| {
             now + Duration::from_secs_f64((ahead + new) as f64 / speed.bytes_per_second as f64)
         });
         state.last_id += 1;
@@ -112,8 +113,12 @@ impl Prefills {
         let unread = Unread {
             bytes: new,
             is_stream: request.is_stream,
+            speed: speed.filter(|_| !may_wait),
             until,
         };
+        if state.unread.is_empty() {
+            state.reading_since = Some(now);
+        }
         state.unread.insert(id, unread);
         // The server may have got the earlier turns from another node, or before a restart of this one.
         let may_be_cached = request.conversation.has_answer() && cached < new;
@@ -135,14 +140,15 @@ impl Prefills {
     /// How many bytes the server still has to read.
     pub(crate) fn backlog(&self) -> usize {
         let (mut known, mut guessed) = (0, 0_usize);
-        for unread in self.0.lock().unread(Instant::now()) {
+        let state = self.0.lock();
+        for unread in state.unread(Instant::now()) {
             if unread.is_stream {
                 known += unread.bytes;
             } else {
                 guessed += unread.bytes;
             }
         }
-        known + guessed.saturating_sub(IGNORED_GUESS_BYTES)
+        known - state.progress().unwrap_or(0) + guessed.saturating_sub(IGNORED_GUESS_BYTES)
     }
 
     /// How fast the server reads with this model. `None` until there are enough samples.
@@ -161,6 +167,14 @@ impl State {
         self.unread
             .values()
             .filter(move |it| it.until.is_none_or(|until| until > now))
+    }
+
+    /// How many bytes of the oldest prompt the server has probably read, if it is a stream. The last eighth counts until its first token.
+    fn progress(&self) -> Option<usize> {
+        let oldest = self.unread.values().next().filter(|it| it.is_stream)?;
+        let read =
+            self.reading_since?.elapsed().as_secs_f64() * oldest.speed?.bytes_per_second as f64;
+        Some((read as usize).min(oldest.bytes / 8 * 7))
     }
 
     /// The median of the samples that show only reading, of first turns if possible. Without any, the upper quartile of the others, which are
@@ -213,7 +227,11 @@ impl Prefill {
 
 impl Drop for Prefill {
     fn drop(&mut self) {
-        self.prefills.0.lock().unread.remove(&self.id);
+        let mut state = self.prefills.0.lock();
+        if state.unread.keys().next() == Some(&self.id) {
+            state.reading_since = Some(Instant::now());
+        }
+        state.unread.remove(&self.id);
     }
 }
 
@@ -271,7 +289,8 @@ mod tests {
         for _ in 0..MIN_SAMPLES {
             read(&prefills, &stream, 10, 1).await;
         }
-        let first = prefills.begin(&stream, 0, 20 * KIB, false);
+        // Nothing is known of its progress, because it may wait.
+        let first = prefills.begin(&stream, 0, 20 * KIB, true);
         let _second = prefills.begin(&chat("m", false, &["user"]), 0, 30 * KIB, false);
         sleep(Duration::from_millis(4_900)).await;
         assert_eq!(prefills.backlog(), 50 * KIB - IGNORED_GUESS_BYTES);
@@ -279,6 +298,20 @@ mod tests {
         assert_eq!(prefills.backlog(), 20 * KIB);
         drop(first);
         assert_eq!(prefills.backlog(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_backlog_shrinks_while_the_server_reads_one_prompt_after_the_other() {
+        let (prefills, stream) = (Arc::default(), chat("m", true, &["user"]));
+        read(&prefills, &stream, 10, 1).await;
+        let [first, _second] = [80, 40].map(|kib| prefills.begin(&stream, 0, kib * KIB, false));
+        for (seconds, kib) in [(0, 120), (3, 90), (60, 50)] {
+            sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(prefills.backlog(), kib * KIB);
+        }
+        first.finish(false);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(prefills.backlog(), 30 * KIB);
     }
 
     #[tokio::test(start_paused = true)]
