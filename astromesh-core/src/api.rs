@@ -25,7 +25,9 @@ mod sleep;
 mod slots;
 mod usage;
 
-pub use administration::{DrainRequest, Drained, ForgetRequest, Forgotten, LogLevel};
+pub use administration::{
+    DrainConfirmation, DrainQuestion, DrainRequest, Drained, ForgetRequest, Forgotten, LogLevel,
+};
 pub use agents::{
     Accepted, AgentList, AgentStatus, Carrier, ChannelAnswer, RunRequest, RunState,
     UnavailableAgent, Usage, Withheld,

@@ -583,6 +583,7 @@ async fn only_members_may_reserve_and_ask_for_quotes() {
     for (path, body) in [
         ("/v1/mesh/reserve", reservation),
         ("/v1/mesh/release", json!({"slot": 1})),
+        ("/v1/mesh/confirm-drain", json!({"node_id": "a"})),
         (
             "/v1/mesh/quote",
             json!({"model": {"name": "m"}, "prefixes": [1]}),

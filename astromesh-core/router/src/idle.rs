@@ -1,8 +1,26 @@
 //! Waits until nothing is routed any more, so that a node can leave without losing a request.
 
-use crate::Router;
+use crate::{Router, json_post};
+use astromesh_core::api::{DrainConfirmation, DrainQuestion};
+use astromesh_core::http::{full, read_bounded};
+use astromesh_mesh::Phase;
+use futures_util::{StreamExt, stream};
+use maia::NodeId;
+use maia::view::{Member, Status};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
+
+/// Where a node that is about to leave asks a member whether requests may still come from it.
+pub const CONFIRM_DRAIN_PATH: &str = "/v1/mesh/confirm-drain";
+
+/// After this time a silent member is asked again. It is less than the connect timeout, so that silence does not become an error.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(3);
+
+const QUESTION_INTERVAL: Duration = Duration::from_millis(100);
+
+const MEMBERS_AT_ONCE: usize = 64;
+
+const MAX_ANSWER_BYTES: usize = 4_096;
 
 impl Router {
     /// Waits until no request is in flight, `is_idle` returns true, and no other node has forwarded a request for `quiet`. Gives
@@ -28,5 +46,64 @@ impl Router {
             let left = self.context.loads.total();
             log::warn!("{left} requests did not finish within {limit:?}");
         }
+    }
+
+    /// Waits until each alive member has confirmed that no request comes from it any more. Silence does not show that: a request
+    /// may be on a link that pauses. Gives up after `limit`, or after the mesh's `failure_timeout`.
+    pub async fn wait_for_drain_confirmations(&self, limit: Duration) {
+        let Some(mesh) = &self.context.mesh else {
+            return;
+        };
+        let view = mesh.view();
+        let others = view.members.iter().filter(|member| !member.is_local);
+        let others: Vec<_> = others.map(|member| member.id().clone()).collect();
+        let confirmed = stream::iter(others)
+            .for_each_concurrent(MEMBERS_AT_ONCE, |id| self.wait_for_drain_confirmation(id));
+        let limit = limit.min(mesh.config.failure_timeout);
+        if !limit.is_zero() && timeout(limit, confirmed).await.is_err() {
+            log::warn!(
+                "not all members have confirmed within {limit:.1?} that they send no more requests; leaving anyway"
+            );
+        }
+    }
+
+    async fn wait_for_drain_confirmation(&self, id: NodeId) {
+        while let Some(member) = self.member(&id)
+            && member.status == Status::Alive
+        {
+            match timeout(QUESTION_TIMEOUT, self.ask_to_confirm_drain(&member)).await {
+                Ok(Some(true) | None) => return,
+                Ok(Some(false)) | Err(_) => sleep(QUESTION_INTERVAL).await,
+            }
+        }
+    }
+
+    /// `None` if the member cannot say: its process has ended, or its release lacks the route.
+    async fn ask_to_confirm_drain(&self, member: &Member) -> Option<bool> {
+        let question = DrainQuestion {
+            node_id: self.context.node.id.to_string(),
+        };
+        let request = json_post(CONFIRM_DRAIN_PATH, &question).map(full);
+        let response = self.send(member, request).await.ok()?;
+        let body = read_bounded(response.into_body(), MAX_ANSWER_BYTES)
+            .await
+            .ok()?;
+        let answer: DrainConfirmation = serde_json::from_slice(&body).ok()?;
+        Some(answer.confirmed)
+    }
+
+    /// Answers a node that is about to leave.
+    pub fn confirm_drain(&self, question: &DrainQuestion) -> DrainConfirmation {
+        let id = question.node_id.parse().ok();
+        let confirmed = match id.and_then(|id| self.member(&id)) {
+            Some(member) => {
+                let has_left = self.context.lifecycle.phase() == Phase::Left;
+                let in_flight = self.context.loads.member(member.id()).from_here();
+                // After leaving, this node forwards nothing new, and would never learn of the drain.
+                in_flight == 0 && (member.is_draining() || has_left)
+            }
+            None => true,
+        };
+        DrainConfirmation { confirmed }
     }
 }

@@ -50,6 +50,22 @@ pub struct Drained {
     pub active_requests: u32,
 }
 
+/// `POST /v1/mesh/confirm-drain`: a node that is about to leave asks a member whether requests may still come from it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct DrainQuestion {
+    /// The id of the node that asks.
+    pub node_id: String,
+}
+
+/// The response to [`DrainQuestion`].
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct DrainConfirmation {
+    /// Whether the member has no request in flight to that node, and no longer chooses it.
+    pub confirmed: bool,
+}
+
 /// `POST /v1/system/log-level`, for administrators, and its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

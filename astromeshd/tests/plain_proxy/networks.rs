@@ -1,8 +1,11 @@
 //! Fixed scenes with pauses, slow links and distant nodes.
 
 use super::Comparison;
-use super::scene::Event::Pause;
+use super::clients::Gateways;
+use super::mesh::Mesh;
+use super::scene::Event::{Pause, Stop};
 use super::scene::{CHAT, Call, KINDS, Kind, Machine, NEAR, Scene, ms};
+use tokio::time::{Instant, sleep};
 
 const EJECTIONS: &str = "astromesh_ejections_total";
 
@@ -64,6 +67,48 @@ async fn an_answer_that_has_just_moved_waits_for_its_second_node() {
         .with_event(ms(1_000), Pause(0, ms(4_000)))
         .with_event(ms(5_000), Pause(1, ms(8_000)));
     assert_eq!(Comparison::of(&scene).await.0.mesh.failures(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_stops_in_a_pause_waits_for_the_requests_on_their_way() {
+    for has_key in [true, false] {
+        for kind in KINDS {
+            let call = Call {
+                kind,
+                tokens: 2,
+                ..CHAT
+            };
+            // The first requests leave idle connections, on which the others are sent.
+            let mut scene = Scene::new(&[NEAR; 2])
+                .with_calls(8, ms(0), call)
+                .with_event(ms(1_000), Pause(1, ms(10_000)))
+                .with_calls(
+                    4,
+                    ms(10),
+                    Call {
+                        at: ms(1_100),
+                        ..call
+                    },
+                )
+                .with_event(ms(1_200), Stop(1));
+            scene.has_key = has_key;
+            Comparison::of(&scene).await.0.assert_no_worse();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_stops_waits_for_a_silent_member_until_the_failure_timeout() {
+    for (pause, seconds) in [(0, 0..2), (8_000, 8..10), (600_000, 15..25)] {
+        let mesh = Mesh::start(&Scene::new(&[NEAR; 2])).await;
+        // All members have called each other by then.
+        sleep(ms(10_000)).await;
+        mesh.apply(Pause(0, ms(pause))).await;
+        let start = Instant::now();
+        mesh.apply(Stop(1)).await;
+        let took = start.elapsed();
+        assert!(seconds.contains(&took.as_secs()), "{pause}: {took:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@ use crate::administration::{deletion, key_change, maintenance, remove_machine};
 use crate::api::call::{Call, HandlerResult};
 use crate::api::{agents, batches, gossip, models, openapi, slots};
 use crate::app::App;
-use crate::joining::{begin_mesh, invitation};
+use crate::joining::{begin_mesh, invitation, leave_and_join};
 use crate::power::sleep;
 use crate::status::{events, health, metrics, page, servers, services, usage};
 use astromesh_agents::SESSION_PATH;
@@ -16,7 +16,7 @@ use astromesh_core::http::response::{Response, common_error, not_found, wrong_me
 use astromesh_core::model_api::ModelApi;
 use astromesh_models::ApiFormat;
 use astromesh_router::{
-    LISTS_PATH, QUOTE_PATH, RELEASE_PATH, RESERVE_PATH, SERVERS_PATH, WAKE_PATH,
+    CONFIRM_DRAIN_PATH, LISTS_PATH, QUOTE_PATH, RELEASE_PATH, RESERVE_PATH, SERVERS_PATH, WAKE_PATH,
 };
 use astromesh_server::ClientAddr;
 use astromesh_server::access::Access;
@@ -105,7 +105,7 @@ macro_rules! to {
 }
 
 /// The first route that matches counts. Each route needs a description in `tests/reference/operations.rs`.
-static ROUTES: [Route; 86] = {
+static ROUTES: [Route; 87] = {
     const READ: &str = "GET, HEAD";
     const FILES: &str = "GET, HEAD, DELETE, POST";
     const RUN: Access = Access::Client(Scope::Run);
@@ -193,6 +193,7 @@ static ROUTES: [Route; 86] = {
         keyed(RESERVE_PATH, to!(slots::reserve)),
         keyed(RELEASE_PATH, to!(slots::release)),
         keyed(QUOTE_PATH, to!(slots::quote)),
+        keyed(CONFIRM_DRAIN_PATH, to!(leave_and_join::confirm_drain)),
         state("/v1/mesh/usage", to!(usage::report)),
         keyed("/v1/mesh/drain", to!(maintenance::drain)),
         keyed("/v1/mesh/sleep", to!(sleep::set_sleep)),

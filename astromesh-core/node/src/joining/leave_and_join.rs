@@ -1,8 +1,9 @@
 //! Leaves the mesh without losing a request, and joins it again.
 
 use crate::api::batches;
+use crate::api::call::{Call, HandlerResult, parse};
 use crate::app::App;
-use astromesh_core::http::response::{Response, error_response};
+use astromesh_core::http::response::{Response, error_response, json};
 use astromesh_core::report::mesh_summary::left_hint;
 use astromesh_mesh::{Membership, Phase};
 use astromesh_models::HaltCause;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 /// How long the requests in flight may take to finish if the node leaves without stopping: `astromeshctl mesh leave` waits for it.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The node leaves when no other one has forwarded a request for so long: then all know that it accepts no more.
+/// The node goes on when no other one has forwarded a request for so long. Older releases cannot confirm that they have stopped.
 pub(crate) const QUIET: Duration = Duration::from_millis(250);
 
 /// Leaves the mesh, and returns when the other nodes know. Requests in flight may go on until `deadline`. This goes on if the
@@ -48,6 +49,10 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
         lifecycle.enter(Phase::Draining);
         mesh.node.tell(Command::Drain);
         finish_work(app, deadline).await;
+        // A silent member must not take the time that the handover of batches and sessions needs.
+        app.router
+            .wait_for_drain_confirmations(time_until(deadline) / 2)
+            .await;
         close_connections(app, time_until(deadline)).await;
         batches::close(app, time_until(deadline)).await;
         app.agents.hand_over_sessions().await;
@@ -64,6 +69,13 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
         mesh.leave_members_behind().await;
     }
     Some(())
+}
+
+/// `POST /v1/mesh/confirm-drain`
+pub(crate) async fn confirm_drain(call: Call<'_>) -> HandlerResult {
+    let app = call.app;
+    let question = parse(&call.read_from_member().await?)?;
+    Ok(json(StatusCode::OK, &app.router.confirm_drain(&question)))
 }
 
 /// Hands the batches over, and then waits for the requests in flight.

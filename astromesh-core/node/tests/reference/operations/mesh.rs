@@ -6,11 +6,12 @@ use crate::reference::operation::{
 };
 use crate::reference::schemas::written;
 use astromesh_core::api::{
-    BeginAnswer, BeginRequest, DeletionReceipt, Done, DrainRequest, Drained, ForgetRequest,
-    Forgotten, HealthReport, History, JoinAnswer, JoinCode, JoinCodeRequest, JoinRequest,
-    KeyChange, LogLevel, MeshHealth, PromptQuote, QuoteRequest, Readiness, Removal, RemovalRequest,
-    ServerList, SleepAnswer, SleepRequest, SlotGrant, SlotReservation, Spake2Answer, Spake2Request,
-    SystemStatus, UsageList, WakeRequest, WantedLists,
+    BeginAnswer, BeginRequest, DeletionReceipt, Done, DrainConfirmation, DrainQuestion,
+    DrainRequest, Drained, ForgetRequest, Forgotten, HealthReport, History, JoinAnswer, JoinCode,
+    JoinCodeRequest, JoinRequest, KeyChange, LogLevel, MeshHealth, PromptQuote, QuoteRequest,
+    Readiness, Removal, RemovalRequest, ServerList, SleepAnswer, SleepRequest, SlotGrant,
+    SlotReservation, Spake2Answer, Spake2Request, SystemStatus, UsageList, WakeRequest,
+    WantedLists,
 };
 use astromesh_telemetry::usage::MAX_DAYS;
 use serde_json::json;
@@ -345,6 +346,13 @@ pub(super) fn internal() -> Group {
         .returns::<PromptQuote>(
             "The longest prefix that a server has got before, and the load of the node.",
         ),
+        of_member(operation(
+            "POST /v1/mesh/confirm-drain",
+            "confirm_drain",
+            "Ask whether a member may still send requests to a node that leaves",
+        ))
+        .takes::<DrainQuestion>()
+        .returns::<DrainConfirmation>("Whether the member has stopped sending requests there."),
         opaque(operation(
             "POST /v1/mesh/session",
             "replicate_session",
