@@ -6,9 +6,10 @@ use crate::support::{
     start_node, wait_for_members,
 };
 use astromesh_core::api::{RunAnswer, SystemStatus};
-use astromesh_core::http::Answer;
+use astromesh_core::http::{Answer, CallError, Client, full};
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
+use hyper::Request;
 use lab::servers::raw::{Mock, Step, part, stream};
 use lab::servers::scripted::{MockServer, text_response};
 use lab::{ok_if, within};
@@ -90,6 +91,45 @@ async fn what_a_node_had_is_unavailable_and_not_unknown() {
     let other = HELLO.replace(r#""m""#, r#""n""#);
     assert_eq!(post(&gateway, CHAT, &other).await.status, 404);
     gateway.kill().await;
+}
+
+/// Begins a stream as Python's `http.server` does, and never ends it.
+async fn stream_with_http_1_0(listener: TcpListener) {
+    let mut open = Vec::new();
+    while let Ok((mut stream, _)) = listener.accept().await {
+        let mut request = [0; 4_096];
+        let _ = stream.read(&mut request).await;
+        let start = b"HTTP/1.0 200 OK\r\ncontent-type: text/event-stream\r\n\r\ndata: {}\n\n";
+        let _ = stream.write_all(start).await;
+        // A health check needs a whole response.
+        if request.starts_with(b"POST") {
+            open.push(stream);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_an_http_1_0_server_does_not_look_complete_when_its_node_dies() {
+    let listener = lab::listen();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(stream_with_http_1_0(listener));
+    let folder = folder_with_agent("ana", &format!("http: {{url: 'http://{address}/'}}"));
+    let node = Daemon::start(settings_with(&folder, "one", "", &[]))
+        .await
+        .unwrap();
+    eventually("the agent is available", async || {
+        get(&node, "/v1/agents/ana").await.status == 200
+    })
+    .await;
+    let body = full(r#"{"query": "hi", "stream": true}"#);
+    let request = Request::post("/v1/agents/ana/run").body(body).unwrap();
+    let client = Client::new(Duration::from_secs(10));
+    let mut response = client.open_request(&node.url(), request).await.unwrap();
+    assert_eq!(response.status(), 200);
+    assert!(response.next().await.unwrap().is_some());
+    kill_and_wait(node).await;
+    let rest = response.whole().await;
+    assert!(matches!(rest, Err(CallError::Broken { .. })), "{rest:?}");
 }
 
 async fn status_problems(node: &Daemon) -> Vec<String> {
