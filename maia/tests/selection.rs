@@ -1,14 +1,16 @@
 //! The selection of the member that runs a request.
 
 use maia::Rng;
+use maia::node::Node;
 use maia::record::Timestamp;
 use maia::selector::{
     BoundedAffinity, Candidates, Conversation, Health, LeastConnections, LoadTracker, MemberLoad,
     Outcome, RequestInfo, RoutingTable, Selection, Selector, Trust,
 };
+use maia::sim::WALL_AT_START;
 use maia::view::Status;
 use maia::view::{Capability, Member, View};
-use maia::{Identity, Instant, Label, Load, NodeId};
+use maia::{Config, Identity, Instant, Label, Load, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -226,6 +228,32 @@ fn a_report_by_gossip_waits_while_responses_bring_fresher_ones() {
     assert_eq!(bob.in_flight(), 0);
     table.update(&Arc::new(view));
     assert_eq!(bob.in_flight(), 3, "no response has come since");
+}
+
+/// Each change of a member makes a view, so several can come between a quote and the choice that needs it.
+#[test]
+fn a_burst_of_views_does_not_replace_a_fresh_report() {
+    let url = "http://me:8000".parse().expect("a URL");
+    let me = Identity::new(id("me"), "me".parse().expect("a plain name"), url);
+    let node = Node::new(
+        Config::default(),
+        me,
+        Instant::START,
+        WALL_AT_START,
+        Rng::from_seed(1),
+    );
+    let me = node.expect("valid settings").view().members[0].clone();
+    let mut view = view(vec![me, member("bob")]);
+    let table = table_of(&view);
+    let candidates = echo(&table);
+    let bob = load(&candidates, "bob");
+    bob.report(1);
+    view.members[1].load = busy(0);
+    for (second, expected) in [(10, 1), (10, 1), (10, 1), (12, 0)] {
+        view.published = at(second);
+        table.update(&Arc::new(view.clone()));
+        assert_eq!(bob.in_flight(), expected, "at {second} s");
+    }
 }
 
 /// A report is some seconds old when it arrives.

@@ -15,6 +15,7 @@ use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// The load and the health of all members, by id. An entry exists as long as a routing table or a request uses it.
 #[derive(Debug, Default)]
@@ -43,6 +44,8 @@ pub struct MemberLoad {
     is_delayed: AtomicBool,
     /// Whether the member has reported its load with a response since the last view.
     has_fresh_report: AtomicBool,
+    /// Until then, no report by gossip replaces the last such report.
+    fresh_until: Mutex<Instant>,
     /// The last report by gossip, if it is not used yet, plus 1.
     gossip_report: AtomicU64,
     monitor: Mutex<HealthMonitor>,
@@ -225,13 +228,17 @@ impl MemberLoad {
     }
 
     /// There is a new view, with this report of the member if it is new. The report is only used if no response has brought a
-    /// fresher one.
-    pub(super) fn review_report(&self, active: Option<u32>) {
+    /// fresher one. That one also holds for the views of the next `hold`, because several can come in one moment.
+    pub(super) fn review_report(&self, active: Option<u32>, now: Instant, hold: Duration) {
         if let Some(active) = active {
             let report = u64::from(active) + 1;
             self.gossip_report.store(report, Ordering::Relaxed);
         }
         if self.has_fresh_report.swap(false, Ordering::Relaxed) {
+            *locked(&self.fresh_until) = now + hold;
+            return;
+        }
+        if now < *locked(&self.fresh_until) {
             return;
         }
         let report = self.gossip_report.swap(0, Ordering::Relaxed);

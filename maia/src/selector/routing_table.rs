@@ -139,6 +139,8 @@ impl RoutingTable {
             routes.period = now;
             routes.loads.iter().for_each(|load| load.begin_period());
         }
+        // Less than a round, so that the view of the next round may replace a fresh report.
+        let hold = gossip_interval(view) / 2;
         for (place, (member, load)) in view.members.iter().zip(&*routes.loads).enumerate() {
             let before = match has_same_routes {
                 true => last.view.members.get(place),
@@ -147,7 +149,7 @@ impl RoutingTable {
             // The count of this node's own requests is exact.
             if !member.is_local {
                 let is_new = !before.is_some_and(|before| is_same_report(before, member));
-                load.review_report(is_new.then(|| member.load.active_requests()));
+                load.review_report(is_new.then(|| member.load.active_requests()), now, hold);
             }
         }
         *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
@@ -247,8 +249,13 @@ fn is_candidate(member: &Member) -> bool {
 /// How old a load report can be when it arrives: it comes by gossip, over other members.
 fn report_age(view: &View) -> Duration {
     const ROUNDS: u32 = 3;
+    gossip_interval(view) * ROUNDS
+}
+
+/// Zero for a view that no node has made.
+fn gossip_interval(view: &View) -> Duration {
     let rounds = view.me().and_then(|me| me.record.rounds());
-    rounds.map_or(Duration::ZERO, |rounds| rounds.interval() * ROUNDS)
+    rounds.map_or(Duration::ZERO, |rounds| rounds.interval())
 }
 
 /// Whether the same requests can be sent to both. Most members have not changed, which the pointers show without
