@@ -473,6 +473,36 @@ fn a_graceful_shutdown_in_a_mesh_logs_no_warning() {
 }
 
 #[test]
+fn the_log_names_a_member_that_delays_the_shutdown() {
+    let ports = [free_port(), free_port()];
+    let seed = format!("127.0.0.1:{}", ports[0]);
+    let start = |name: &str, port: &str| {
+        log_of(
+            astromeshd(&["--host", "127.0.0.1", "--port", port])
+                .env("ASTROMESH_ROLE", "worker")
+                .env("ASTROMESH_MESH_ENABLED", "true")
+                .env("ASTROMESH_NODE_NAME", name)
+                .env("ASTROMESH_SEEDS", &seed)
+                .env("ASTROMESH_STOP_TIMEOUT", "8"),
+        )
+    };
+    let (frozen, mut frozen_log) = start("frozen", &ports[0]);
+    assert!(frozen_log.any(|line| line.contains("the leader is frozen")));
+    let (mut worker, mut log) = start("worker", &ports[1]);
+    assert!(log.any(|line| line.contains("joined the mesh through")));
+    signal(&frozen, "-STOP");
+    signal(&worker, "-TERM");
+    let rest: Vec<String> = log.collect();
+    signal(&frozen, "-CONT");
+    assert!(
+        rest.iter()
+            .any(|line| line.contains("frozen did not confirm")),
+        "{rest:#?}"
+    );
+    assert_eq!(worker.wait().unwrap().code(), Some(0));
+}
+
+#[test]
 fn a_closed_terminal_stops_the_program_gracefully() {
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();

@@ -3,12 +3,14 @@
 use crate::{Router, json_post};
 use astromesh_core::api::{DrainConfirmation, DrainQuestion};
 use astromesh_core::http::{full, read_bounded};
+use astromesh_core::text::excerpt;
 use astromesh_mesh::Phase;
 use futures_util::{StreamExt, stream};
 use maia::NodeId;
 use maia::view::{Member, Status};
+use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Where a node that is about to leave asks a member whether requests may still come from it.
 pub const CONFIRM_DRAIN_PATH: &str = "/v1/mesh/confirm-drain";
@@ -54,21 +56,35 @@ impl Router {
         let Some(mesh) = &self.context.mesh else {
             return;
         };
+        let limit = limit.min(mesh.config.failure_timeout);
+        if limit.is_zero() {
+            return;
+        }
         let view = mesh.view();
         let others = view.members.iter().filter(|member| !member.is_local);
-        let others: Vec<_> = others.map(|member| member.id().clone()).collect();
-        let confirmed = stream::iter(others)
-            .for_each_concurrent(MEMBERS_AT_ONCE, |id| self.wait_for_drain_confirmation(id));
-        let limit = limit.min(mesh.config.failure_timeout);
-        if !limit.is_zero() && timeout(limit, confirmed).await.is_err() {
+        let mut awaited: BTreeSet<_> = others.map(|member| member.id().clone()).collect();
+        let mut finished = stream::iter(awaited.clone())
+            .map(|id| async move {
+                self.wait_for_drain_confirmation(&id).await;
+                id
+            })
+            .buffer_unordered(MEMBERS_AT_ONCE);
+        let deadline = Instant::now() + limit;
+        while let Ok(Some(id)) = timeout_at(deadline, finished.next()).await {
+            awaited.remove(&id);
+        }
+        if !awaited.is_empty() {
+            let members = awaited.iter().filter_map(|id| view.member(id));
+            let names: Vec<_> = members.map(|member| member.name().to_string()).collect();
             log::warn!(
-                "not all members have confirmed within {limit:.1?} that they send no more requests; leaving anyway"
+                "{} did not confirm within {limit:.1?} that no more requests will come; leaving anyway",
+                excerpt(&names.join(", "))
             );
         }
     }
 
-    async fn wait_for_drain_confirmation(&self, id: NodeId) {
-        while let Some(member) = self.member(&id)
+    async fn wait_for_drain_confirmation(&self, id: &NodeId) {
+        while let Some(member) = self.member(id)
             && member.status == Status::Alive
         {
             match timeout(QUESTION_TIMEOUT, self.ask_to_confirm_drain(&member)).await {
@@ -80,6 +96,12 @@ impl Router {
 
     /// `None` if the member cannot say: its process has ended, or its release lacks the route.
     async fn ask_to_confirm_drain(&self, member: &Member) -> Option<bool> {
+        let mesh = self.context.mesh.as_ref()?;
+        if member.confirmed && !mesh.node.verify(member.id()).await {
+            // A probe also fails on a link that pauses. Only a connection that fails shows that the process has ended.
+            mesh.members.open_connection(member.url()).await.ok()?;
+            return Some(false);
+        }
         let question = DrainQuestion {
             node_id: self.context.node.id.to_string(),
         };

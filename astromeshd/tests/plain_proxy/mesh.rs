@@ -99,6 +99,10 @@ impl Mesh {
         settings
     }
 
+    pub(super) async fn kill(&self, node: usize) {
+        self.nodes[node].daemon.take().unwrap().kill().await;
+    }
+
     /// The sum of the series of the first gateway that begin with `name`.
     pub(super) async fn metric(&self, name: &str) -> u64 {
         let request = Request::get("/metrics").body(empty()).unwrap();

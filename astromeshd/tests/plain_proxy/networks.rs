@@ -3,7 +3,7 @@
 use super::Comparison;
 use super::clients::Gateways;
 use super::mesh::Mesh;
-use super::scene::Event::{Pause, Stop};
+use super::scene::Event::{Join, Pause, Stop};
 use super::scene::{CHAT, Call, KINDS, Kind, Machine, NEAR, Scene, ms};
 use tokio::time::{Instant, sleep};
 
@@ -101,14 +101,44 @@ async fn a_node_that_stops_in_a_pause_waits_for_the_requests_on_their_way() {
 async fn a_node_that_stops_waits_for_a_silent_member_until_the_failure_timeout() {
     for (pause, seconds) in [(0, 0..2), (8_000, 8..10), (600_000, 15..25)] {
         let mesh = Mesh::start(&Scene::new(&[NEAR; 2])).await;
-        // All members have called each other by then.
-        sleep(ms(10_000)).await;
         mesh.apply(Pause(0, ms(pause))).await;
         let start = Instant::now();
         mesh.apply(Stop(1)).await;
         let took = start.elapsed();
         assert!(seconds.contains(&took.as_secs()), "{pause}: {took:?}");
     }
+}
+
+/// The second node joins through the gateway, and stops before the first one has ever answered it.
+async fn seconds_to_stop_after_joining(mesh: &Mesh) -> u64 {
+    mesh.apply(Join(1)).await;
+    sleep(ms(1_000)).await;
+    let start = Instant::now();
+    mesh.apply(Stop(1)).await;
+    start.elapsed().as_secs()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_stops_waits_for_a_silent_member_that_it_knows_only_from_gossip() {
+    for has_key in [true, false] {
+        let mut scene = Scene::new(&[NEAR; 2]).with_event(ms(0), Join(1));
+        scene.has_key = has_key;
+        let mesh = Mesh::start(&scene).await;
+        mesh.apply(Pause(0, ms(9_500))).await;
+        let seconds = seconds_to_stop_after_joining(&mesh).await;
+        assert!((8..12).contains(&seconds), "{has_key}: {seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_stops_does_not_wait_for_a_member_that_has_crashed() {
+    let mut scene = Scene::new(&[NEAR; 2]).with_event(ms(0), Join(1));
+    // The link accepts connections in any case. Only the handshake of TLS fails.
+    scene.has_key = true;
+    let mesh = Mesh::start(&scene).await;
+    mesh.kill(0).await;
+    let seconds = seconds_to_stop_after_joining(&mesh).await;
+    assert!(seconds < 2, "{seconds} s");
 }
 
 #[tokio::test(start_paused = true)]
