@@ -20,7 +20,7 @@ const HANDSHAKES: u32 = 16;
 /// The permits that the handshakes of a link share. Each takes as many as its limit leaves it.
 const HANDSHAKE_PERMITS: u32 = 1 << 16;
 
-/// An extension of a request that its node answers at once. The time until the response is a sample of the round trip.
+/// An extension of a request that its node answers at once, and that may run twice. The time until the response is a sample of the round trip.
 #[derive(Clone, Copy, Debug)]
 pub struct MeasuresRoundTrip;
 

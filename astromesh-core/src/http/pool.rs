@@ -2,6 +2,8 @@
 //!
 //! [`HttpError`] tells whether the request was sent. If it was not, another server can safely get it.
 
+mod stale;
+
 use super::body::{Body, BoxError, empty, read_bounded};
 use super::connect::{self, ConnectError, HttpConnection, Reach, ServerConnector};
 use super::connection::{self, HttpError};
@@ -59,7 +61,8 @@ pub struct PoolSettings {
     pub authorities: Option<Authorities>,
     /// The keys of the mesh, for calling nodes that have a key with TLS. `None` by default.
     pub key: Option<Tls>,
-    /// Whether the servers are nodes, for each of which it keeps a [`NodeLink`]. Off by default.
+    /// Whether the servers are nodes. It keeps a [`NodeLink`] for each, and checks a connection that has been idle for a second before it
+    /// sends a request on it. Off by default.
     pub has_nodes: bool,
 }
 
@@ -101,6 +104,8 @@ struct PoolInner {
     reach: Reach,
     connect_timeout: Duration,
     idle_timeout: Duration,
+    /// After this idle time a connection is [stale].
+    stale_after: Duration,
     connector: ServerConnector,
     has_nodes: bool,
     links: Mutex<BTreeMap<Url, Arc<NodeLink>>>,
@@ -147,6 +152,11 @@ impl Pool {
             reach,
             connect_timeout,
             idle_timeout,
+            stale_after: if has_nodes {
+                stale::AFTER
+            } else {
+                idle_timeout
+            },
             has_nodes,
             links: Mutex::default(),
             idle: ThreadLocal::new(),
@@ -183,14 +193,34 @@ impl Pool {
         on_new_connection: bool,
     ) -> Result<Response<Body>, HttpError> {
         let server = (url.clone(), head.uri.scheme() == Some(&Scheme::HTTPS));
-        let idle = (!on_new_connection).then(|| self.take_idle(&server));
-        let connection = match idle.flatten() {
-            Some(connection) => self.pooled(server, connection),
-            // Most requests need no new connection, and none of the memory for this.
-            None => Box::pin(self.connect(server, on_new_connection))
-                .await
-                .map_err(HttpError::NotSent)?,
-        };
+        let idle = (!on_new_connection).then(|| self.take_fresh(&server));
+        if let Some(connection) = idle.flatten() {
+            return self.send_on(connection, url, head, body).await;
+        }
+        // Most requests need no other connection, and none of the memory for this.
+        Box::pin(async {
+            let connected = if on_new_connection {
+                self.connect(server, true).await
+            } else if head.extensions.get::<MeasuresRoundTrip>().is_some()
+                && let Some(stale) = self.take_stale(&server)
+            {
+                return self.send_short_call(stale, head, body).await;
+            } else {
+                self.check_or_connect(server).await
+            };
+            let connection = connected.map_err(HttpError::NotSent)?;
+            self.send_on(connection, url, head, body).await
+        })
+        .await
+    }
+
+    async fn send_on(
+        &self,
+        connection: PooledConnection,
+        url: &Url,
+        head: &Parts,
+        body: Body,
+    ) -> Result<Response<Body>, HttpError> {
         if let Some(address) = head.extensions.get::<LocalAddress>() {
             address.set(connection.local_address());
         }
@@ -230,24 +260,29 @@ impl Pool {
         Ok(())
     }
 
-    /// Returns an idle connection to the server at `url`, if there is one.
+    /// Returns an idle connection to the server at `url`, if there is one that needs no check.
     pub fn idle_connection(&self, url: &Url) -> Option<PooledConnection> {
-        let server = (url.clone(), false);
-        let connection = self.take_idle(&server)?;
-        Some(self.pooled(server, connection))
+        self.take_fresh(&(url.clone(), false))
     }
 
-    /// Opens a connection to the server at `url`. If another one becomes idle before that, returns that one.
+    /// Checks an older idle connection to the server at `url`, or opens a new one. If another one becomes idle before that, returns that one.
     ///
     /// # Errors
     /// If there is no connection within the timeout.
     pub async fn open_connection(&self, url: &Url) -> Result<PooledConnection, ConnectError> {
-        self.connect((url.clone(), false), false).await
+        self.check_or_connect((url.clone(), false)).await
     }
 
-    fn take_idle(&self, server: &ServerKey) -> Option<Connection> {
-        let is_permitted = self.0.reach.permits(&server.0);
-        is_permitted.then(|| self.0.take_idle(server)).flatten()
+    fn take_fresh(&self, server: &ServerKey) -> Option<PooledConnection> {
+        self.take_idle(server, self.0.stale_after)
+    }
+
+    fn take_idle(&self, server: &ServerKey, max_idle: Duration) -> Option<PooledConnection> {
+        if !self.0.reach.permits(&server.0) {
+            return None;
+        }
+        let connection = self.0.take_idle(server, max_idle)?;
+        Some(self.pooled(server.clone(), connection))
     }
 
     async fn connect(
@@ -398,11 +433,17 @@ impl PoolInner {
         self.idle.get_or_default().lock()
     }
 
-    /// Takes the idle connection that was used last.
-    fn take_idle(&self, server: &ServerKey) -> Option<Connection> {
+    /// Takes the idle connection that was used last, unless it has been idle for `max_idle`.
+    fn take_idle(&self, server: &ServerKey, max_idle: Duration) -> Option<Connection> {
         loop {
-            let (since, mut connection) = self.idle().connections.get_mut(server)?.pop()?;
-            let idle = since.elapsed();
+            let mut all = self.idle();
+            let connections = all.connections.get_mut(server)?;
+            let idle = connections.last()?.0.elapsed();
+            if idle >= max_idle {
+                return None;
+            }
+            let (_, mut connection) = connections.pop()?;
+            drop(all);
             let is_usable = idle < self.idle_timeout && connection.is_idle();
             // Under load, this would be a system call for each request.
             if is_usable && (idle < CHECK_INTERVAL || !connection.local.is_some_and(is_lost)) {
@@ -415,7 +456,7 @@ impl PoolInner {
     async fn wait_for_idle(&self, server: &ServerKey) -> Connection {
         sleep(LATE_HANDSHAKE).await;
         loop {
-            if let Some(connection) = self.take_idle(server) {
+            if let Some(connection) = self.take_idle(server, self.stale_after) {
                 return connection;
             }
             let waiters = self.idle().waiters_for(server);
@@ -432,8 +473,9 @@ impl PoolInner {
             return;
         }
         if self.has_nodes && std::mem::take(&mut connection.is_new) {
+            // Without a first request, its node would close it after `limits.first_byte_timeout`, perhaps just when one is on its way.
             let connection = Pool(Arc::clone(self)).pooled(server, connection);
-            runtime.spawn(timeout(self.connect_timeout, keep_open(connection)));
+            runtime.spawn(timeout(self.connect_timeout, connection.checked()));
             return;
         }
         let mut idle = self.idle();
@@ -466,14 +508,6 @@ fn health_request() -> Parts {
     head.uri = Uri::from_static("/healthz");
     head.extensions.insert(MeasuresRoundTrip);
     head
-}
-
-/// Sends a first request on a connection that nobody needs yet. Otherwise its node would close it after `limits.first_byte_timeout`,
-/// perhaps just when a request is on its way.
-async fn keep_open(connection: PooledConnection) {
-    if let Ok(response) = connection.send(&health_request(), empty()).await {
-        drop(read_bounded(response.into_body(), MAX_HEALTH_BYTES).await);
-    }
 }
 
 /// Closes connections after the idle timeout. Ends when no idle connection is left.
