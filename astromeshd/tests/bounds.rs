@@ -506,8 +506,8 @@ async fn a_connection_over_the_limit_replaces_one_without_requests() {
     let mut answer = [0; 4_096];
     let _ = used.read(&mut answer).await.unwrap();
     let mut unused = lab::connect(daemon.address()).await;
-    // The older one is closed, and without this the paused clock gives both the same age.
-    sleep(Duration::from_millis(100)).await;
+    // In its first second, its request may still be on its way.
+    sleep(Duration::from_millis(1_100)).await;
     let _other = lab::connect(daemon.address()).await;
     // This request uses a fourth connection, and it is answered.
     assert_eq!(rejections(&daemon, "connections").await, 1);

@@ -201,3 +201,37 @@ async fn tcp_keepalive_is_enabled_on_connections() {
     };
     eventually("the keepalive timer is active", has_keepalive).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn at_the_limit_of_connections_an_idle_one_is_closed_before_a_new_one() {
+    const CHECK: &[u8] = b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n";
+    async fn is_answered(stream: &mut TcpStream) -> bool {
+        stream.write_all(CHECK).await.is_ok()
+            && matches!(stream.read(&mut [0; 4_096]).await, Ok(1..))
+    }
+    let mut settings = support::settings("solo", "");
+    settings.limits.connections = 8;
+    let daemon = Daemon::start(settings).await.unwrap();
+    let mut idle = Vec::new();
+    for _ in 0..7 {
+        let mut stream = lab::connect(daemon.address()).await;
+        assert!(is_answered(&mut stream).await);
+        idle.push(stream);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let mut unused = lab::connect(daemon.address()).await;
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+
+    let mut new = Vec::new();
+    for _ in 0..4 {
+        new.push(lab::connect(daemon.address()).await);
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    for stream in &mut new {
+        assert!(is_answered(stream).await);
+    }
+    assert!(!is_answered(&mut unused).await, "it has had its time");
+    for (number, stream) in idle.iter_mut().enumerate() {
+        assert_eq!(is_answered(stream).await, number >= 3, "{number}");
+    }
+}

@@ -29,6 +29,9 @@ const HALF_CLOSE_DELAY_IN_RESPONSE: Duration = Duration::from_millis(100);
 /// How long a request may take that a node sent with a key which is revoked now.
 const REVOKED_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a request may take to arrive before its connection is closed in place of an idle one, if there is no room for another.
+const ARRIVAL_TIME: Duration = Duration::from_secs(1);
+
 /// How many bytes a connection receives before the others have their turn. Many megabytes would otherwise delay them all.
 const TURN: usize = 64 * 1_024;
 
@@ -132,19 +135,18 @@ impl Connections {
         });
     }
 
-    /// Closes up to `count` connections that have no request: first the connections that never had one, then the longest
-    /// idle ones. Returns how many it has closed.
+    /// Closes up to `count` connections that have no request, in the order of [`Waiting`] and then the oldest first. Returns how many it
+    /// has closed.
     pub(crate) fn make_room(&mut self, server: &Server, count: usize) -> usize {
-        let waiting = self.open.iter().filter_map(|(id, connection)| {
+        let now = Instant::now();
+        let mut waiting = Vec::new();
+        for (id, connection) in &self.open {
             let state = connection.activity.state();
-            (state.phase != ConnectionPhase::Request).then_some((
-                state.had_request,
-                state.since,
-                *id,
-            ))
-        });
-        let mut waiting: Vec<_> = waiting.collect();
-        waiting.sort_unstable_by_key(|(had_request, since, _)| (*had_request, *since));
+            if let Some(kind) = state.waiting(now) {
+                waiting.push((kind, state.since, *id));
+            }
+        }
+        waiting.sort_unstable_by_key(|(kind, since, _)| (*kind, *since));
         waiting.truncate(count);
         for (_, _, id) in &waiting {
             if let Some(connection) = self.open.remove(id) {
@@ -170,6 +172,16 @@ enum ConnectionPhase {
     Idle,
 }
 
+/// Why a connection has no request. The first kind is closed first if there is no room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Waiting {
+    /// It has never had one.
+    Unused,
+    Idle,
+    /// It has just opened, or has just begun to receive one. Its client would lose that request.
+    Arriving,
+}
+
 /// What a connection is doing.
 #[derive(Debug)]
 pub(crate) struct Activity(Mutex<ConnectionState>);
@@ -193,6 +205,21 @@ struct ConnectionState {
     half_closed: Option<Waker>,
     /// Whether the connection ends as soon as it is idle and nothing has arrived.
     ends_when_idle: bool,
+}
+
+impl ConnectionState {
+    /// `None` during a request.
+    fn waiting(&self, now: Instant) -> Option<Waiting> {
+        match self.phase {
+            ConnectionPhase::Request => None,
+            ConnectionPhase::Idle => Some(Waiting::Idle),
+            _ if now.saturating_duration_since(self.since) < ARRIVAL_TIME => {
+                Some(Waiting::Arriving)
+            }
+            _ if self.had_request => Some(Waiting::Idle),
+            _ => Some(Waiting::Unused),
+        }
+    }
 }
 
 impl Default for Activity {
