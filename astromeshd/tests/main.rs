@@ -67,6 +67,7 @@ mod plain_proxy;
 #[cfg(unix)]
 mod process;
 mod providers;
+mod readiness;
 #[path = "../../astromesh-core/agents/tests/support/redis_server.rs"]
 mod redis_server;
 mod released;

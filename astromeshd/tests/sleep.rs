@@ -2,7 +2,7 @@
 
 use crate::continuity::{ask, beginning, hear_two, in_order, provider, read, read_on, rest};
 use crate::mesh_key::{assert_never_suspected, client, node};
-use crate::support::{eventually, wait_for_members};
+use crate::support::{eventually, get, wait_for_members};
 use astromesh_core::api::{MeshStatus, ModelList, SleepAnswer, SleepRequest, SystemStatus};
 use astromesh_core::http::{Body, Client};
 use astromesh_core::report::mesh_summary::{Severity, problems, tally};
@@ -13,6 +13,7 @@ use lab::servers::raw::{Mock, Step, answer};
 use maia::key::Key;
 use maia::view::Status;
 use serde_json::{Value, json};
+use std::time::Duration;
 use tokio::time::Instant;
 
 async fn mesh_of(client: &Client, daemon: &Daemon) -> MeshStatus {
@@ -269,7 +270,7 @@ async fn a_machine_that_never_wakes_up_can_be_forgotten() {
     wait_for_sleepers(&member, &three, 1).await;
     two.kill().await;
     let request = json!({"node_id": mesh.departed[0].node_id});
-    tokio::time::sleep(std::time::Duration::from_secs(600)).await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
     let _: Value = member
         .post(&url, "/v1/mesh/forget", &request)
         .await
@@ -281,4 +282,28 @@ async fn a_machine_that_never_wakes_up_can_be_forgotten() {
         .await
         .unwrap();
     assert_eq!(again["name"], "two");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sleeping_member_keeps_a_gateway_ready_beside_a_dead_one() {
+    let key = Key::generate();
+    let (text, member) = (key.expose(), client(&[&key]));
+    let Talk {
+        gateway,
+        talking,
+        other,
+        ..
+    } = Talk::begin(("ASTROMESH_KEY", text.as_str())).await;
+    let url = other.url();
+    let answer = member.post::<SleepAnswer>(&url, "/v1/mesh/sleep", &ASLEEP);
+    assert!(answer.await.unwrap().asleep);
+    wait_for_sleepers(&member, &gateway, 1).await;
+    other.kill().await;
+    talking.kill().await;
+    lab::throughout(
+        Duration::from_secs(90),
+        "the gateway is ready",
+        async || get(&gateway, "/readyz").await.status == 200,
+    )
+    .await;
 }

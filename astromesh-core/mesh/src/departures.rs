@@ -19,6 +19,9 @@ use tokio::time::Instant;
 const KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 const MAX_DEPARTED: usize = 64;
 
+/// The status of a node that has died, in contrast to one that has left.
+pub(crate) const DEAD: &str = "dead";
+
 /// The nodes that left or died within the last day.
 #[derive(Debug, Default)]
 pub(crate) struct Departures(Mutex<KnownDepartures>);
@@ -45,7 +48,7 @@ impl Departures {
             // Of nodes that left, the view has none.
             Event::Forgotten(member) if state.is_expected(member) => {}
             Event::Forgotten(member) if member.reason == Reason::Expired => {
-                state.add(member, "dead", member.after);
+                state.add(member, DEAD, member.after);
             }
             Event::Forgotten(member) | Event::Joined(member) | Event::Recovered(member) => {
                 let (name, url) = (member.name.as_str(), member.url.as_str());
@@ -103,7 +106,11 @@ impl Departures {
     /// Returns the nodes, the last one first.
     pub(crate) fn nodes(&self) -> Vec<DepartedNode> {
         let mut state = self.0.lock();
-        state.nodes.retain(|(at, _)| at.elapsed() < KEPT);
+        // A node that has lost all its members stays unready for them, so operators must still see and forget them.
+        let is_alone = !has_living_member(&state.view);
+        state
+            .nodes
+            .retain(|(at, node)| at.elapsed() < KEPT || is_alone && node.status == DEAD);
         let nodes = state.nodes.iter().rev();
         let nodes = nodes.map(|(at, node)| DepartedNode {
             since_seconds: node.since_seconds + at.elapsed().as_secs_f64(),
@@ -111,6 +118,15 @@ impl Departures {
         });
         nodes.collect()
     }
+}
+
+/// Whether another verified member is alive or suspect.
+pub(crate) fn has_living_member(view: &View) -> bool {
+    let mut others = view
+        .members
+        .iter()
+        .filter(|it| !it.is_local && it.confirmed);
+    others.any(|member| matches!(member.status, Status::Alive | Status::Suspect))
 }
 
 /// Whether the silence of a member is no loss: it had taken no more requests, because somebody stopped or drained it, or it is back at

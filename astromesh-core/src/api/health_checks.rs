@@ -20,7 +20,7 @@ pub struct HealthReport {
 pub struct Readiness {
     /// Whether the node accepts traffic. True if all conditions are.
     pub ready: bool,
-    /// `ready`, `joining`, `draining` or `left`.
+    /// `ready`, `joining`, `isolated`, `draining` or `left`.
     pub status: String,
     /// The conditions of readiness.
     pub conditions: Vec<Condition>,

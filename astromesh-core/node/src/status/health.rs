@@ -87,11 +87,17 @@ fn readiness(app: &App) -> Readiness {
         is_alone && app.context.lifecycle.uptime() >= ALONE_AFTER
     };
     let problem = |view: &View| app.mesh.as_ref()?.address_problem(view);
+    let is_isolated = !has_left && view.as_deref().is_some_and(|view| is_isolated(app, view));
     let mesh = match view.as_deref() {
         Some(view) if !has_left && problem(view).is_some() => Condition {
             name: "mesh".to_owned(),
             ok: false,
             detail: problem(view).unwrap_or_default(),
+        },
+        _ if is_isolated => Condition {
+            name: "mesh".to_owned(),
+            ok: false,
+            detail: "all other members are dead, and this node has no agent or model itself: check its network, start a member, or remove the dead ones with astromeshctl mesh forget".to_owned(),
         },
         Some(view) if view.joined && !has_left && !has_been_reached(view) => Condition {
             name: "mesh".to_owned(),
@@ -128,6 +134,7 @@ fn readiness(app: &App) -> Readiness {
     let status = match phase {
         _ if has_left => "left",
         Phase::Draining => "draining",
+        _ if is_isolated => "isolated",
         _ if !mesh.ok => "joining",
         _ => "ready",
     };
@@ -136,6 +143,17 @@ fn readiness(app: &App) -> Readiness {
         status: status.to_owned(),
         conditions: vec![mesh, traffic],
     }
+}
+
+/// Whether this node could only refuse requests. Its quick errors would draw the clients of a load balancer from the other gateways.
+fn is_isolated(app: &App, view: &View) -> bool {
+    let has_lost_all = app
+        .mesh
+        .as_ref()
+        .is_some_and(|mesh| mesh.has_lost_all_members(view));
+    has_lost_all
+        && app.agents.hosted.registry().names().is_empty()
+        && app.models.providers_here().servers().is_empty()
 }
 
 fn mesh_condition(
