@@ -20,7 +20,7 @@ use astromesh_core::model_api::SentText;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
-use astromesh_router::{StreamWatch, log_decision};
+use astromesh_router::{BudgetExemption, LostNode, StreamWatch, log_decision};
 use futures_util::stream;
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
@@ -96,7 +96,11 @@ pub(crate) fn restartable(mut response: Response, call: Arc<ModelCall>) -> Respo
 pub(crate) async fn rest_of(text: SentText, call: &Arc<ModelCall>) -> Option<Response> {
     let mut sent = SentAnswer::with_text(call.request.api, text.0.clone());
     let request = continuing_request::request(&call.request, &sent).ok()?;
-    let response = call.ask_for_rest(&request).await.ok()?;
+    let mut exemption = BudgetExemption::default();
+    let response = call
+        .ask_for_rest(&request, None, &mut exemption)
+        .await
+        .ok()?;
     begin_rest(&mut sent, response.headers());
     let mut response = with_continuation(response, sent, Arc::clone(call));
     response.extensions_mut().insert(text);
@@ -125,6 +129,7 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
         call: call.models.context.bodies.has_room().then_some(call),
         is_at_seam: false,
         failovers: Failovers::default(),
+        exemption: BudgetExemption::default(),
         ending: None,
         is_over: false,
     });
@@ -171,6 +176,7 @@ struct ContinuedAnswer {
     /// Whether the next events are the first ones of another server.
     is_at_seam: bool,
     failovers: Failovers,
+    exemption: BudgetExemption,
     /// How the stream of the last server ended, if another one is to go on.
     ending: Option<Ending>,
     is_over: bool,
@@ -248,11 +254,16 @@ impl Search {
 }
 
 impl ModelCall {
-    /// Asks for the rest until a server takes over. An error says why none does.
-    async fn ask_for_rest(&self, request: &ModelRequest) -> Result<Response, String> {
+    /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer.
+    async fn ask_for_rest(
+        &self,
+        request: &ModelRequest,
+        lost: Option<LostNode>,
+        exemption: &mut BudgetExemption,
+    ) -> Result<Response, String> {
         let mut search = Search::new();
         loop {
-            let response = match self.models.router.may_retry() {
+            let response = match self.models.router.may_retry(lost.as_ref(), exemption).await {
                 true => self.route(request).await.response,
                 false => ApiFormat::of(request.api).unavailable(TOO_MANY, LONGEST_PAUSE),
             };
@@ -381,7 +392,13 @@ impl ContinuedAnswer {
             &call.head.headers,
             format_args!("moves from {source} after {tokens} tokens"),
         );
-        let mut asking = pin!(call.ask_for_rest(&request));
+        // A node that has reported the failure is alive.
+        let is_cut_off = matches!(
+            self.of_server.outcome(),
+            AnswerOutcome::CutOff(_) | AnswerOutcome::Abandoned
+        );
+        let lost = self.watch.lost_node().filter(|_| is_cut_off);
+        let mut asking = pin!(call.ask_for_rest(&request, lost, &mut self.exemption));
         // While the broken body is kept, its server counts as busy, so the request for the rest goes elsewhere first.
         if let Ok(result) = timeout(BUSY_AFTER_BREAK, &mut asking).await {
             return result;

@@ -1,11 +1,14 @@
-//! Graceful shutdown: the node drains its requests, hands its batches over, leaves the mesh, closes its connections and saves its state.
+//! Graceful shutdown: the node saves its state, drains its requests, hands its batches over, leaves the mesh, closes its connections and
+//! saves its state again.
 //!
 //! All steps share one deadline, `limits.stop_timeout` after the start of the shutdown.
 
 use crate::app::App;
 use crate::joining::{leave_and_join, machine};
 use crate::status::usage;
+use crate::wait_log::logged;
 use astromesh_mesh::{OwnFolder, Phase};
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,11 +42,23 @@ pub(crate) async fn shut_down(app: &Arc<App>, listener: &mut Listener) {
         // One may have fallen asleep just now.
         machine::remember(app, mesh, &mesh.view());
     }
-    if app.context.lifecycle.phase() != Phase::Left {
-        drain_and_leave(app, deadline).await;
+    // The process may be killed during any wait. A slow disk must not delay the drain, so this runs beside it.
+    let save_now = async {
+        tokio::join!(app.agents.save_session_file(), usage::save(app));
+        pending::<()>().await;
+    };
+    let drain = async {
+        if app.context.lifecycle.phase() != Phase::Left {
+            drain_and_leave(app, deadline).await;
+        }
+        app.context.lifecycle.close_queues();
+        close_connections(app, listener, deadline).await;
+    };
+    tokio::select! {
+        biased;
+        () = save_now => (),
+        () = drain => (),
     }
-    app.context.lifecycle.close_queues();
-    close_connections(app, listener, deadline).await;
     save_state(app, deadline).await;
 }
 
@@ -73,10 +88,9 @@ async fn close_connections(app: &App, listener: &mut Listener, deadline: Instant
     }
     listener.closing.send_replace(true);
     let deadline = deadline.max(Instant::now() + LINGER);
-    if timeout_at(deadline, &mut listener.has_closed)
-        .await
-        .is_err()
-    {
+    let closed = timeout_at(deadline, &mut listener.has_closed);
+    let open = || format!("{} open connections", app.server.connections());
+    if logged(closed, open).await.is_err() {
         let open = app.server.connections();
         log::warn!(target: LOG, "closing {open} connections that did not end in time");
     }
@@ -87,7 +101,10 @@ async fn save_state(app: &App, deadline: Instant) {
         tokio::join!(app.agents.close_session_file(), usage::save(app));
     };
     let deadline = deadline.max(Instant::now() + SAVING);
-    if timeout_at(deadline, saved).await.is_err() {
+    if logged(timeout_at(deadline, saved), || "the disk".to_owned())
+        .await
+        .is_err()
+    {
         log::error!(target: LOG, "the disk has not stored the last sessions and usage in time; raise spec.limits.stop_timeout");
     }
     if let Some(traces) = &app.context.traces {

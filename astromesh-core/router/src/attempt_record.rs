@@ -3,6 +3,7 @@
 use crate::forward::CutOff;
 use crate::outcome::Outcome;
 use crate::retry_log::id_text;
+use crate::send_ahead::WindowSlot;
 use crate::{Router, headers};
 use astromesh_core::api::{BROKEN_HEADER, REQUEST_ID_HEADER};
 use astromesh_core::http::response::Response;
@@ -34,6 +35,8 @@ pub(crate) struct AttemptRecord {
     run: Option<ReplicaRun>,
     /// Only an attempt at another node has one that records anything.
     pub(crate) span: Span,
+    /// Only an attempt at a distant node has one.
+    pub(crate) window_slot: Option<WindowSlot>,
     /// The time until the response began, without the time in queues.
     latency: Option<Duration>,
     /// When the attempt began, and later when its response did.
@@ -57,6 +60,7 @@ impl AttemptRecord {
             replica,
             run: None,
             span: Span::default(),
+            window_slot: None,
             latency: None,
             since: Instant::now(),
             lag_before: router.lag.total(),
@@ -103,6 +107,11 @@ impl AttemptRecord {
     pub(crate) fn end(&mut self, outcome: &Outcome) {
         if replace(&mut self.has_ended, true) {
             return;
+        }
+        if let (Some(slot), Outcome::Success, Some(latency)) =
+            (self.window_slot.take(), outcome, self.latency)
+        {
+            slot.finish(latency + self.since.elapsed());
         }
         self.update_health(outcome);
         self.update_span(outcome);

@@ -5,13 +5,14 @@
 //! loses nothing by waiting.
 
 use crate::Router;
+use crate::retry_budget::LostNode;
 use crate::target::{Job, Target};
 use astromesh_core::http::local_address::is_lost;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
 use hyper::body::{Body as _, Bytes, Frame};
 use maia::selector::{Candidate, Health, Trust};
-use maia::view::Status;
+use maia::view::{Member, Status};
 use maia::{NodeId, Url};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -188,6 +189,15 @@ impl StreamWatch {
         .await
     }
 
+    /// How the node was lost, after the stream has broken off.
+    pub fn lost_node(&self) -> Option<LostNode> {
+        let node = self.0.as_ref()?.node.clone();
+        Some(match self.is_given_up() {
+            true => LostNode::Silent(node),
+            false => LostNode::Closed(node),
+        })
+    }
+
     pub(crate) fn report_silence(&self) {
         if let Some(stream) = &self.0 {
             stream.is_silent.store(true, Ordering::Relaxed);
@@ -202,6 +212,12 @@ impl StreamWatch {
 }
 
 impl Router {
+    /// Whether a member has another address by now than the one at which it was chosen.
+    pub(crate) fn has_moved(&self, chosen: &Member) -> bool {
+        let member = self.member(chosen.id());
+        member.is_some_and(|member| member.url() != chosen.url())
+    }
+
     /// Whether a reachable node that `is_other` accepts is ready for the request. Static peers say that only when they get it.
     pub(crate) fn has_other_node(
         &self,

@@ -4,10 +4,12 @@
 use crate::Router;
 use crate::ask::json_post;
 use crate::attempts::Attempts;
+use crate::send_ahead::WindowSlot;
 use crate::slots::{RELEASE_PATH, RESERVE_PATH};
 use crate::target::{FindQueues, Target};
 use astromesh_core::api::{QueuedRequests, ServiceKind, SlotGrant, SlotReservation, SlotTarget};
 use astromesh_core::config::settings::{HttpLimits, Service};
+use astromesh_core::http::local_address::LocalAddress;
 use maia::NodeId;
 use maia::selector::{
     Candidate, Changes, MAX_GRANT, QueueKey, RequestInfo, Reservation, Selection, Selector,
@@ -37,6 +39,9 @@ const SHORT_BODY_BYTES: u64 = 4 * 1_024;
 /// How long a node with a free slot needs to grant it, beside the round trip.
 const GRANT_TIME: Duration = Duration::from_millis(10);
 
+/// How often a reservation looks whether one of the two machines has another address.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The requests that wait at this node for a slot of any node. Agents call models, so neither kind may fill the room of the other.
 #[derive(Debug)]
 pub(crate) struct GatewayQueue {
@@ -44,18 +49,26 @@ pub(crate) struct GatewayQueue {
     for_models: WaitingList<Grant>,
 }
 
+/// Lets a waiting request go to a node.
+#[derive(Debug)]
+pub(crate) enum Grant {
+    Reserved(ReservedSlot),
+    /// It is [sent ahead](crate::send_ahead).
+    Ahead(WindowSlot),
+}
+
 /// A slot that a node holds for this gateway. It is given back when this is dropped, unless a request has used it.
 #[derive(Debug)]
-pub(crate) struct Grant {
+pub(crate) struct ReservedSlot {
     router: Arc<Router>,
     member: Member,
-    slot: u64,
+    pub(crate) slot: u64,
     is_used: bool,
 }
 
 /// How the wait for a slot has ended.
 pub(crate) enum Waited {
-    Granted(Grant),
+    Granted(NodeId, Grant),
     /// No node takes reservations. The request waits in the queue of the next one.
     Unreserved,
     /// The queue is full, and no other client has more requests in it.
@@ -70,6 +83,8 @@ struct Wish {
     router: Arc<Router>,
     target: SlotTarget,
     own_queues: FindQueues,
+    /// The kind of the requests, if they may be sent ahead.
+    ahead_kind: Option<String>,
 }
 
 impl GatewayQueue {
@@ -97,12 +112,14 @@ impl GatewayQueue {
 }
 
 /// Names the requests that can use each other's slots. The first line says all that they need, and the rest is the agent or the model.
-fn queue_name(target: &SlotTarget, may_use_local_servers: bool) -> String {
+fn queue_name<T: Target>(target: &SlotTarget, attempts: &Attempts<'_, T>) -> String {
     let name = match target {
         SlotTarget::Agent(name) => name,
         SlotTarget::Model(model) => &model.name,
     };
-    format!("{target:?} {may_use_local_servers}\n{name}")
+    let may_use_local_servers = attempts.target.may_use_local_servers();
+    let may_run_twice = attempts.may_run_twice();
+    format!("{target:?} {may_use_local_servers} {may_run_twice}\n{name}")
 }
 
 impl Router {
@@ -140,13 +157,11 @@ impl Router {
             return None;
         }
         if attempts.body_bytes <= SHORT_BODY_BYTES {
-            let queue = queue_name(&target.slot_target(), target.may_use_local_servers());
-            if self
-                .gateway_queue
-                .list(attempts.job.service)
-                .waiting_in(&queue)
-                == 0
-            {
+            let queue = queue_name(&target.slot_target(), attempts);
+            let list = self.gateway_queue.list(attempts.job.service);
+            let window = self.windows.get(node.id(), target.kind());
+            let goes_ahead = window.is_some_and(|it| it.has_room()) && attempts.may_run_twice();
+            if list.waiting_in(&queue) == 0 && !goes_ahead {
                 return None;
             }
         }
@@ -167,9 +182,11 @@ impl Router {
             router: Arc::clone(self),
             target: target.slot_target(),
             own_queues: target.own_queues(),
+            // A request in the queue of a node is lost with that node.
+            ahead_kind: attempts.may_run_twice().then(|| target.kind()),
         });
         let key = QueueKey {
-            queue: &queue_name(&wish.target, target.may_use_local_servers()),
+            queue: &queue_name(&wish.target, attempts),
             client: client.as_str(),
         };
         let candidates = || {
@@ -183,7 +200,7 @@ impl Router {
             biased;
             () = self.context.lifecycle.queues_closed() => Waited::Closed,
             grant = selection.wait_as(list, key, candidates, request, suits, keep) => match grant {
-                Ok(Some((_, grant))) => Waited::Granted(grant),
+                Ok(Some((node, grant))) => Waited::Granted(node, grant),
                 Ok(None) => Waited::Unreserved,
                 Err(_) => Waited::NoRoom,
             },
@@ -191,7 +208,8 @@ impl Router {
         };
         attempts.queued += start.elapsed();
         let reason = match waited {
-            Waited::Granted(_) => "it has a slot",
+            Waited::Granted(_, Grant::Reserved(_)) => "it has a slot",
+            Waited::Granted(_, Grant::Ahead(_)) => "it is sent ahead to a distant node",
             Waited::Unreserved => "no node takes reservations",
             Waited::NoRoom => "the queue is full",
             Waited::TooLong => "its time is over",
@@ -230,21 +248,37 @@ impl Wish {
         reservation.keep_many(reserve).await;
     }
 
-    /// Returns when the member holds slots. That takes as long as the requests before, so there is no timeout.
+    /// Returns when the member holds slots, or a request may be sent ahead. That takes as long as the requests before, so there is no timeout.
     ///
     /// Only the second refusal counts, because a node ends all reservations of a gateway that was too slow to use one slot.
-    async fn reserve(&self, member: &Member, mut reservation: SlotReservation) -> Vec<Grant> {
+    async fn reserve(&self, member: &Member, reservation: SlotReservation) -> Vec<Grant> {
         let start = Instant::now();
-        let mut granted = self.ask(member, &reservation).await;
-        if granted.is_none() {
-            reservation.age_ms += start.elapsed().as_millis() as u64;
-            granted = self.ask(member, &reservation).await;
+        if let Some(kind) = &self.ahead_kind
+            && let Some(window) = self.router.windows.get(member.id(), kind.clone())
+            && let Some(slot) = window.acquire().await
+        {
+            return vec![Grant::Ahead(slot)];
         }
-        let grant = |slot| Grant {
-            router: Arc::clone(&self.router),
-            member: member.clone(),
-            slot,
-            is_used: false,
+        let as_of_now = || SlotReservation {
+            age_ms: reservation.age_ms + start.elapsed().as_millis() as u64,
+            ..reservation.clone()
+        };
+        let mut granted = self.ask(member, &as_of_now()).await;
+        if granted.is_none() {
+            granted = self.ask(member, &as_of_now()).await;
+        }
+        // Its address may have changed meanwhile.
+        let member = self
+            .router
+            .member(member.id())
+            .unwrap_or_else(|| member.clone());
+        let grant = |slot| {
+            Grant::Reserved(ReservedSlot {
+                router: Arc::clone(&self.router),
+                member: member.clone(),
+                slot,
+                is_used: false,
+            })
         };
         granted
             .iter()
@@ -262,26 +296,34 @@ impl Wish {
         }
         // Its address may have changed since the first reservation.
         let member = router.member(member.id())?;
-        let request = json_post(RESERVE_PATH, reservation);
-        router
-            .ask(&member, request, MAX_GRANT_BYTES, Duration::MAX)
-            .await
+        let mut request = json_post(RESERVE_PATH, reservation);
+        let own_address = LocalAddress::default();
+        request.extensions_mut().insert(own_address.clone());
+        let has_moved = async {
+            loop {
+                sleep(ADDRESS_CHECK_INTERVAL).await;
+                if router.has_moved(&member) || own_address.is_lost() {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            grant = router.ask(&member, request, MAX_GRANT_BYTES, Duration::MAX) => grant,
+            // The connection is dead, and the system closes it only after a minute.
+            () = has_moved => None,
+        }
     }
 }
 
-impl Grant {
-    /// The number of the slot, if it is one of this node.
-    pub(crate) fn slot_at(&self, node: &NodeId) -> Option<u64> {
-        (self.member.id() == node).then_some(self.slot)
-    }
-
-    /// The node has run a request in the slot.
-    pub(crate) fn used(mut self) {
-        self.is_used = true;
+impl ReservedSlot {
+    /// The request has ended at the node `ran_at`. If that is the one with the slot, it has used the slot.
+    pub(crate) fn end(mut self, ran_at: Option<&NodeId>) {
+        self.is_used = ran_at == Some(self.member.id());
     }
 }
 
-impl Drop for Grant {
+impl Drop for ReservedSlot {
     fn drop(&mut self) {
         if self.is_used {
             return;

@@ -31,6 +31,8 @@ pub struct MemberLoad {
     /// The upper half is the number of requests from other nodes as of the last report, the lower half the number from
     /// this node.
     counts: AtomicU64,
+    /// The requests from this node that do not wait here for a slot.
+    sent: AtomicU32,
     /// How many requests the member was running when it last rejected one because it was full; 0 if it never did.
     full_at: AtomicU32,
     /// The most requests that this node had in flight to the member at a time, in this period and in the last one.
@@ -61,6 +63,7 @@ pub struct Running(Arc<MemberLoad>);
 #[must_use = "the request counts as finished when this is dropped"]
 pub struct RequestGuard {
     load: Arc<MemberLoad>,
+    is_sent: bool,
     is_probe: bool,
 }
 
@@ -168,6 +171,11 @@ impl MemberLoad {
         (self.counts.load(Ordering::Relaxed) & FROM_HERE) as u32
     }
 
+    /// Those of them that were sent. The others still [wait](crate::selector::Selection::wait) at this node, and may go elsewhere.
+    pub fn sent_from_here(&self) -> u32 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
     /// How many requests the member is running, as an estimate: those of this node, and those of others as of the last report.
     pub fn in_flight(&self) -> u32 {
         let counts = self.counts.load(Ordering::Relaxed);
@@ -203,6 +211,8 @@ impl MemberLoad {
     /// Counts a request as in flight until the guard is dropped.
     pub fn begin(self: &Arc<Self>) -> RequestGuard {
         let mut guard = self.begin_waiting();
+        self.sent.fetch_add(1, Ordering::Relaxed);
+        guard.is_sent = true;
         let is_half_open = self.health() == Health::HalfOpen;
         guard.is_probe = is_half_open && self.change_health(HealthMonitor::begin);
         guard
@@ -217,6 +227,7 @@ impl MemberLoad {
         }
         RequestGuard {
             load: Arc::clone(self),
+            is_sent: false,
             is_probe: false,
         }
     }
@@ -362,6 +373,9 @@ impl Drop for Running {
 impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.load.counts.fetch_sub(1, Ordering::Relaxed);
+        if self.is_sent {
+            self.load.sent.fetch_sub(1, Ordering::Relaxed);
+        }
         if self.is_probe && self.load.health() == Health::Probing {
             self.load.change_health(HealthMonitor::abandon_probe);
         }

@@ -85,6 +85,8 @@ pub(crate) enum Cause {
     Unreachable,
     /// It failed, or is being tested.
     Failure,
+    /// It has answered one request with 500. Other servers come first, but no request waits for the end of the pause.
+    SingleError,
     /// Its engine sends no tokens, and has not answered a probe yet.
     Silent,
     /// That has lasted so long that the engine counts as hanging.
@@ -179,6 +181,10 @@ impl Cause {
         matches!(self, Self::Overloaded | Self::RateLimited)
     }
 
+    fn is_failure(self) -> bool {
+        matches!(self, Self::Failure | Self::SingleError) || self.excludes()
+    }
+
     /// Whether only the stall detector ends the pause. The front of a server begins an answer also without its engine.
     fn is_stall(self) -> bool {
         matches!(self, Self::Silent | Self::Stalled)
@@ -211,12 +217,14 @@ impl Pause {
         if self.cause.excludes() {
             return left;
         }
+        if self.cause == Cause::SingleError {
+            return Duration::ZERO;
+        }
         left.saturating_sub(self.lasts.saturating_sub(GUESSED_WAIT))
     }
 
     fn is_short(&self) -> bool {
-        (self.cause == Cause::Failure || self.cause.excludes())
-            && self.since + self.lasts <= self.first + SHORT
+        self.cause.is_failure() && self.since + self.lasts <= self.first + SHORT
     }
 
     fn state(&self, now: Instant) -> PauseState {
@@ -293,8 +301,7 @@ impl HealthRecord {
         let pauses = state.pauses.iter_mut();
         let mut has_failed = false;
         for pause in pauses.filter(|pause| pause.covers(wanted)) {
-            has_failed |= pause.cause.excludes()
-                || matches!(pause.cause, Cause::Unreachable | Cause::Failure);
+            has_failed |= pause.cause.is_failure() || pause.cause == Cause::Unreachable;
             if pause.until > now {
                 continue;
             }
@@ -367,6 +374,26 @@ impl HealthRecord {
             ..Pause::new(new, now)
         });
         !was_failing && state.failure().is_some()
+    }
+
+    /// The pause after a 500. Servers answer so for some bad requests too, so the first one in a row is only a [`Cause::SingleError`].
+    pub(crate) fn after_error(&self, mut pause: NewPause) -> NewPause {
+        let has_failed = |old: &Pause| old.scope == pause.scope && old.cause != Cause::Refusal;
+        if !self.state.lock().pauses.iter().any(has_failed) {
+            pause.cause = Cause::SingleError;
+        }
+        pause
+    }
+
+    /// Such a request has failed at a second server too, so it was probably the reason of a single error here.
+    pub(crate) fn excuse_error(&self, wanted: &Wanted, now: Instant) {
+        for pause in &mut self.state.lock().pauses {
+            if pause.cause == Cause::SingleError && pause.covers(wanted) {
+                // It stays in the record, because another error would be the second one in a row.
+                pause.lasts = Duration::ZERO;
+                pause.until = now;
+            }
+        }
     }
 
     /// The server has refused such a request, which may be the fault of the request. Returns how many it has refused in a row.
@@ -495,9 +522,7 @@ impl HealthRecord {
     /// Whether such requests have failed here and not worked since.
     pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
         let state = self.state.lock();
-        let has_failed = |pause: &Pause| {
-            (pause.cause == Cause::Failure || pause.cause.excludes()) && pause.covers(wanted)
-        };
+        let has_failed = |pause: &Pause| pause.cause.is_failure() && pause.covers(wanted);
         state.pauses.iter().any(has_failed)
     }
 

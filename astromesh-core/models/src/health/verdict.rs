@@ -226,6 +226,19 @@ impl Verdict {
         }
     }
 
+    /// Whether the `result` is a 500 that does not say whether the server or the request is at fault.
+    pub(crate) fn may_be_bad_request(&self, result: &CallResult) -> bool {
+        let is_error = matches!(
+            result,
+            CallResult::Answer(StatusCode::INTERNAL_SERVER_ERROR, ..)
+        );
+        is_error
+            && self
+                .pause
+                .as_ref()
+                .is_some_and(|pause| pause.lasts == ERROR)
+    }
+
     /// Whether the server failed, in contrast to a request that it refused.
     pub(crate) fn is_failure(&self) -> bool {
         self.outcome == "failed"

@@ -98,6 +98,8 @@ pub(crate) struct Claim {
     pub(crate) queued: Duration,
     /// Whether its prompt is hashed and remembered.
     pub(crate) remembers_prompt: bool,
+    /// Whether another server has failed it, so that it may be at fault itself.
+    pub(crate) has_failed_elsewhere: bool,
     pub(crate) in_flight: RequestGuard,
     pub(crate) has_other_server: HasOtherServer,
 }
@@ -249,7 +251,12 @@ impl Provider {
             Ok(response) => self.endpoint.read_error(client, response).boxed().await,
             Err((result, reason)) => (result, Response::default(), reason),
         };
-        let verdict = Verdict::of(&result, request, is_listed, now.elapsed());
+        let mut verdict = Verdict::of(&result, request, is_listed, now.elapsed());
+        if verdict.may_be_bad_request(&result) {
+            // A bad request goes to each server, and must not pause them all.
+            let pause = verdict.pause.filter(|_| !claim.has_failed_elsewhere);
+            verdict.pause = pause.map(|pause| self.health.record.after_error(pause));
+        }
         self.counters.count(verdict.outcome);
         end_run(run, headers, &result, &verdict, &reason);
         open.failed(&verdict, &reason);

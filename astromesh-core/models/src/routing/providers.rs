@@ -238,6 +238,15 @@ impl Providers {
         ready.any(|(other, _)| other.name() != name)
     }
 
+    /// Such a request has failed at a second server: see [`HealthRecord::excuse_error`](crate::health::record::HealthRecord::excuse_error).
+    pub(crate) fn excuse_errors(&self, wanted: &Wanted) {
+        for provider in &self.providers {
+            let wanted = provider.endpoint.own_request(wanted);
+            provider.health.record.excuse_error(&wanted, Instant::now());
+        }
+        self.client.changes.notify();
+    }
+
     /// The servers that are ready for a request.
     fn ready(
         &self,

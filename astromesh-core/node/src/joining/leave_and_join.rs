@@ -3,6 +3,7 @@
 use crate::api::batches;
 use crate::api::call::{Call, HandlerResult, parse};
 use crate::app::App;
+use crate::wait_log::logged;
 use astromesh_core::http::response::{Response, error_response, json};
 use astromesh_core::report::mesh_summary::left_hint;
 use astromesh_mesh::{Membership, Phase};
@@ -18,6 +19,9 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The node goes on when no other one has forwarded a request for so long. Older releases cannot confirm that they have stopped.
 pub(crate) const QUIET: Duration = Duration::from_millis(250);
+
+/// What the node waits for while it hands its batches over.
+const BATCHES: &str = "the running requests of batches, and for other machines to copy the batches";
 
 /// Leaves the mesh, and returns when the other nodes know. Requests in flight may go on until `deadline`. This goes on if the
 /// caller gives up. Returns `None` if the mesh is off or stopped.
@@ -48,19 +52,34 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
     if lifecycle.phase() != Phase::Left {
         lifecycle.enter(Phase::Draining);
         mesh.node.tell(Command::Drain);
+        // The questions go out while the work ends, so that the two waits do not add up.
+        let confirmations = app.router.ask_for_drain_confirmations(QUIET);
         finish_work(app, deadline).await;
-        // A silent member must not take the time that the handover of batches and sessions needs.
-        app.router
-            .wait_for_drain_confirmations(time_until(deadline) / 2)
-            .await;
-        close_connections(app, time_until(deadline)).await;
-        batches::close(app, time_until(deadline)).await;
-        app.agents.hand_over_sessions().await;
+        // A member that never confirms must not take the time that the handover of batches and sessions needs.
+        let limit = mesh.config.failure_timeout.min(time_until(deadline) / 2);
+        let members = || {
+            let names = confirmations.awaited_names().unwrap_or_default();
+            format!("{names} to confirm that no more requests will come")
+        };
+        logged(confirmations.wait(limit), members).await;
+        logged(close_connections(app, time_until(deadline)), || {
+            requests_in_flight(app)
+        })
+        .await;
+        logged(batches::close(app, time_until(deadline)), || {
+            BATCHES.to_owned()
+        })
+        .await;
+        let sessions = || "other nodes to copy the sessions".to_owned();
+        logged(app.agents.hand_over_sessions(), sessions).await;
     }
     if departure == Departure::ForGood {
         mesh.node.tell(Command::Decommission);
     }
-    mesh.node.leave().await;
+    logged(mesh.node.leave(), || {
+        "the members to learn that this node leaves".to_owned()
+    })
+    .await;
     if mesh.node.has_ended() {
         return None;
     }
@@ -80,10 +99,21 @@ pub(crate) async fn confirm_drain(call: Call<'_>) -> HandlerResult {
 
 /// Hands the batches over, and then waits for the requests in flight.
 pub(crate) async fn finish_work(app: &App, deadline: Instant) {
-    batches::hand_over(app, time_until(deadline)).await;
+    logged(batches::hand_over(app, time_until(deadline)), || {
+        BATCHES.to_owned()
+    })
+    .await;
     let has_others = app.view().is_some_and(|view| view.members.len() > 1);
     let quiet = if has_others { QUIET } else { Duration::ZERO };
     finish_requests(app, quiet, time_until(deadline)).await;
+}
+
+fn requests_in_flight(app: &App) -> String {
+    match app.context.loads.total() {
+        0 => "the last requests of other nodes and of chat services".to_owned(),
+        1 => "1 request in flight".to_owned(),
+        count => format!("{count} requests in flight"),
+    }
 }
 
 fn time_until(deadline: Instant) -> Duration {
@@ -139,7 +169,11 @@ pub(crate) async fn finish_requests(app: &App, quiet: Duration, limit: Duration)
     };
     let start = Instant::now();
     let is_idle = || app.agents.channels.is_idle() && start.elapsed() >= delay;
-    app.router.wait_until_idle(quiet, limit, is_idle).await;
+    let awaited = || match start.elapsed() < delay {
+        true => format!("the load balancer to notice, for {delay:?} in all (limits.stop_delay)"),
+        false => requests_in_flight(app),
+    };
+    logged(app.router.wait_until_idle(quiet, limit, is_idle), awaited).await;
 }
 
 /// Joins the mesh again. `asked` has the node answer the request to do so.

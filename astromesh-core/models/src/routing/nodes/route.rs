@@ -16,7 +16,7 @@ use crate::service::LIST_TIMEOUT;
 use crate::{ApiFormat, ModelRequest, Providers};
 use astromesh_core::api::{
     BROKEN_HEADER, CONTINUES_HEADER, DIGEST_HEADER, INFERENCE_NODE_HEADER, MATCH_HEADER,
-    PROVIDER_HEADER, PauseScope, SlotTarget,
+    PROVIDER_HEADER, PauseScope, SERVER_ERROR_HEADER, SlotTarget,
 };
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::{Response, forbid_retry, header_text};
@@ -27,7 +27,7 @@ use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{
     Admission, FindQueues, Job, Need, Routed, Session, Target, can_take_over, is_declined,
-    is_server_error, log_decision,
+    log_decision,
 };
 use astromesh_telemetry::traces::{Span, SpanKind};
 use astromesh_telemetry::usage::ModelUse;
@@ -195,6 +195,7 @@ impl ModelCall {
             cost: OnceLock::new(),
             open: Mutex::default(),
             unable: Mutex::default(),
+            first_error: OnceLock::new(),
         })
     }
 }
@@ -229,7 +230,12 @@ impl Models {
 
 /// Tells the next node what is wanted beside the request. Clients cannot set these headers.
 fn set_wishes(request: &ModelRequest, headers: &mut HeaderMap) {
-    for name in [CONTINUES_HEADER, BROKEN_HEADER, DIGEST_HEADER] {
+    for name in [
+        CONTINUES_HEADER,
+        BROKEN_HEADER,
+        SERVER_ERROR_HEADER,
+        DIGEST_HEADER,
+    ] {
         headers.remove(name);
     }
     if let Some(tokens) = request.continues {
@@ -259,6 +265,8 @@ pub(super) struct ModelTarget<'a> {
     open: Mutex<Option<(NodeId, Instant)>>,
     /// The nodes whose models may lack an ability that the request needs.
     unable: Mutex<Vec<NodeId>>,
+    /// The first node whose server has failed the request in a way for which the request may be the reason.
+    first_error: OnceLock<NodeId>,
 }
 
 impl ModelTarget<'_> {
@@ -375,21 +383,36 @@ impl ModelTarget<'_> {
         }
     }
 
-    /// Such requests go to other nodes first.
-    fn pause(&self, node: &NodeId, min_bytes: usize, lasts: Duration) {
+    /// Records that a server of `node` has failed the request, and returns whether that is the first node. After a second one, the first
+    /// need not be avoided any longer.
+    fn record_server_error(&self, node: &NodeId) -> bool {
+        let first = self.first_error.get_or_init(|| node.clone());
+        if first == node {
+            return true;
+        }
+        let context = &self.models.context;
+        if *first == context.node.id {
+            self.providers().excuse_errors(&self.wanted);
+        } else {
+            let history = self.models.nodes.history(first);
+            history.excuse_error(&self.wanted, Instant::now());
+            context.loads.changes().notify();
+        }
+        false
+    }
+
+    /// A pause for such requests from this length on.
+    fn new_pause(&self, min_bytes: usize, lasts: Duration) -> NewPause {
         let scope = PauseScope {
             api: Some(self.wanted.api.name().to_owned()),
             model: Some(self.wanted.model.clone()),
             min_bytes,
         };
-        let pause = NewPause {
+        NewPause {
             scope,
             cause: Cause::Failure,
             lasts,
-        };
-        let history = self.models.nodes.history(node);
-        history.pause(pause, String::new(), Instant::now());
-        announce_pause(self.models.context.loads.changes(), lasts);
+        }
     }
 }
 
@@ -501,6 +524,9 @@ impl Target for ModelTarget<'_> {
             let (target, causes) = (self.description(), causes.join("; "));
             (models.router).log_retry(request.headers(), &target, &causes, false);
         }
+        if result.is_err() && response.headers().contains_key(SERVER_ERROR_HEADER) {
+            self.record_server_error(&models.context.node.id);
+        }
         if is_declined(response) {
             span.discard();
         }
@@ -535,25 +561,30 @@ impl Target for ModelTarget<'_> {
 
     fn record_rejection(&self, member: &Candidate<'_>, response: &Response) -> bool {
         *self.open.lock() = None;
-        if is_server_error(response) {
-            self.pause(member.id(), 0, WITHOUT_SERVER);
-            return true;
-        }
-        if may_lack_ability(&self.request, response.status()) {
+        let has_server_error = response.headers().contains_key(SERVER_ERROR_HEADER);
+        if !has_server_error && may_lack_ability(&self.request, response.status()) {
             self.unable.lock().push(member.id().clone());
         }
+        let history = self.models.nodes.history(member.id());
         let headers = response.headers();
-        match response.status() {
+        let pause = match response.status() {
+            // A bad request goes to each node, and must not pause them all.
+            _ if has_server_error && !self.record_server_error(member.id()) => return true,
+            _ if has_server_error => history.after_error(self.new_pause(0, WITHOUT_SERVER)),
             // Without the name of a provider, it is about the node.
             StatusCode::TOO_MANY_REQUESTS if headers.contains_key(PROVIDER_HEADER) => {
                 let wait = verdict::retry_after(headers).unwrap_or(verdict::FAILURE);
-                self.pause(member.id(), self.wanted.bytes, wait);
+                self.new_pause(self.wanted.bytes, wait)
             }
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_FOUND => {
-                self.pause(member.id(), 0, WITHOUT_SERVER);
+                self.new_pause(0, WITHOUT_SERVER)
             }
             _ => return false,
-        }
+        };
+        // Such requests go to other nodes first.
+        let lasts = pause.lasts;
+        history.pause(pause, String::new(), Instant::now());
+        announce_pause(self.models.context.loads.changes(), lasts);
         true
     }
 

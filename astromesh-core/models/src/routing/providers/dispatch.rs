@@ -12,6 +12,7 @@ use crate::routing::providers::no_answer::{Obstacles, with_provider};
 use crate::routing::providers::slot_wait::{Offer, SlotWait};
 use crate::slots::{Places, Slot};
 use crate::{ApiFormat, ModelRequest};
+use astromesh_core::api::SERVER_ERROR_HEADER;
 use astromesh_core::http::response::{Response, retry_after};
 use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
 use astromesh_router::{Admission, add_queue_time, declined, log_decision};
@@ -327,11 +328,14 @@ impl<'a> Dispatch<'a> {
         } = self.choices;
         let name = provider.name();
         let has_others = providers.providers.len() > 1;
+        let has_failed_elsewhere =
+            self.obstacles.has_server_error || self.headers.contains_key(SERVER_ERROR_HEADER);
         let claim = Claim {
             slot,
             queued: self.terms.queued,
             // With one server and no mesh, nothing depends on the cache.
             remembers_prompt: self.terms.is_in_mesh || has_others,
+            has_failed_elsewhere,
             in_flight: server.load.begin(),
             has_other_server: Arc::clone(&self.terms.has_other_server),
         };
@@ -358,6 +362,9 @@ impl<'a> Dispatch<'a> {
                     self.headers,
                     format_args!("gets no answer from provider {name}"),
                 );
+                if reason.may_be_at_fault && has_failed_elsewhere {
+                    providers.excuse_errors(wanted);
+                }
                 self.obstacles.add(request, provider, reason)
             }
         }

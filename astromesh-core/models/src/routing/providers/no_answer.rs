@@ -47,7 +47,7 @@ pub(crate) struct Obstacles {
     /// How many servers broke off when they got the request, on all nodes.
     broken: u32,
     /// Whether a server has answered 500, or has broken off for other requests as well.
-    has_server_error: bool,
+    pub(super) has_server_error: bool,
 }
 
 impl Obstacles {
