@@ -5,6 +5,7 @@ mod faults;
 mod files;
 mod machines;
 mod servers;
+mod shutdown;
 
 use crate::support::{
     QUICK, client, eventually, folder_with_agent, kill_and_wait, post_with, settings_with,

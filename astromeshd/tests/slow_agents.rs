@@ -92,7 +92,7 @@ async fn a_replica_that_begins_to_hang_is_ejected_without_taking_turns() {
 async fn a_turn_does_not_wait_for_its_copy_on_a_distant_node() {
     let model = MockServer::new(|_, _| text_response("hello")).await;
     let provider = format!("{{name: p, base_url: '{}', models: [m]}}", model.url("/v1"));
-    let mut link = Link::new(Duration::from_millis(150), 100);
+    let link = Link::new(Duration::from_millis(150), 100);
     let mut nodes: Vec<Daemon> = Vec::new();
     let mut folders = Vec::new();
     for name in ["ana", "near", "far"] {

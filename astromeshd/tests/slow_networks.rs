@@ -45,7 +45,7 @@ async fn nodes_with_a_key_join_over_a_round_trip_of_600_ms() {
     let mut links = Vec::new();
     for name in ["home", "far"] {
         let address = free_address();
-        let mut link = Link::new(ROUND_TRIP, 100);
+        let link = Link::new(ROUND_TRIP, 100);
         let url = format!("http://{}", link.relay_to(address));
         links.push(link);
         let spec = format!("mesh: {{enabled: true, advertise: '{url}', seeds: {seeds:?}}}");

@@ -4,7 +4,7 @@ use super::scene::{CHAT, Call, Event, Kind, Machine, Scene};
 use astromesh_core::http::{Body, Pool, PoolSettings, Reach, full};
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
-use hyper::Request;
+use hyper::{Request, StatusCode};
 use lab::servers::engine::{self, REFUSAL, Server};
 use maia::Url;
 use serde_json::{Value, json};
@@ -20,14 +20,24 @@ const PATIENCE: Duration = Duration::from_secs(700);
 /// What stands between the clients and the servers.
 pub(super) trait Gateways {
     /// Returns the body of a successful response.
-    async fn send(&self, gateway: usize, request: Request<Body>) -> Result<String, String>;
+    async fn send(
+        &self,
+        gateway: usize,
+        request: impl Fn() -> Request<Body>,
+    ) -> Result<String, String>;
 
     async fn apply(&self, event: Event);
 }
 
-/// For each request of a scene, how long it took or why it failed.
+/// For each request of a scene, how long it took or why it failed. A bad request that has got its error takes no time.
 #[derive(Debug)]
-pub(super) struct Results(pub(super) Vec<Result<Duration, String>>);
+pub(super) struct Results(pub(super) Vec<Result<Duration, Failure>>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    pub(super) after: Duration,
+    reason: String,
+}
 
 /// The servers of a machine.
 pub(super) struct Servers {
@@ -55,12 +65,18 @@ impl Servers {
 impl Results {
     /// Without the requests that a server itself has refused: chance decides which ones these are.
     pub(super) fn failures(&self) -> Vec<String> {
+        self.failures_except(&[])
+    }
+
+    /// The same without the requests that have these numbers.
+    pub(super) fn failures_except(&self, numbers: &[usize]) -> Vec<String> {
         let mut failures = Vec::new();
         for (number, result) in self.0.iter().enumerate() {
-            if let Err(reason) = result
+            if let Err(Failure { reason, after }) = result
                 && !reason.contains(REFUSAL)
+                && !numbers.contains(&number)
             {
-                failures.push(format!("request {number}: {reason}"));
+                failures.push(format!("request {number}, after {after:.1?}: {reason}"));
             }
         }
         failures
@@ -83,12 +99,12 @@ pub(super) fn connections() -> Pool {
     })
 }
 
-/// Returns the body of a successful response.
+/// Returns the status and the body of the response. An error says how the connection has failed.
 pub(super) async fn fetch(
     pool: &Pool,
     address: SocketAddr,
     request: Request<Body>,
-) -> Result<String, String> {
+) -> Result<(StatusCode, String), String> {
     let url: Url = format!("http://{address}").parse().unwrap();
     let response = pool
         .send(&url, request)
@@ -100,7 +116,11 @@ pub(super) async fn fetch(
         .collect()
         .await
         .map_err(|it| it.to_string())?;
-    let body = String::from_utf8(body.to_bytes().to_vec()).unwrap();
+    Ok((status, String::from_utf8(body.to_bytes().to_vec()).unwrap()))
+}
+
+/// Returns the body of a successful response.
+pub(super) fn success((status, body): (StatusCode, String)) -> Result<String, String> {
     if !status.is_success() {
         return Err(format!("{status}: {body}"));
     }
@@ -135,15 +155,25 @@ pub(super) async fn play(scene: &Scene, gateways: &impl Gateways) -> Results {
     Results(tokio::join!(join_all(calls), join_all(events)).0)
 }
 
-async fn ask(gateways: &impl Gateways, name: &str, call: &Call) -> Result<Duration, String> {
+async fn ask(gateways: &impl Gateways, name: &str, call: &Call) -> Result<Duration, Failure> {
     let start = Instant::now();
-    let answer = timeout(PATIENCE, gateways.send(call.gateway, request(name, call))).await;
-    let answer = answer.map_err(|_| "no answer")??;
-    if !is_complete(call, &answer) {
-        let last = answer.trim_end().lines().last().unwrap_or_default();
-        return Err(format!("the {:?} is incomplete: {last}", call.kind));
-    }
-    Ok(start.elapsed())
+    let answer = timeout(
+        PATIENCE,
+        gateways.send(call.gateway, || request(name, call)),
+    )
+    .await;
+    let reason = match answer {
+        Err(_) => "no answer".to_owned(),
+        Ok(Err(_)) if call.is_bad => return Ok(Duration::ZERO),
+        Ok(Err(reason)) => reason,
+        Ok(Ok(answer)) if is_complete(call, &answer) => return Ok(start.elapsed()),
+        Ok(Ok(answer)) => {
+            let last = answer.trim_end().lines().last().unwrap_or_default();
+            format!("the {:?} is incomplete: {last}", call.kind)
+        }
+    };
+    let after = start.elapsed();
+    Err(Failure { after, reason })
 }
 
 fn request(name: &str, call: &Call) -> Request<Body> {
@@ -152,7 +182,7 @@ fn request(name: &str, call: &Call) -> Request<Body> {
         Some(document) => format!("document {document} {text} {name}"),
         None => format!("{name} {text}"),
     };
-    let mut body = json!({"test": {"name": name, "tokens": call.tokens}});
+    let mut body = json!({"test": {"name": name, "tokens": call.tokens, "is_bad": call.is_bad}});
     let mut path = RUN_PATH;
     if call.kind == Kind::AgentRun {
         body["query"] = json!(prompt);

@@ -1,6 +1,6 @@
 //! Whole daemons with the default limits and timeouts: gateways beside the clients, and a node on each machine.
 
-use super::clients::{Gateways, Servers, connections, fetch, warm_up};
+use super::clients::{Gateways, Servers, connections, fetch, success, warm_up};
 use super::scene::{Event, Scene};
 use crate::support::{folder_with_agent, keep_until_the_test_ends, settings_with, settle};
 use astromesh_core::config::settings::Settings;
@@ -12,7 +12,12 @@ use maia::key::Key;
 use std::cell::Cell;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 use tempfile::TempDir;
+use tokio::time::Instant;
+
+/// A firewall forgets the connections that have been idle for this time.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) struct Mesh {
     gateways: Vec<Daemon>,
@@ -28,6 +33,23 @@ pub(super) struct Node {
     file: PathBuf,
     pub(super) link: Link,
     pub(super) servers: Servers,
+    /// How long its shutdown has taken.
+    pub(super) stopped_after: Cell<Option<Duration>>,
+}
+
+impl Node {
+    /// The numbers of the requests that its servers have got.
+    pub(super) fn requests(&self) -> Vec<usize> {
+        let Servers {
+            model,
+            next_model,
+            agent,
+        } = &self.servers;
+        let arrivals = [model, next_model, agent]
+            .into_iter()
+            .flat_map(|it| it.engine.arrivals());
+        arrivals.filter_map(|it| it.request.parse().ok()).collect()
+    }
 }
 
 impl Mesh {
@@ -52,7 +74,7 @@ impl Mesh {
         for (number, machine) in scene.machines.iter().enumerate() {
             let servers = Servers::start(machine).await;
             let address = free_address();
-            let mut link = Link::new(machine.round_trip, machine.megabits);
+            let link = Link::new(machine.round_trip, machine.megabits);
             let advertise = format!("advertise: 'http://{}'", link.relay_to(address));
             let parallel = format!("parallel: {}", machine.slots);
             let agent = format!(
@@ -73,6 +95,7 @@ impl Mesh {
                 file,
                 link,
                 servers,
+                stopped_after: Cell::new(None),
             });
         }
         let nodes = daemons.iter().map(|(_, daemon)| daemon);
@@ -105,26 +128,33 @@ impl Mesh {
 
     /// The sum of the series of the first gateway that begin with `name`.
     pub(super) async fn metric(&self, name: &str) -> u64 {
-        let request = Request::get("/metrics").body(empty()).unwrap();
+        let request = || Request::get("/metrics").body(empty()).unwrap();
         let text = self.send(0, request).await.unwrap();
         let lines = text.lines().filter(|line| line.starts_with(name));
         let values = lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
         values.reduce(|sum, value| sum + value).expect(name)
     }
 
-    /// The numbers of the requests that the model server of each node has got.
+    /// The numbers of the requests that the servers of each node have got.
     pub(super) fn placements(&self) -> Vec<Vec<usize>> {
-        let numbers = |node: &Node| {
-            let arrivals = node.servers.model.engine.arrivals().into_iter();
-            arrivals.filter_map(|it| it.request.parse().ok()).collect()
-        };
-        self.nodes.iter().map(numbers).collect()
+        self.nodes.iter().map(Node::requests).collect()
     }
 }
 
 impl Gateways for Mesh {
-    async fn send(&self, gateway: usize, request: Request<Body>) -> Result<String, String> {
-        fetch(&self.connections, self.gateways[gateway].address(), request).await
+    async fn send(
+        &self,
+        gateway: usize,
+        request: impl Fn() -> Request<Body>,
+    ) -> Result<String, String> {
+        success(
+            fetch(
+                &self.connections,
+                self.gateways[gateway].address(),
+                request(),
+            )
+            .await?,
+        )
     }
 
     async fn apply(&self, event: Event) {
@@ -148,7 +178,23 @@ impl Gateways for Mesh {
                 let daemon = Daemon::start(nodes[it].settings.clone()).await.unwrap();
                 nodes[it].daemon.set(Some(daemon));
             }
-            Event::Stop(it) => nodes[it].daemon.take().unwrap().stop().await,
+            Event::Stop(it) => {
+                let start = Instant::now();
+                nodes[it].daemon.take().unwrap().stop().await;
+                nodes[it].stopped_after.set(Some(start.elapsed()));
+            }
+            Event::Kill(it) => {
+                nodes[it].link.close();
+                self.kill(it).await;
+            }
+            Event::Move(it) => {
+                let daemon = nodes[it].daemon.take().unwrap();
+                nodes[it].link.change_address();
+                let address = nodes[it].link.relay_to(daemon.address());
+                daemon.advertise(format!("http://{address}").parse().unwrap());
+                nodes[it].daemon.set(Some(daemon));
+            }
+            Event::Forget(it) => nodes[it].link.forget_idle_connections(FORGOTTEN_AFTER),
         }
     }
 }

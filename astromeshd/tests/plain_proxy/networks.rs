@@ -98,8 +98,8 @@ async fn a_node_that_stops_in_a_pause_waits_for_the_requests_on_their_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_stops_waits_for_a_silent_member_until_the_failure_timeout() {
-    for (pause, seconds) in [(0, 0..2), (8_000, 8..10), (600_000, 15..25)] {
+async fn a_node_that_stops_waits_for_a_silent_member_only_for_some_seconds() {
+    for (pause, seconds) in [(0, 0..2), (3_000, 3..5), (600_000, 4..8)] {
         let mesh = Mesh::start(&Scene::new(&[NEAR; 2])).await;
         mesh.apply(Pause(0, ms(pause))).await;
         let start = Instant::now();
@@ -124,9 +124,9 @@ async fn a_node_that_stops_waits_for_a_silent_member_that_it_knows_only_from_gos
         let mut scene = Scene::new(&[NEAR; 2]).with_event(ms(0), Join(1));
         scene.has_key = has_key;
         let mesh = Mesh::start(&scene).await;
-        mesh.apply(Pause(0, ms(9_500))).await;
+        mesh.apply(Pause(0, ms(4_500))).await;
         let seconds = seconds_to_stop_after_joining(&mesh).await;
-        assert!((8..12).contains(&seconds), "{has_key}: {seconds} s");
+        assert!((3..6).contains(&seconds), "{has_key}: {seconds} s");
     }
 }
 

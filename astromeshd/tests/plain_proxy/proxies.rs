@@ -1,12 +1,20 @@
 //! The baseline: proxies that send each request to the server with the fewest of their connections, and then only wait.
+//!
+//! They learn of each event at once. If a connection breaks, their client sends its request again, so that both sides of a comparison do the
+//! same work.
 
-use super::clients::{Gateways, RUN_PATH, Servers, connections, fetch, warm_up};
+use super::clients::{Gateways, RUN_PATH, Servers, connections, fetch, success, warm_up};
 use super::scene::{Event, Scene};
 use astromesh_core::http::{Body, Pool};
 use hyper::Request;
 use lab::Link;
 use std::cell::Cell;
 use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// When a proxy gives up its connections to a silent address: after the three failed health checks of HAProxy.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(6);
 
 pub(super) struct Proxies {
     /// Those of each proxy.
@@ -42,7 +50,7 @@ impl Proxies {
         let mut machines = Vec::new();
         for (number, machine) in scene.machines.iter().enumerate() {
             let servers = Servers::start(machine).await;
-            let mut link = Link::new(machine.round_trip, machine.megabits);
+            let link = Link::new(machine.round_trip, machine.megabits);
             machines.push(Machine {
                 is_on: Cell::new(scene.is_on_at_first(number)),
                 model: backend(link.relay_to(servers.model.http.address)),
@@ -60,11 +68,14 @@ impl Proxies {
         warm_up(scene, &proxies).await;
         proxies
     }
-}
 
-impl Gateways for Proxies {
-    async fn send(&self, proxy: usize, request: Request<Body>) -> Result<String, String> {
-        let is_run = request.uri() == RUN_PATH;
+    /// Whether the machine that had this address is off, or has moved.
+    fn has_lost(&self, address: SocketAddr) -> bool {
+        let mut machines = self.machines.iter().filter(|it| it.is_on.get());
+        !machines.any(|it| it.model.address.get() == address || it.agent.address.get() == address)
+    }
+
+    fn choose(&self, proxy: usize, is_run: bool) -> &Backend {
         let machines = self.machines.iter().filter(|it| it.is_on.get());
         let backends = machines.map(|it| if is_run { &it.agent } else { &it.model });
         let backend = backends
@@ -72,10 +83,29 @@ impl Gateways for Proxies {
             .unwrap();
         self.requests.update(|count| count + 1);
         backend.last_request[proxy].set(self.requests.get());
-        backend.in_flight[proxy].update(|count| count + 1);
-        let answer = fetch(&self.connections[proxy], backend.address.get(), request).await;
-        backend.in_flight[proxy].update(|count| count - 1);
-        answer
+        backend
+    }
+}
+
+impl Gateways for Proxies {
+    async fn send(
+        &self,
+        proxy: usize,
+        request: impl Fn() -> Request<Body>,
+    ) -> Result<String, String> {
+        loop {
+            let request = request();
+            let backend = self.choose(proxy, request.uri() == RUN_PATH);
+            let address = backend.address.get();
+            backend.in_flight[proxy].update(|count| count + 1);
+            let answer = fetch(&self.connections[proxy], address, request).await;
+            backend.in_flight[proxy].update(|count| count - 1);
+            match answer {
+                Ok(answer) => return success(answer),
+                Err(_) if self.has_lost(address) => {}
+                Err(reason) => return Err(reason),
+            }
+        }
     }
 
     async fn apply(&self, event: Event) {
@@ -86,6 +116,26 @@ impl Gateways for Proxies {
             Event::Reload(it) => machines[it].model.address.set(machines[it].next_model),
             Event::Join(it) => machines[it].is_on.set(true),
             Event::Stop(it) => machines[it].is_on.set(false),
+            Event::Kill(it) => {
+                machines[it].is_on.set(false);
+                machines[it].link.close();
+            }
+            Event::Move(it) => {
+                let Machine {
+                    link,
+                    servers,
+                    model,
+                    agent,
+                    ..
+                } = &machines[it];
+                link.change_address();
+                model.address.set(link.relay_to(servers.model.http.address));
+                agent.address.set(link.relay_to(servers.agent.http.address));
+                sleep(GIVE_UP_AFTER).await;
+                link.close_old_connections();
+            }
+            // With its defaults, HAProxy sends the first request of a client on a new connection.
+            Event::Forget(_) => {}
         }
     }
 }

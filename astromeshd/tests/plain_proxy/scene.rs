@@ -36,6 +36,8 @@ pub(super) struct Call {
     /// Prompts with the same number have the same text. Each other one is new.
     pub(super) document: Option<usize>,
     pub(super) tokens: u64,
+    /// Whether each server answers it with 500.
+    pub(super) is_bad: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,12 @@ pub(super) enum Event {
     Join(usize),
     /// It finishes its requests, and gets no more.
     Stop(usize),
+    /// Its processes are killed.
+    Kill(usize),
+    /// It gets another address, and nothing answers at the old one.
+    Move(usize),
+    /// A firewall before it forgets the idle connections.
+    Forget(usize),
 }
 
 pub(super) const KINDS: [Kind; 4] = [
@@ -81,6 +89,7 @@ pub(super) const CHAT: Call = Call {
     prompt_bytes: 100,
     document: None,
     tokens: 10,
+    is_bad: false,
 };
 
 pub(super) const fn ms(count: u64) -> Duration {
@@ -148,25 +157,65 @@ impl Scene {
             }
         }
         if rng.below(3) == 0 {
-            let like = pick(rng, &scene.calls);
-            let burst = Call {
-                prompt_bytes: like.prompt_bytes.min(8_000),
-                tokens: 10,
-                ..like
-            };
-            scene = scene.with_calls(pick(rng, &[20, 100]), Duration::ZERO, burst);
+            let at = pick(rng, &scene.calls).at;
+            scene = scene.with_burst(rng, at);
         }
         for machine in 0..count {
-            let event = match rng.below(10) {
+            let event = match rng.below(12) {
                 0 | 1 => Event::Refusal(machine, pick(rng, &[429, 500, 503])),
                 2 => Event::Reload(machine),
                 3 if machine > 0 => Event::Join(machine),
-                4 if machine > 0 => Event::Stop(machine),
+                4 | 5 if machine > 0 => Event::Stop(machine),
+                6 if machine > 0 => Event::Kill(machine),
+                7 => Event::Move(machine),
+                8 => Event::Forget(machine),
                 _ => continue,
             };
-            scene = scene.with_event(time_below(rng, LENGTH_MS), event);
+            let at = time_below(rng, LENGTH_MS);
+            scene = scene
+                .with_event(at, event)
+                .with_circumstances(rng, at, event);
+        }
+        if rng.below(4) == 0 {
+            for call in &mut scene.calls {
+                call.is_bad = rng.below(10) == 0;
+            }
         }
         scene
+    }
+
+    /// Adds many short requests at once.
+    fn with_burst(self, rng: &mut Rng, at: Duration) -> Self {
+        let like = pick(rng, &self.calls);
+        let burst = Call {
+            at,
+            prompt_bytes: like.prompt_bytes.min(8_000),
+            tokens: 10,
+            ..like
+        };
+        self.with_calls(pick(rng, &[20, 100]), Duration::ZERO, burst)
+    }
+
+    /// Often adds what makes an event hard: a queue, or a silent member.
+    fn with_circumstances(self, rng: &mut Rng, at: Duration, event: Event) -> Self {
+        let before = at.saturating_sub(ms(500));
+        match (event, rng.below(3)) {
+            (Event::Stop(_) | Event::Kill(_) | Event::Move(_), 0) => self.with_burst(rng, before),
+            (Event::Stop(_), 1) if !self.has_pause() => {
+                self.with_event(before, Event::Pause(0, ms(10_000)))
+            }
+            // They need the older connections of the pool.
+            (Event::Forget(_), 0) => self.with_burst(rng, at),
+            _ => self,
+        }
+    }
+
+    /// When the pause of a machine ends, if it has one.
+    pub(super) fn end_of_pause(&self, machine: usize) -> Option<Duration> {
+        self.events.iter().find_map(|(at, event)| match event {
+            Event::Pause(it, time) if *it == machine => Some(*at + *time),
+            _ => None,
+        })
     }
 
     pub(super) fn is_on_at_first(&self, machine: usize) -> bool {
@@ -195,6 +244,7 @@ impl Scene {
                 prompt_bytes,
                 document: None,
                 tokens: tokens / 2 + rng.draw() % tokens,
+                is_bad: false,
             });
         }
     }
@@ -215,6 +265,9 @@ impl fmt::Display for Scene {
         )?;
         for machine in &self.machines {
             writeln!(f, "  {machine:?}")?;
+        }
+        if self.calls.iter().any(|call| call.is_bad) {
+            writeln!(f, "  some requests are bad")?;
         }
         let is_alike = |one: &Call, other: &Call| {
             one.kind == other.kind && one.prompt_bytes == other.prompt_bytes

@@ -11,7 +11,8 @@
 //!
 //! A request with `"test": {"name": "a", "seconds": 2}` keeps a slot for that time instead, and is recorded as an [`Arrival`]. It may also be a
 //! run of an agent, or a stream in one piece. With `"tokens": 20` in place of the seconds, it takes the time for so many tokens. As a
-//! stream, that one is a tool call if it has `tools`, and its head comes with its first part.
+//! stream, that one is a tool call if it has `tools`, and its head comes with its first part. With `"is_bad": true`, each server
+//! answers it with 500, as Ollama and llama.cpp do for some invalid requests.
 
 use super::scripted::{LateHead, MockServer, ReceivedRequest, reply_json};
 use astromesh_core::http::{Body, BoxError};
@@ -367,6 +368,11 @@ impl Engine {
             let mut refusal = reply_json(status, &json!({"error": {"message": REFUSAL}}))?;
             refusal.headers_mut().insert("retry-after", 1.into());
             return Some(refusal);
+        } else if request.json()["test"]["is_bad"] == true {
+            return reply_json(
+                500,
+                &json!({"error": {"message": "the input cannot be parsed"}}),
+            );
         } else if self.is_failing.load(Ordering::Relaxed) {
             self.failures.send_modify(|all| all.push(Instant::now()));
             return reply_json(500, &json!({"error": {"message": "it is broken"}}));
