@@ -165,6 +165,8 @@ async fn ask(gateways: &impl Gateways, name: &str, call: &Call) -> Result<Durati
     let reason = match answer {
         Err(_) => "no answer".to_owned(),
         Ok(Err(_)) if call.is_bad => return Ok(Duration::ZERO),
+        // After a long wait, a stream has begun with the status 200, and its last event has the error.
+        Ok(Ok(answer)) if call.is_bad && answer.contains("\"error\"") => return Ok(Duration::ZERO),
         Ok(Err(reason)) => reason,
         Ok(Ok(answer)) if is_complete(call, &answer) => return Ok(start.elapsed()),
         Ok(Ok(answer)) => {

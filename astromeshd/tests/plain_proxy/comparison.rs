@@ -34,7 +34,14 @@ impl Comparison {
         let proxies = Proxies::start(scene).await;
         let (mesh, plain) = tokio::join!(play(scene, &daemons), play(scene, &proxies));
         assert_eq!(plain.failures(), [""; 0]);
-        let mut faults = mesh.failures_except(&unavoidable_losses(scene, &mesh));
+        let mut unavoidable = unavoidable_losses(scene, &mesh);
+        // If the only other node is killed, the client of a refused request gets the error of that one.
+        let refused = daemons
+            .nodes
+            .iter()
+            .filter_map(|it| it.servers.model.engine.refused());
+        unavoidable.extend(refused.filter_map(|name| name.parse::<usize>().ok()));
+        let mut faults = mesh.failures_except(&unavoidable);
         faults.extend(slow_stops(scene, &daemons, &mesh));
         (
             Self {

@@ -105,12 +105,14 @@ impl Link {
 
     /// A firewall forgets the connections that have been idle for this time. Nothing passes them any more, and neither side is told.
     pub fn forget_idle_connections(&self, idle: Duration) {
+        // A response that a pause holds up is still on its way.
+        let paused_until = *self.wire.paused_until.lock().unwrap();
         for flow in self.wire.flows.lock().unwrap().iter() {
             let Some(flow) = flow.upgrade() else {
                 continue;
             };
             let mut state = flow.state.lock().unwrap();
-            if matches!(*state, FlowState::Answered(at) if at.elapsed() >= idle) {
+            if matches!(*state, FlowState::Answered(at) if at.max(paused_until).elapsed() >= idle) {
                 *state = FlowState::Forgotten;
             }
         }

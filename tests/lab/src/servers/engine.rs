@@ -79,6 +79,8 @@ pub struct Engine {
     is_failing: AtomicBool,
     /// The status with which it refuses the next request.
     refusal: watch::Sender<Option<u16>>,
+    /// The name of the request that it has refused last.
+    refused: watch::Sender<Option<String>>,
     /// When it answered with 500 while it was failing.
     failures: watch::Sender<Vec<Instant>>,
 }
@@ -144,6 +146,11 @@ impl Engine {
     /// Answers the next request with this status, `Retry-After: 1` and the message [`REFUSAL`].
     pub fn refuse_once(&self, status: u16) {
         self.refusal.send_replace(Some(status));
+    }
+
+    /// The name of the request that has met [`refuse_once`](Self::refuse_once).
+    pub fn refused(&self) -> Option<String> {
+        self.refused.borrow().clone()
     }
 
     /// Lets Ollama have the model `m` in memory, without a request.
@@ -365,6 +372,8 @@ impl Engine {
             };
             sender.try_send(description.to_string()).unwrap();
         } else if let Some(status) = self.refusal.send_replace(None) {
+            let name = request.json()["test"]["name"].as_str().map(str::to_owned);
+            self.refused.send_replace(name);
             let mut refusal = reply_json(status, &json!({"error": {"message": REFUSAL}}))?;
             refusal.headers_mut().insert("retry-after", 1.into());
             return Some(refusal);
@@ -427,6 +436,7 @@ impl Server {
             arrivals: watch::Sender::default(),
             is_failing: AtomicBool::new(false),
             refusal: watch::Sender::default(),
+            refused: watch::Sender::default(),
             failures: watch::Sender::default(),
         });
         let serving = Arc::clone(&engine);

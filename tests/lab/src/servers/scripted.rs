@@ -123,7 +123,10 @@ async fn answer(
         // A health check, like that of a server without a list.
         return reply(404, "text/plain", "").unwrap();
     }
-    let body = body.collect().await.unwrap().to_bytes();
+    let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else {
+        // Its client has been killed during the upload.
+        return reply(400, "text/plain", "").unwrap();
+    };
     let request = ReceivedRequest {
         method: head.method,
         path: head.uri.to_string(),
