@@ -3,6 +3,7 @@
 //! (Demers et al., “Epidemic Algorithms for Replicated Database Maintenance”, 1987: push-pull anti-entropy.) Current nodes
 //! exchange digests (`gossip/sync.rs`); 0.40 nodes get complete records.
 
+pub(crate) mod announcements;
 pub(crate) mod sync;
 
 use crate::address::Url;
@@ -132,13 +133,6 @@ impl Node {
         let sender = caller.id.as_ref().or(only.map(|entry| &entry.record.id));
         let entries = self.message_to(sender, self.gossip_entries());
         Ok(Reply::Gossip(entries.into()))
-    }
-
-    /// Sends this node's record to a member.
-    pub(crate) fn announce(&mut self, url: Url) {
-        let entry = self.own_entry();
-        let request = MeshRequest::Heartbeat { entry, ask: None };
-        self.send(url, request, Purpose::Announce);
     }
 }
 

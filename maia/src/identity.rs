@@ -54,6 +54,9 @@ impl Identity {
 
 /// A command of the program that embeds the node. An invalid command changes nothing and is reported as
 /// [`Event::CommandRejected`](crate::Event::CommandRejected). Services, agents, metadata and an address that are unchanged are not sent again.
+///
+/// Three changes in a row are sent at once. Further ones are sent together, four times a second, so other nodes may not see each
+/// value. [`Command::Drain`] never waits for that.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Command {

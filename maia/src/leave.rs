@@ -7,6 +7,7 @@ use crate::address::Url;
 use crate::election::quorum_problem::QuorumCheck;
 use crate::event::Reason;
 use crate::gossip;
+use crate::gossip::announcements::NOTIFIED_AT_ONCE;
 use crate::id::NodeId;
 use crate::join::former::{FormerMember, MAX_FORMER};
 use crate::membership::member::MemberState;
@@ -14,9 +15,6 @@ use crate::message::{MeshRequest, Reply, Status};
 use crate::node::pending::{PendingRequest, Purpose};
 use crate::node::{Node, Output, RequestId};
 use crate::record::url_hash;
-
-/// Members that are notified at once when this node changes or leaves.
-const NOTIFIED_AT_ONCE: usize = 64;
 
 impl Node {
     pub(crate) fn leave(&mut self, call: RequestId) {
@@ -115,13 +113,6 @@ impl Node {
             self.publication.changed();
         }
         self.state()
-    }
-
-    /// Sends the record of this node to up to [`NOTIFIED_AT_ONCE`] members, without waiting for the next round.
-    pub(crate) fn notify_members(&mut self) {
-        for (_, url) in gossip::peers(&self.table, NOTIFIED_AT_ONCE, &mut self.rng, |_| true) {
-            self.announce(url);
-        }
     }
 
     /// Handles a connection that a member refused, or a request that its address rejected. The member has left if the

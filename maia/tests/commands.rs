@@ -1,7 +1,7 @@
 //! Commands that change what a node publishes.
 
 use maia::sim::Sim;
-use maia::{Command, Metadata};
+use maia::{Command, Config, Member, Metadata};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -68,4 +68,86 @@ fn commands_that_change_nothing_send_nothing() {
         mesh.messages()
     };
     assert_eq!(messages(true), messages(false));
+}
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+fn sixteen_members() -> Sim {
+    let mut mesh = Sim::empty(1, Config::default());
+    for number in 0..16 {
+        mesh.start(&format!("n{number}"), &["n0"]);
+    }
+    mesh.run_for(30 * SECOND);
+    assert!(mesh.is_whole());
+    mesh
+}
+
+fn set_progress(mesh: &mut Sim, done: u32) {
+    let pairs = metadata(&[("done", &done.to_string())]);
+    mesh.command("n1", Command::UpdateMetadata(pairs));
+}
+
+/// Whether `condition` is true of `n1` in the view of each node.
+fn all_see(mesh: &Sim, condition: impl Fn(&Member) -> bool) -> bool {
+    mesh.running().iter().all(|name| {
+        let view = mesh.node(name).expect("it runs").view();
+        let member = view.member(mesh.id("n1").expect("it runs"));
+        member.is_some_and(&condition)
+    })
+}
+
+fn has_done(done: u32) -> impl Fn(&Member) -> bool {
+    move |member| member.metadata().get("done") == Some(&done.to_string())
+}
+
+#[test]
+fn each_single_change_reaches_all_members_at_once() {
+    let mut mesh = sixteen_members();
+    for done in 1..=10 {
+        set_progress(&mut mesh, done);
+        mesh.run_for(20 * MILLISECOND);
+        assert!(all_see(&mesh, has_done(done)), "change {done}");
+        mesh.run_for(300 * MILLISECOND);
+    }
+}
+
+#[test]
+fn a_hundred_changes_in_a_second_take_few_bytes() {
+    let mut mesh = sixteen_members();
+    mesh.weigh();
+    for done in 1..=100 {
+        set_progress(&mut mesh, done);
+        mesh.run_for(10 * MILLISECOND);
+    }
+    mesh.run_for(270 * MILLISECOND);
+    assert!(all_see(&mesh, has_done(100)));
+    assert!(mesh.bytes() <= 200_000, "{} bytes", mesh.bytes());
+}
+
+#[test]
+fn a_member_has_one_announcement_in_flight_and_then_gets_the_newest_record() {
+    let mut mesh = sixteen_members();
+    mesh.pause("n2");
+    let calls = mesh.calls_to("n2");
+    for done in 1..=200 {
+        set_progress(&mut mesh, done);
+        mesh.command("n1", Command::Drain);
+        mesh.command("n1", Command::Undrain);
+    }
+    mesh.run_for(20 * MILLISECOND);
+    assert_eq!(mesh.calls_to("n2") - calls, 1);
+    mesh.resume("n2");
+    mesh.run_for(20 * MILLISECOND);
+    assert!(all_see(&mesh, has_done(200)));
+}
+
+#[test]
+fn a_drain_does_not_wait_for_the_rate_limit() {
+    let mut mesh = sixteen_members();
+    for done in 1..=10 {
+        set_progress(&mut mesh, done);
+    }
+    mesh.command("n1", Command::Drain);
+    mesh.run_for(20 * MILLISECOND);
+    assert!(all_see(&mesh, Member::is_draining));
 }

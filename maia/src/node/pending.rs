@@ -122,6 +122,12 @@ impl Pending {
             .any(|purpose| matches!(purpose, Purpose::Vote { term: asked, .. } if *asked == term))
     }
 
+    /// Whether an announcement to `url` is in flight.
+    pub(crate) fn is_announcing_to(&self, url: &Url) -> bool {
+        let mut requests = self.requests.values();
+        requests.any(|request| request.purpose == Purpose::Announce && request.to == *url)
+    }
+
     /// The addresses to which a probe is in flight.
     pub(crate) fn probing(&self) -> impl Iterator<Item = &Url> {
         let requests = self.requests.values();
