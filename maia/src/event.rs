@@ -132,6 +132,17 @@ pub enum Event {
         /// The address that the other process advertises.
         url: Url,
     },
+    /// The [`MergePolicy`](crate::MergePolicy) of a member does not admit this node. [`Event::Forgotten`] follows for that member.
+    /// When no member is left, this node is a mesh of its own. It keeps calling them, and returns when it is admitted again.
+    #[non_exhaustive]
+    NotAdmitted {
+        /// The id of the member.
+        by: NodeId,
+        /// Its address.
+        url: Url,
+        /// What the member says, with the [reason](crate::MergePolicy::reason) of its policy.
+        reason: String,
+    },
 }
 
 /// What happened to a member.
@@ -172,6 +183,10 @@ pub enum Reason {
     Replaced,
     /// Removed: this node has left the mesh, and no longer learns the status of the member.
     Outdated,
+    /// Removed: the [`MergePolicy`](crate::MergePolicy) of this node no longer admits it.
+    NotAdmitted,
+    /// Removed: its merge policy does not admit this node.
+    Rejected,
 }
 
 impl fmt::Display for Reason {
@@ -186,6 +201,8 @@ impl fmt::Display for Reason {
             Self::Removed => "removed on request",
             Self::Replaced => "another node answers at its address",
             Self::Outdated => "this node has left the mesh",
+            Self::NotAdmitted => "the merge policy does not admit it",
+            Self::Rejected => "its merge policy does not admit this node",
         })
     }
 }
@@ -249,6 +266,7 @@ impl Event {
             Self::DuplicateId { id, url } => format!(
                 "the process at {url} also has the id {id}: stop one of the two, or give each its own id"
             ),
+            Self::NotAdmitted { url, reason, .. } => format!("the member at {url} rejects this node: {reason}"),
             Self::QuorumProblem(problem) => problem.to_string(),
             Self::QuorumProblemEnded(problem) => format!("no longer a problem: {}", problem.finding()),
         }

@@ -59,6 +59,7 @@ impl Node {
         self.tombstones.prune(self.now, &self.config.limits);
         self.claims.prune(self.now);
         self.forget_published();
+        self.review_members();
         self.gossip();
         self.find_lost();
         self.probe_unverified();
@@ -125,6 +126,7 @@ impl Node {
         list: &MemberList,
     ) -> Result<Reply, MeshRejection> {
         self.check_invalid(list)?;
+        self.check_sender_of_list(caller, &list.entries)?;
         let only = list.entries.first().filter(|_| list.entries.len() == 1);
         match only.filter(|_| list.invalid.is_empty()) {
             Some(entry) => self.merge_caller(caller, entry)?,

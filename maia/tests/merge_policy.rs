@@ -1,9 +1,12 @@
 //! Merge policies: which nodes are admitted, and what becomes of the others.
 
+use maia::message::{MemberUpdate, MeshRequest};
 use maia::proto::NodeBuilder;
 use maia::sim::Sim;
-use maia::view::Status::{Alive, Dead, Left};
-use maia::{Command, Config, Event, Member, MergePolicy, Metadata};
+use maia::view::Status::{Alive, Left};
+use maia::{Command, Config, Event, Member, MergePolicy, Metadata, Reason};
+use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
 const fn secs(seconds: u64) -> Duration {
@@ -123,7 +126,7 @@ fn a_leader_that_is_no_longer_admitted_is_replaced_without_a_second_lease() {
         mesh.run_until(secs(45), |mesh| mesh.acting_leaders().len() > 1),
         None
     );
-    assert_eq!(mesh.belief("ana", "eve"), Some(Dead));
+    assert_eq!(mesh.belief("ana", "eve"), None);
     assert_eq!(mesh.acting_leaders()[0].0, "bob");
 }
 
@@ -146,4 +149,155 @@ fn a_member_can_drain_and_leave_under_a_policy_that_requires_a_service() {
     mesh.leave("eve");
     mesh.run_for(secs(1));
     assert_eq!(mesh.belief("ana", "eve"), Some(Left));
+}
+
+thread_local! {
+    /// The name that [`DenyList`] rejects. Each test runs its whole mesh on its own thread.
+    static DENIED: Cell<&'static str> = const { Cell::new("") };
+}
+
+struct DenyList;
+
+impl MergePolicy for DenyList {
+    fn admits(&self, member: &Member) -> bool {
+        member.name().as_str() != DENIED.get()
+    }
+
+    fn reason(&self, _: &Member) -> Option<String> {
+        Some("it is on the deny list".to_owned())
+    }
+}
+
+fn with_deny_list() -> Sim {
+    DENIED.set("");
+    start(Config::default(), |node| node.merge_policy(DenyList))
+}
+
+/// The reasons that the node `by` has reported in [`Event::NotAdmitted`], sorted.
+fn rejections(mesh: &Sim, by: &str) -> Vec<String> {
+    let events = mesh.events().iter().filter(|it| it.by == by);
+    let reasons = events.filter_map(|it| match &it.event {
+        Event::NotAdmitted { reason, .. } => Some(reason.clone()),
+        _ => None,
+    });
+    let mut reasons: Vec<String> = reasons.collect();
+    reasons.sort();
+    reasons
+}
+
+fn become_guest(mesh: &mut Sim, name: &str, value: &str) {
+    let metadata = Metadata::new([("guest", value)]).expect("a valid pair");
+    mesh.command(name, Command::UpdateMetadata(metadata));
+}
+
+/// The others keep calling ana, which is their seed.
+#[test]
+fn a_member_that_the_policy_no_longer_admits_is_removed_and_learns_why() {
+    for (denied, others) in [("ana", ["bob", "eve"]), ("eve", ["ana", "bob"])] {
+        let mut mesh = with_deny_list();
+        DENIED.set(denied);
+        mesh.run_for(secs(2));
+        for other in others {
+            assert_eq!(mesh.belief(other, denied), None);
+        }
+        let is_removal = |event: &Event| matches!(event, Event::Forgotten(it) if it.reason == Reason::NotAdmitted);
+        let removals = mesh.events().iter().filter(|it| is_removal(&it.event));
+        assert_eq!(removals.count(), 2);
+        let expected = others.map(|other| {
+            format!("the merge policy of {other} does not admit {denied}: it is on the deny list")
+        });
+        for time in [secs(3), secs(300)] {
+            mesh.run_for(time);
+            assert_eq!(rejections(&mesh, denied), expected);
+            assert_eq!(mesh.node(denied).expect("it runs").present(), 0);
+        }
+        assert_eq!(mesh.belief(others[0], others[1]), Some(Alive));
+    }
+}
+
+#[test]
+fn a_removed_member_returns_when_it_is_admitted_again() {
+    for denied in ["ana", "eve"] {
+        let mut mesh = with_deny_list();
+        DENIED.set(denied);
+        mesh.run_for(secs(300));
+        DENIED.set("");
+        let returned = mesh.run_until(secs(6), Sim::agrees_on_members);
+        assert!(returned.is_some(), "{denied}");
+    }
+}
+
+#[test]
+fn a_member_whose_new_record_is_not_admitted_is_removed_at_once() {
+    let mut mesh = start(Config::default(), no_guests);
+    become_guest(&mut mesh, "bob", "yes");
+    mesh.run_for(Duration::from_millis(100));
+    assert_eq!(mesh.belief("ana", "bob"), None);
+    assert_eq!(mesh.belief("eve", "bob"), None);
+    assert_eq!(rejections(&mesh, "bob").len(), 2);
+
+    mesh.run_for(secs(10));
+    let view = mesh.node("bob").expect("it runs").view();
+    let outcome = view.seeds[0].outcome.clone().expect("it has tried");
+    let reason = outcome.expect_err("the seed rejects it");
+    assert!(reason.ends_with("ana does not admit bob"), "{reason}");
+
+    become_guest(&mut mesh, "bob", "");
+    assert!(mesh.run_until(secs(6), Sim::agrees_on_members).is_some());
+}
+
+#[test]
+fn a_forged_record_removes_no_member() {
+    let mut mesh = start(Config::default(), no_guests);
+    let view = mesh.node("bob").expect("it runs").view();
+    let mut record = view.me().expect("a member").newest_record();
+    let ext = Arc::make_mut(record.ext.as_mut().expect("a current node"));
+    ext.n += 1;
+    ext.metadata = Metadata::new([("guest", "yes")]).expect("a valid pair");
+    let id = record.id.clone();
+    let entry = MemberUpdate {
+        record: Arc::new(record),
+        status: Alive,
+        leader: false,
+    };
+    mesh.inject(
+        "ana",
+        Some(&id),
+        MeshRequest::Heartbeat { entry, ask: None },
+    );
+    let is_removed = |mesh: &Sim| mesh.belief("ana", "bob") != Some(Alive);
+    assert_eq!(mesh.run_until(secs(10), is_removed), None);
+}
+
+/// dan has no policy, and keeps relaying the records of the others.
+#[test]
+fn a_rejected_node_reports_each_member_once_although_another_one_relays_it() {
+    let mut mesh = start(Config::default(), no_guests);
+    mesh.start("dan", &["ana"]);
+    mesh.run_for(secs(10));
+    mesh.start("guest", &["dan"]);
+    mesh.run_for(secs(120));
+    assert_eq!(rejections(&mesh, "guest").len(), 3);
+    assert_eq!(mesh.belief("guest", "ana"), None);
+    assert_eq!(mesh.belief("guest", "dan"), Some(Alive));
+}
+
+#[test]
+fn a_member_that_is_denied_while_it_drains_can_finish_and_leave() {
+    let mut mesh = with_deny_list();
+    for name in ["bob", "eve"] {
+        mesh.command(name, Command::Drain);
+        mesh.run_for(secs(1));
+        DENIED.set(name);
+        mesh.run_for(secs(60));
+        assert_eq!(mesh.belief("ana", name), Some(Alive));
+    }
+    mesh.leave("eve");
+    mesh.run_for(secs(1));
+    assert_eq!(mesh.belief("ana", "eve"), Some(Left));
+
+    DENIED.set("bob");
+    mesh.command("bob", Command::Undrain);
+    mesh.run_for(secs(1));
+    assert_eq!(mesh.belief("ana", "bob"), None);
 }

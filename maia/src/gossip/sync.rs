@@ -226,6 +226,7 @@ impl Node {
         wanted: &[u32],
     ) -> Result<Reply, MeshRejection> {
         self.check_invalid(table)?;
+        self.check_sender_of_list(caller, &table.entries)?;
         self.merge_pushed(caller, &table.entries);
         let wanted: BTreeSet<u32> = wanted.iter().copied().collect();
         let pushed: BTreeSet<_> = table.entries.iter().map(|entry| &entry.record.id).collect();

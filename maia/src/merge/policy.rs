@@ -1,5 +1,6 @@
 //! The replaceable part of the gossip merge: which records enter the member list.
 
+use crate::message::RequestError;
 use crate::record::Record;
 use crate::view::Member;
 use std::fmt;
@@ -7,6 +8,9 @@ use std::sync::Arc;
 
 /// The longest reason of a policy.
 const MAX_REASON_CHARS: usize = 120;
+
+/// How a rejection begins. The rejected node recognizes it by these words, which all releases send.
+const REJECTION: &str = "the merge policy of ";
 
 /// A rule that decides which records of other nodes are merged into the member list. A closure that takes a `&Member` is one, too.
 ///
@@ -21,8 +25,11 @@ const MAX_REASON_CHARS: usize = 120;
 ///
 /// - A node that is not admitted cannot join, and its event [`SeedFailed`](crate::Event::SeedFailed) says so, with the
 ///   [reason](MergePolicy::reason) of the policy.
-/// - If a member changes its record so that it is no longer admitted, its heartbeats are rejected. It becomes suspect and then dead.
+/// - A member that is no longer admitted is removed within a gossip round, whether its record or the answer of the policy has changed.
+///   It reports the reason in [`NotAdmitted`](crate::Event::NotAdmitted), and goes on as a mesh of its own. It returns when it is admitted
+///   again.
 /// - A member can always drain and leave. The policy is not asked about these records, from which services and agents are withdrawn.
+///   So a member stays for as long as it drains.
 /// - **Give all nodes the same policy.** Nodes with different member lists send more gossip, and can name different leaders as in a
 ///   network partition. With [`Config::expected_nodes`](crate::Config::expected_nodes), at most one of them has a lease.
 /// - **A policy is no authentication,** because each node writes its own record. A key of the mesh keeps strangers out.
@@ -36,11 +43,13 @@ pub trait MergePolicy: Send {
     /// Whether a record may be merged. `member` has what the record states, such as the name, the address and the metadata. It is not
     /// verified yet, and its status means nothing.
     ///
-    /// The node calls this for the records of other nodes each time that they arrive. It must not block.
+    /// The node calls this for the records of other nodes each time that they arrive, and for each member in each gossip round.
+    /// It must not block.
     fn admits(&self, member: &Member) -> bool;
 
     /// Why a member is not admitted. The node that tries to join gets this text in [`SeedFailed`](crate::Event::SeedFailed) and from
-    /// `wait_until_joined`, on one line and with at most 120 characters. Defaults to none.
+    /// `wait_until_joined`, and a removed member in [`NotAdmitted`](crate::Event::NotAdmitted). The text is put on one line, and has at most
+    /// 120 characters. Defaults to none.
     /// ```
     /// use maia::{Member, MergePolicy};
     ///
@@ -93,7 +102,7 @@ impl Admission {
     /// Says that the policy of the node `own` does not admit `record`, and why.
     pub(crate) fn rejection(&self, own: &str, record: &Arc<Record>) -> String {
         let other = &record.info.name;
-        let mut text = format!("the merge policy of {own} does not admit {other}");
+        let mut text = format!("{REJECTION}{own} does not admit {other}");
         if let Some(reason) = self.0.reason(&unverified(record)) {
             // The reason may repeat what the other node has sent.
             let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
@@ -102,6 +111,15 @@ impl Admission {
         }
         text
     }
+}
+
+/// The words of the other node, if a request has failed because its policy does not admit this node.
+pub(crate) fn rejection_in(failure: &RequestError) -> Option<&str> {
+    let RequestError::Unusable(text) = failure else {
+        return None;
+    };
+    let (_, reason) = text.split_once("record: ")?;
+    reason.starts_with(REJECTION).then_some(reason)
 }
 
 fn unverified(record: &Arc<Record>) -> Member {

@@ -100,7 +100,7 @@ impl Node {
         caller: &Caller,
         entry: &MemberUpdate,
     ) -> Result<(), MeshRejection> {
-        self.check(&entry.record).map_err(MeshRejection::Invalid)?;
+        self.check_sender(&entry.record)?;
         let known = self.is_confirmed(&entry.record.id);
         self.merge(entry, Evidence::Pushed, known);
         if let (true, Some(address)) = (entry.record.info.url.is_unspecified(), caller.address) {
