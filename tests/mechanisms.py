@@ -190,6 +190,8 @@ MECHANISMS = [
      "merge_policy", "a_rejected_node_reports_each_member_once_although_another_one_relays_it"),
     ("merge policy: the removed member returns", "membership/tombstones.rs", "end_rejections_if_from", "return;",
      "merge_policy", "a_removed_member_returns_when_it_is_admitted_again"),
+    ("selectors get the next members", "selector/selection.rs", "pass_over", "return false;",
+     "balancer", "a_selector_that_accepts_no_healthy_member_is_offered_the_others"),
     ("seeded choices", "driver.rs", "request_rng", "return Rng::random();",
      "driver", "the_same_seed_gives_the_same_choices"),
     ("queue: late binding with one member", "choice.rs", "expecting_members", "return self;",

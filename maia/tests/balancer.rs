@@ -93,3 +93,29 @@ async fn an_unreachable_member_of_a_fixed_list_is_tried_again_later() {
     }
     assert_eq!(chosen, ["bob", "bob", "ana"]);
 }
+
+/// Accepts only the member with this name.
+struct Only(&'static str);
+
+impl Selector for Only {
+    fn select<'a>(
+        &self,
+        _: &RequestInfo<'_>,
+        available: &[Candidate<'a>],
+        _: &mut Rng,
+    ) -> Option<Candidate<'a>> {
+        let mut members = available.iter().copied();
+        members.find(|member| member.name().as_str() == self.0)
+    }
+}
+
+#[tokio::test]
+async fn a_selector_that_accepts_no_healthy_member_is_offered_the_others() {
+    let members = Balancer::new(servers(&["ana", "bob"]), ManualClock::default());
+    let members = members.with_selector(Only("bob"));
+    next(&members).await.unreachable();
+    let mut choices = members.choose_service("mail");
+    let member = choices.next().await.expect("the unreachable member");
+    assert_eq!(member.name().as_str(), "bob");
+    assert!(choices.next().await.is_none());
+}

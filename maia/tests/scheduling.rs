@@ -1,11 +1,11 @@
 //! Slots, late binding and cache-aware selection, as a program that embeds the library gets them.
 
 use maia::selector::{
-    ConcurrencyLimit, LowestCost, Permit, Prompt, PromptCache, Quote, Reservation, SLOTS_KEY,
-    WaitingList,
+    Candidate, ConcurrencyLimit, LowestCost, Permit, Prompt, PromptCache, Quote, RequestInfo,
+    Reservation, SLOTS_KEY, Selector, WaitingList,
 };
 use maia::tokio::SystemClock;
-use maia::{Balancer, Choice, Identity, Metadata, NodeId, StaticMembership};
+use maia::{Balancer, Choice, Identity, Metadata, NodeId, Rng, StaticMembership};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -430,4 +430,42 @@ fn the_end_of_the_oldest_prompt_is_forgotten_first() {
     }
     let cached = [1, 2, 3, 18].map(|it| cache.quote(&prompts[it], 1).cached_bytes / KIB);
     assert_eq!(cached, [0, 1_536, 4_000, 4_000]);
+}
+
+/// Never sends a request to ana.
+struct NotAna;
+
+impl Selector for NotAna {
+    fn select<'a>(
+        &self,
+        _: &RequestInfo<'_>,
+        available: &[Candidate<'a>],
+        _: &mut Rng,
+    ) -> Option<Candidate<'a>> {
+        available.iter().copied().find(|it| *it.id() != id("ana"))
+    }
+
+    fn spill_delay(
+        &self,
+        _: &RequestInfo<'_>,
+        _: &Candidate<'_>,
+        other: &Candidate<'_>,
+    ) -> Option<Duration> {
+        (*other.id() != id("ana")).then_some(Duration::ZERO)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_does_not_wait_for_a_healthier_member_that_its_selector_has_passed_over() {
+    let mut service = Service::new(&[("ana", 1), ("bob", 1), ("cid", 1)]);
+    service.members = service.members.with_selector(NotAna);
+    let mut members = service.members.choose_service("jobs");
+    while let Some(member) = members.next().await {
+        member.unreachable();
+    }
+    let (_bob, cid) = (service.occupy("bob"), service.occupy("cid"));
+    let request = service.run("client", 1);
+    sleep(Duration::from_secs(2)).await;
+    drop(cid);
+    assert_eq!(request.await.expect("it runs"), ("cid".to_owned(), 2));
 }

@@ -54,6 +54,8 @@ pub struct Selection<S> {
     selector: S,
     rng: Rng,
     tried: Vec<NodeId>,
+    /// The healthier members that the selector did not accept before it chose the last one.
+    passed_over: BTreeSet<NodeId>,
     may_decline: bool,
     /// Whether another member could run the request in place of the one that was chosen last.
     has_alternative: bool,
@@ -86,6 +88,7 @@ impl<S: Selector> Selection<S> {
             selector,
             rng,
             tried: Vec::new(),
+            passed_over: BTreeSet::new(),
             may_decline: false,
             has_alternative: false,
             expects_members: false,
@@ -107,24 +110,31 @@ impl<S: Selector> Selection<S> {
     /// Chooses the next member; `None` if there is no other one. `suits` says whether a member can run the request, and may set
     /// what it knows of the member: [`Candidate::preference`], [`Candidate::servers`], [`Candidate::slots`],
     /// [`Candidate::warm_up`] and [`Candidate::swap`].
+    ///
+    /// The selector gets the [best](Candidates::available) members first. If it accepts none of them, it gets the best of the others.
     pub fn next<'a>(
         &mut self,
         candidates: &'a Candidates,
         request: &RequestInfo<'_>,
         suits: impl Fn(&mut Candidate<'a>) -> bool,
     ) -> Option<Candidate<'a>> {
-        let suits = self.untried(candidates, request, suits);
-        let suitable = candidates.suitable(&suits);
-        let granted = match &self.binding {
-            Binding::Granted(id) => {
-                let mut member = candidates.iter().find(|member| member.id() == id);
-                member.take_if(|member| suits(member))
+        self.passed_over.clear();
+        let mut granted = None;
+        if let Binding::Granted(id) = &self.binding {
+            let mut member = candidates.iter().find(|member| member.id() == id);
+            granted = member.take_if(self.untried(candidates, request, &suits));
+        }
+        let (mut chosen, suitable) = loop {
+            let suitable = candidates.suitable(self.untried(candidates, request, &suits));
+            let chosen =
+                granted.or_else(|| self.selector.select(request, &suitable, &mut self.rng));
+            if let Some(chosen) = chosen {
+                break (chosen, suitable);
             }
-            _ => None,
+            if !self.pass_over(&suitable) {
+                return None;
+            }
         };
-        drop(suits);
-        let mut chosen =
-            granted.or_else(|| self.selector.select(request, &suitable, &mut self.rng))?;
         let is_alternative = |other: &Candidate<'_>| {
             other.slots.is_some()
                 && other.id() != chosen.id()
@@ -264,7 +274,14 @@ impl<S: Selector> Selection<S> {
         Some(hash.finish())
     }
 
-    /// Narrows `suits` to the members that have not been tried.
+    /// Notes that the selector has accepted none of `members`. False if there were none, so that no others are left either.
+    fn pass_over(&mut self, members: &[Candidate<'_>]) -> bool {
+        let ids = members.iter().map(|member| member.id().clone());
+        self.passed_over.extend(ids);
+        !members.is_empty()
+    }
+
+    /// Narrows `suits` to the members that have not been tried or passed over.
     fn untried<'a>(
         &self,
         candidates: &Candidates,
@@ -278,7 +295,8 @@ impl<S: Selector> Selection<S> {
             if ejected.contains(member.id()) {
                 member.eject();
             }
-            !self.has_tried(member.id()) && suits(member)
+            let id = member.id();
+            !self.has_tried(id) && !self.passed_over.contains(id) && suits(member)
         }
     }
 
