@@ -192,6 +192,8 @@ MECHANISMS = [
      "merge_policy", "a_removed_member_returns_when_it_is_admitted_again"),
     ("selectors get the next members", "selector/selection.rs", "pass_over", "return false;",
      "balancer", "a_selector_that_accepts_no_healthy_member_is_offered_the_others"),
+    ("the port is closed with the server", "tokio/shared_listener.rs", "drop", "return;",
+     "tokio", "the_port_is_free_when_the_server_has_been_dropped"),
     ("seeded choices", "driver.rs", "request_rng", "return Rng::random();",
      "driver", "the_same_seed_gives_the_same_choices"),
     ("queue: late binding with one member", "choice.rs", "expecting_members", "return self;",

@@ -316,3 +316,20 @@ async fn an_idle_connection_is_used_again_for_four_seconds() {
     assert!(exchange(&transport, &url).await.is_ok());
     assert_eq!(connections.load(Ordering::Relaxed), 2);
 }
+
+/// Other tests take free ports of 127.0.0.1 all the time, so this one has an address of its own.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_port_is_free_when_the_server_has_been_dropped() {
+    let mut listener = TcpListener::bind("127.0.13.6:0").await.expect("a port");
+    let address = listener.local_addr().expect("it has one");
+    let me = identity("ana", address).expect("a valid name");
+    let mesh = Mesh::join(Config::default(), me)
+        .await
+        .expect("valid settings");
+    for _ in 0..100 {
+        let served = timeout(Duration::from_millis(1), mesh.serve(listener)).await;
+        assert!(served.is_err());
+        listener = TcpListener::bind(address).await.expect("the port is free");
+    }
+}

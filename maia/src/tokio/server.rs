@@ -5,6 +5,7 @@ use super::grpc::{self, DeadlineBody};
 use super::jobs::{self, JobsByName};
 use super::protocol_thread::run_on;
 use super::sender::Deadline;
+use super::shared_listener::SharedListener;
 use crate::driver::Handle;
 use crate::message::{MeshRejection, Reply};
 use crate::wire::{Endpoint, Peer, codec};
@@ -29,7 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -154,7 +155,7 @@ fn rejection(status: StatusCode, detail: &str) -> Response<Full<Bytes>> {
 /// This runs on the protocol thread, and `service` on the runtime `program`.
 pub(super) async fn serve<A, F, C, S, B>(
     (node, jobs): (Handle, JobsByName),
-    listener: TcpListener,
+    listener: SharedListener,
     accept: A,
     (service, program): (S, Runtime),
     most_connections: usize,
@@ -403,6 +404,7 @@ impl Service<Request<Incoming>> for NotFound {
 mod tests {
     use super::*;
     use crate::tokio::{Mesh, identity};
+    use tokio::net::TcpListener;
     use tokio::sync::mpsc;
 
     #[tokio::test]
@@ -418,6 +420,7 @@ mod tests {
             ready(Ok((stream, false)))
         };
         let service = (NotFound, Runtime::current());
+        let listener = SharedListener::new(listener, &Runtime::current()).expect("it is open");
         tokio::spawn(serve(node, listener, accept, service, 1, pending()));
         let _client = TcpStream::connect(address).await.expect("it listens");
         let has_nodelay = seen.recv().await.expect("a connection");

@@ -7,6 +7,7 @@ use super::member_body::MemberBody;
 use super::recipient::Recipient;
 use super::response_report::ResponseReport;
 use super::send_error::SendError;
+use super::shared_listener::SharedListener;
 use super::verdict::Verdict;
 use super::{Events, Mesh, protocol_thread, server};
 use crate::choice::Choice;
@@ -67,7 +68,8 @@ impl Mesh {
     /// Connections have `TCP_NODELAY`. A new one has 10 s for its first request, and one with HTTP/1.1 is closed after 90 s without a request.
     ///
     /// After [`Mesh::leave`] the port is closed, and the future ends when the last response is finished. A client can delay that for
-    /// ever, so wait for it with a timeout. Dropping the future closes all connections. [`Mesh::serve_until_signal`] does all that.
+    /// ever, so wait for it with a timeout. Dropping the future frees the port at once, and closes all connections.
+    /// [`Mesh::serve_until_signal`] does all that.
     pub fn serve_with<S, B>(
         &self,
         listener: TcpListener,
@@ -104,10 +106,6 @@ impl Mesh {
         #[cfg(feature = "tls")]
         let tls = self.0.tls.clone();
         let serve = async move |listener, program: Runtime| {
-            // The protocol thread accepts the connections, even while the threads of the program are busy.
-            let Ok(listener) = TcpListener::from_std(listener) else {
-                return;
-            };
             let service = (service, program);
             let stopped = async { while events.next().await.is_some() {} };
             let left = async {
@@ -138,9 +136,12 @@ impl Mesh {
             server::serve(mesh, listener, accept, service, most_connections, stop).await;
         };
         async move {
-            if let Ok(listener) = listener.into_std() {
-                let serving = serve(listener, Runtime::current());
-                protocol_thread::run_on(&protocol_thread::runtime(), serving).await;
+            // The protocol thread accepts the connections, even while the threads of the program are busy.
+            let protocol = protocol_thread::runtime();
+            if let Ok(listener) = SharedListener::new(listener, &protocol) {
+                // The clone that stays here closes the port when this future is dropped.
+                let serving = serve(listener.clone(), Runtime::current());
+                protocol_thread::run_on(&protocol, serving).await;
             }
         }
     }
