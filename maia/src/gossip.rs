@@ -71,9 +71,16 @@ impl Node {
     /// short, and a number shows the age of a heartbeat.
     pub(crate) fn align_rounds(&mut self, behind: u64) {
         let alive = self.table.present().filter(|m| m.status == Status::Alive);
-        if let Some(highest) = alive.map(MemberState::round).max() {
+        let in_step = alive.filter(|member| self.has_same_interval(member));
+        if let Some(highest) = in_step.map(MemberState::round).max() {
             self.local.align_rounds(highest.saturating_sub(behind));
         }
+    }
+
+    /// Whether `member` counts its rounds as fast as this node. To follow a faster one, this node would change its record in each round.
+    fn has_same_interval(&self, member: &MemberState) -> bool {
+        let rounds = member.stated().rounds();
+        rounds.is_some_and(|rounds| rounds.interval() == self.local.interval())
     }
 
     /// Exchanges digests or records with `gossip_fanout` members, except those whose last answer is still outstanding.

@@ -53,7 +53,7 @@ fn nodes_that_join_an_old_mesh_one_after_the_other_know_each_other_at_once() {
     }
 }
 
-/// The round numbers follow the fastest member, so those of a slow one are often far behind.
+/// The round numbers of a slow member are far behind those of a fast one.
 #[test]
 fn a_member_with_a_longer_gossip_interval_is_not_taken_for_dead() {
     let mut mesh = Sim::empty(1, Config::default());

@@ -10,6 +10,11 @@ use crate::view::Member;
 use std::fmt::Debug;
 use std::time::Duration;
 
+/// For how many of its own gossip intervals a slower member may be silent. [`Config::check`] asks the same of the settings.
+const MIN_INTERVALS: u32 = 3;
+/// By which factor that may lengthen a timeout.
+const MAX_STRETCH: u32 = 10;
+
 /// A rule that says how long a member may be silent before it is suspect, and before it is dead.
 ///
 /// The default is [`FixedTimeouts`], and [`FastFail`] detects a crashed process sooner. Each node decides for itself, so the nodes of a
@@ -23,6 +28,9 @@ use std::time::Duration;
 /// | --- | --- | --- | --- | --- |
 /// | `suspect` | two gossip rounds | `failure_timeout` | 4 to 15 s | 4 to 6 s |
 /// | `dead` | `failure_timeout`, and the time for two probes | `dead_timeout` | 18 to 30 s | 9 to 12 s |
+///
+/// A member with a longer gossip interval than this node gets at least three of its intervals before it is suspect, whatever the detector
+/// returns, and at most ten times `failure_timeout`. Its dead timeout grows by as much as that exceeds `failure_timeout`.
 ///
 /// The limits keep two guarantees for every detector. A leader that hangs is not replaced before its lease has ended, and a member that
 /// crashed is gone within `dead_timeout` plus `failure_timeout`. To give some members more time, raise `dead_timeout`, and return less
@@ -168,6 +176,20 @@ impl Timeouts {
         Self {
             suspect: self.suspect.max(shortest.suspect).min(longest.suspect),
             dead: self.dead.max(shortest.dead).min(longest.dead),
+        }
+    }
+
+    /// These timeouts, lengthened for a member that gossips less often than this node. The member keeps the time between the two.
+    pub(crate) fn for_interval_of(self, record: &Record, config: &Config) -> Self {
+        let interval = record.rounds().map_or(Duration::ZERO, |it| it.interval());
+        if interval <= config.gossip_interval {
+            return self;
+        }
+        // A member writes its interval itself, so without a limit a forged one could stay for ever.
+        let needed = (MIN_INTERVALS * interval).min(MAX_STRETCH * config.failure_timeout);
+        Self {
+            suspect: self.suspect.max(needed),
+            dead: self.dead + needed.saturating_sub(config.failure_timeout),
         }
     }
 }

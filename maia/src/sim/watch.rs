@@ -373,7 +373,12 @@ impl Watch {
         row: &MemberRow,
         detector_time: Duration,
     ) {
-        let most = self.config_of(node).failure_timeout + PROBE_TIME + moment.overdue;
+        let config = self.config_of(node);
+        let mut timeouts = Timeouts::configured(config);
+        if let Some(member) = node.table.get(&row.id) {
+            timeouts = timeouts.for_interval_of(member.stated(), config);
+        }
+        let most = timeouts.suspect + PROBE_TIME + moment.overdue;
         let silent = detector_time.saturating_sub(row.risen);
         // An answer of a 0.40 node proves that it is alive, even if its heartbeat is old.
         if row.confirmed && row.is_ours && row.status == Status::Alive && silent > most + SLACK {

@@ -170,10 +170,17 @@ fn highest(rounds: &[u64]) -> u64 {
     rounds.iter().copied().max().unwrap_or(0)
 }
 
-/// The first of the three neighbouring lags that cover the most members.
+/// The first of the three neighbouring lags that cover the most members. They are near the median, which is far from zero if a few
+/// members have a shorter gossip interval.
 fn window(lags: impl Iterator<Item = u64>) -> u64 {
+    let mut lags: Vec<u64> = lags.collect();
+    if lags.is_empty() {
+        return 0;
+    }
+    let middle = lags.len() / 2;
+    let lowest = lags.select_nth_unstable(middle).1.saturating_sub(LONG / 2);
     let mut counts = [0_u32; LONG as usize + 2];
-    for lag in lags {
+    for lag in lags.iter().filter_map(|lag| lag.checked_sub(lowest)) {
         if let Some(count) = usize::try_from(lag)
             .ok()
             .and_then(|lag| counts.get_mut(lag))
@@ -185,7 +192,7 @@ fn window(lags: impl Iterator<Item = u64>) -> u64 {
     let best = (0..)
         .zip(covered)
         .max_by_key(|(first, covered)| (*covered, std::cmp::Reverse(*first)));
-    best.map_or(0, |(first, _)| first)
+    lowest + best.map_or(0, |(first, _)| first)
 }
 
 fn read_lags(input: &mut DigestReader<'_>, count: usize, base: u64) -> Result<Vec<u64>, Invalid> {
@@ -376,6 +383,19 @@ mod tests {
                 .collect(),
             loads: Vec::new(),
         }
+    }
+
+    #[test]
+    fn one_member_that_is_far_ahead_adds_few_bytes() {
+        let mut digest = Digest {
+            rounds: (0..1_000).map(|place| 50_000 + place % 3).collect(),
+            ..Digest::default()
+        };
+        let even = digest.encode().len();
+        digest.rounds[7] = 500_000;
+        let bytes = digest.encode();
+        assert_eq!(bytes.len(), even + 3);
+        assert_eq!(Digest::decode(&bytes, 1_000), Ok(digest));
     }
 
     fn with_loads(rng: &mut Rng, mut digest: Digest) -> Digest {
