@@ -3,7 +3,7 @@
 use crate::error::{Invalid, excerpt};
 use crate::id::text_traits;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 /// The address of a node: `http://host:port`, without user, path or trailing slash. IPv6 addresses are in brackets. At
@@ -91,7 +91,7 @@ impl Url {
         &self.0.host
     }
 
-    /// The port, never 0.
+    /// The port. A URL that was parsed never has 0.
     pub fn port(&self) -> u16 {
         self.0.port
     }
@@ -211,6 +211,13 @@ impl fmt::Display for Host {
 }
 
 text_traits! { Url, lenient }
+
+/// No node can have port 0, so convert the address that a listener has after it was bound.
+impl From<SocketAddr> for Url {
+    fn from(address: SocketAddr) -> Self {
+        Self::from_parts(Host::Ip(address.ip()), address.port())
+    }
+}
 
 #[cfg(test)]
 mod tests {

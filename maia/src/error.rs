@@ -83,6 +83,29 @@ impl From<BuildError> for Invalid {
     }
 }
 
+/// Why the metadata of a node was not changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MetadataError {
+    /// The key is reserved or not valid, the value has control characters, or the pair does not fit.
+    Invalid(Invalid),
+    /// The node has stopped.
+    Stopped,
+}
+
+impl fmt::Display for MetadataError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalid(invalid) => invalid.fmt(f),
+            Self::Stopped => {
+                f.write_str("cannot change the metadata, because the node has stopped")
+            }
+        }
+    }
+}
+
+impl std::error::Error for MetadataError {}
+
 /// Quotes `text` for a message, and cuts it after 60 characters.
 pub(crate) fn excerpt(text: &str) -> String {
     const LONGEST: usize = 60;

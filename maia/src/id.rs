@@ -29,11 +29,17 @@ macro_rules! checked_text {
             }
         }
 
+        impl std::borrow::Borrow<str> for $name {
+            fn borrow(&self) -> &str {
+                self.as_str()
+            }
+        }
+
         text_traits! { $name, new }
     };
 }
 
-/// Implements `Display`, `Debug` and `FromStr` for such a type.
+/// Implements `Display`, `Debug`, `AsRef<str>` and `FromStr` for such a type.
 macro_rules! text_traits {
     ($name:ident, $parse:ident) => {
         impl std::fmt::Display for $name {
@@ -45,6 +51,12 @@ macro_rules! text_traits {
         impl std::fmt::Debug for $name {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 std::fmt::Debug::fmt(self.as_str(), f)
+            }
+        }
+
+        impl AsRef<str> for $name {
+            fn as_ref(&self) -> &str {
+                self.as_str()
             }
         }
 
@@ -150,10 +162,15 @@ impl Label {
     pub(crate) const LONGEST: usize = 64;
 }
 
+/// Whether `text` has 1 to `longest` of the characters of a label.
+pub(crate) fn is_label(text: &str, longest: usize) -> bool {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);
+    (1..=longest).contains(&text.len()) && text.chars().all(allowed)
+}
+
 fn check_label(text: &str) -> Result<(), String> {
     const LONGEST: usize = Label::LONGEST;
-    let allowed = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);
-    if (1..=LONGEST).contains(&text.len()) && text.chars().all(allowed) {
+    if is_label(text, LONGEST) {
         return Ok(());
     }
     Err(format!(

@@ -2,7 +2,7 @@
 
 use crate::address::Url;
 use crate::error::{Invalid, excerpt};
-use crate::id::{Label, Name, NodeId};
+use crate::id::{Label, Name, NodeId, is_label};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -183,6 +183,7 @@ impl Load {
 /// ([`Member::metadata`](crate::Member::metadata)).
 ///
 /// Set them in [`Identity::metadata`](crate::identity::Identity::metadata), and change them with
+/// [`Handle::set_metadata`](crate::Handle::set_metadata), or several at once with
 /// [`Command::UpdateMetadata`](crate::identity::Command::UpdateMetadata).
 /// ```
 /// use maia::Metadata;
@@ -205,12 +206,15 @@ impl Metadata {
     /// Validates `pairs`. A key has 1 to 64 characters of `[A-Za-z0-9._:-]`, a value has no control characters, and
     /// together they have at most [`Metadata::MAX_BYTES`]. If a key occurs more than once, the last value is used.
     ///
+    /// A key may also have a prefix of up to 253 such characters and a slash, as in `topology.kubernetes.io/zone`. Members of
+    /// releases up to 0.1.5 relay such a pair, but do not show it.
+    ///
     /// # Errors
     /// Names the invalid pair.
     pub fn new<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, Invalid> {
         let (mut checked, mut bytes) = (BTreeMap::new(), 0);
         for (key, value) in pairs {
-            Label::new(key).map_err(|invalid| Invalid::new("metadata", invalid.reason()))?;
+            check_key(key)?;
             let field = || format!("metadata.{key}");
             if value.chars().any(char::is_control) {
                 let reason = format!("expected no control characters, found {}", excerpt(value));
@@ -244,17 +248,69 @@ impl Metadata {
         Self::new(unchanged.chain(changed))
     }
 
-    /// The JSON object `{"metadata":{…}}`, byte for byte as releases write it that do not know the field. `None` if
-    /// there are no pairs.
+    /// The JSON object with the [`METADATA_FIELDS`] that have pairs, byte for byte as releases write it that do not know these
+    /// fields. `None` if there are no pairs.
     pub(crate) fn to_json(&self) -> Option<Arc<str>> {
         let quoted = |text: &str| {
             let text = text.replace('\\', r"\\").replace('"', "\\\"");
             format!("\"{text}\"")
         };
-        let pairs = self.iter();
-        let pairs = pairs.map(|(key, value)| format!("{}:{}", quoted(key), quoted(value)));
-        let pairs: Vec<String> = pairs.collect();
-        let json = format!("{{\"metadata\":{{{}}}}}", pairs.join(","));
-        (!pairs.is_empty()).then(|| json.into())
+        let (mut plain, mut prefixed) = (Vec::new(), Vec::new());
+        for (key, value) in self {
+            let pair = format!("{}:{}", quoted(key), quoted(value));
+            if key.contains('/') {
+                prefixed.push(pair);
+            } else {
+                plain.push(pair);
+            }
+        }
+        let mut fields = Vec::new();
+        for (name, pairs) in METADATA_FIELDS.into_iter().zip([plain, prefixed]) {
+            if !pairs.is_empty() {
+                fields.push(format!("\"{name}\":{{{}}}", pairs.join(",")));
+            }
+        }
+        (!fields.is_empty()).then(|| format!("{{{}}}", fields.join(",")).into())
     }
+}
+
+impl<'a> IntoIterator for &'a Metadata {
+    type Item = (&'a str, &'a str);
+    type IntoIter = std::vec::IntoIter<Self::Item>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Vec::from_iter(self.iter()).into_iter()
+    }
+}
+
+impl IntoIterator for Metadata {
+    type Item = (String, String);
+    type IntoIter = std::vec::IntoIter<Self::Item>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        let pairs = self.0.into_iter();
+        Vec::from_iter(pairs.map(|(key, value)| (key.into(), value.into()))).into_iter()
+    }
+}
+
+/// The fields of a record for the keys without a prefix and for those with one, in sorted order. Releases up to 0.1.5 would
+/// discard all pairs of the first field if one key had a slash. They relay a field that they do not know.
+pub(crate) const METADATA_FIELDS: [&str; 2] = ["metadata", "prefixed_metadata"];
+
+fn check_key(key: &str) -> Result<(), Invalid> {
+    /// The longest DNS name, which is what Kubernetes allows.
+    const LONGEST_PREFIX: usize = 253;
+    let is_valid = match key.split_once('/') {
+        Some((prefix, name)) => is_label(prefix, LONGEST_PREFIX) && is_label(name, Label::LONGEST),
+        None => is_label(key, Label::LONGEST),
+    };
+    if is_valid {
+        return Ok(());
+    }
+    let reason = format!(
+        "expected 1 to {} characters of A-Z a-z 0-9 . _ : -, which may follow a prefix such as example.com/, found {}",
+        Label::LONGEST,
+        excerpt(key)
+    );
+    Err(Invalid::new("metadata", reason))
 }

@@ -72,7 +72,7 @@ pub use io::{IncomingRequest, Input, OutgoingResponse, Output};
 use crate::config::Config;
 use crate::election::Election;
 use crate::error::BuildError;
-use crate::identity::Identity;
+use crate::identity::{Identity, Metadata};
 use crate::message::{Caller, LeaveTarget, MeshRejection, MeshRequest, Reply, Sender};
 use crate::node;
 use crate::rng::Rng;
@@ -147,6 +147,10 @@ impl Node {
 
     pub(crate) fn sender(&self) -> Sender {
         self.0.sender()
+    }
+
+    pub(crate) fn metadata(&self) -> &Metadata {
+        self.0.local.record.metadata()
     }
 
     pub(crate) fn set_active_requests(&mut self, active: u32) {

@@ -209,7 +209,7 @@ impl Record {
     /// Checks that other nodes accept this record from its owner.
     pub(crate) fn check_own(&self, record_bytes: usize) -> Result<(), Invalid> {
         let url = &self.info.url;
-        if url.is_unspecified() {
+        if url.is_unspecified() || url.port() == 0 {
             let reason = format!("expected an address that other nodes can call, found {url}");
             return Err(Invalid::new("url", reason));
         }

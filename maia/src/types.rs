@@ -2,7 +2,7 @@
 
 pub use crate::address::{Host, Url, is_cable_address, may_be_called};
 pub use crate::config::Limits;
-pub use crate::error::{BuildError, Invalid};
+pub use crate::error::{BuildError, Invalid, MetadataError};
 pub use crate::event::{MemberEvent, Reason};
 pub use crate::id::{Label, MeshNames, Name, NodeId};
 pub use crate::identity::{Load, Metadata};

@@ -5,7 +5,7 @@ use maia::record::{Extension, Record};
 use maia::sim::{OlderNode, Sim};
 use maia::wire::Endpoint;
 use maia::wire::codec::{decode_request, encode_request};
-use maia::{Command, Config, Metadata, Url};
+use maia::{Command, Config, Mesh, Metadata, MetadataError, Url};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -168,4 +168,111 @@ fn invalid_metadata_is_relayed_but_not_shown() {
         let relayed = String::from_utf8(relayed).expect("JSON");
         assert!(relayed.contains(&field), "{relayed}");
     }
+}
+
+/// Earlier releases discard the whole field `metadata` if one of its keys has a slash.
+#[test]
+fn keys_with_a_prefix_travel_in_a_field_of_their_own() {
+    let mut mesh = Sim::new(1, &["ana"]);
+    let pairs = Metadata::new([("topology.kubernetes.io/zone", "eu-1"), ("zone", "a")]);
+    let pairs = pairs.expect("it is valid");
+    mesh.command("ana", Command::Metadata(pairs.clone()));
+    mesh.run_for(Duration::from_secs(1));
+    let view = mesh.node("ana").expect("it runs").view();
+    let ext = view.me().and_then(|me| me.record().ext.as_deref());
+    let sent = join_with(ext.expect("the record has an extension").clone());
+    let body = encode_request(&sent).into_body();
+    let json: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
+    assert_eq!(json["ext"]["metadata"], serde_json::json!({"zone": "a"}));
+    let received = decode_join(&body);
+    assert_eq!(record(&received).metadata(), &pairs);
+    assert_eq!(record(&received).fingerprint(), record(&sent).fingerprint());
+}
+
+#[test]
+fn a_key_has_at_most_one_prefix() {
+    let (prefix, name) = ("p".repeat(253), "n".repeat(64));
+    assert!(Metadata::new([(&*format!("{prefix}/{name}"), "")]).is_ok());
+    for key in [
+        "/a",
+        "a/",
+        "a/b/c",
+        "a b/c",
+        &format!("{prefix}p/a"),
+        &format!("a/{name}n"),
+    ] {
+        let error = Metadata::new([(key, "")]).expect_err(key);
+        assert!(error.reason().contains("example.com/"), "{error}");
+    }
+}
+
+async fn alone(config: Config) -> Mesh {
+    let address = "127.0.0.1:1".parse().expect("an address");
+    let me = maia::identity("ana", address).expect("a valid name");
+    Mesh::join(config, me).await.expect("valid settings")
+}
+
+#[tokio::test]
+async fn a_change_is_in_the_view_when_the_call_returns() {
+    let mesh = alone(Config::default()).await;
+    assert_eq!(mesh.set_metadata("empty", "").await, Ok(()));
+    for number in 0..200 {
+        let value = number.to_string();
+        assert_eq!(mesh.set_metadata("done", &value).await, Ok(()));
+        assert_eq!(mesh.me().metadata().get("done"), Some(&*value));
+    }
+    for _ in 0..2 {
+        assert_eq!(mesh.remove_metadata("done").await, Ok(()));
+        assert_eq!(Vec::from_iter(mesh.me().metadata()), [("empty", "")]);
+    }
+}
+
+#[tokio::test]
+async fn a_change_that_cannot_be_made_is_an_error() {
+    let mut config = Config::default();
+    config.limits.record_bytes = 1_000;
+    let mesh = alone(config).await;
+    assert_eq!(mesh.set_metadata("note", "short").await, Ok(()));
+    for (key, value, expected) in [
+        (
+            "note",
+            "x".repeat(1_024),
+            "metadata.note: expected at most 1024 bytes",
+        ),
+        (
+            "note",
+            "x".repeat(900),
+            "metadata.note: the record of this node would take",
+        ),
+        (
+            "note",
+            "a\nb".to_owned(),
+            "metadata.note: expected no control",
+        ),
+        (
+            "a b",
+            String::new(),
+            "metadata: expected 1 to 64 characters",
+        ),
+        (
+            "term",
+            "7".to_owned(),
+            "metadata.term: the library uses this key",
+        ),
+        (
+            "maia.slots",
+            "7".to_owned(),
+            "metadata.maia.slots: the library uses",
+        ),
+    ] {
+        let error = mesh.set_metadata(key, &value).await.expect_err(expected);
+        assert!(error.to_string().starts_with(expected), "{error}");
+    }
+    let removed = mesh.remove_metadata("keys").await;
+    assert!(matches!(removed, Err(MetadataError::Invalid(_))));
+    assert_eq!(Vec::from_iter(mesh.me().metadata()), [("note", "short")]);
+
+    mesh.node().shutdown();
+    let set = mesh.set_metadata("note", "late").await;
+    assert_eq!(set, Err(MetadataError::Stopped));
 }

@@ -108,7 +108,7 @@ impl Process for Faulty {
         let mut outputs = self.node.handle(self.clock(now), input);
         match self.fault {
             Fault::SuspectsItself => outputs.iter_mut().for_each(suspect_the_sender),
-            Fault::CallsItself if is_tick => outputs.push(self.send(&self.own_url.to_string())),
+            Fault::CallsItself if is_tick => outputs.push(self.send(self.own_url.clone().as_str())),
             Fault::CallsUnspecifiedAddress if is_tick => {
                 outputs.push(self.send("http://0.0.0.0:8000"));
             }

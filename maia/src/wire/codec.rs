@@ -7,8 +7,8 @@ use super::{Endpoint, NODE_ID_HEADER, mesh_names, text};
 use crate::address::Url;
 use crate::election::candidacy::Candidacy;
 use crate::error::Invalid;
-use crate::id::{Label, Name, NodeId};
-use crate::identity::{Load, Metadata, Percent};
+use crate::id::{Label, MeshNames, Name, NodeId};
+use crate::identity::{Load, METADATA_FIELDS, Metadata, Percent};
 use crate::message::{
     ClusterState, Digest, DigestReply, LeaveTarget, MemberList, MemberUpdate, MeshRejection,
     MeshRequest, ReceivedReply, Reply, RequestError, Status, Vote,
@@ -374,6 +374,7 @@ plain_json! {
     NodeId: String = NodeId::new, NodeId::as_str;
     Label: String = Label::new, Label::as_str;
     Name: String = Name::new, Name::as_str;
+    MeshNames: String = str::parse::<MeshNames>, MeshNames::to_string;
     Url: String = Url::new, Url::as_str;
     Timestamp: f64 = |seconds: &f64| Timestamp::from_unix_seconds(*seconds), |it: &Timestamp| it.unix_seconds();
     Percent: f64 = |percent: &f64| Percent::new("percent", *percent), |it: &Percent| it.get();
@@ -524,7 +525,7 @@ impl From<EntryJson> for MemberUpdate {
             ext: json.ext.map(|mut ext| {
                 let more = ext.more.as_deref().map(serde_json::from_str);
                 let more: Map<String, Value> = more.and_then(Result::ok).unwrap_or_default();
-                ext.metadata = metadata(&more).unwrap_or_default();
+                ext.metadata = metadata(&more);
                 let election = more.get("election").filter(|field| field.is_object());
                 ext.candidacy = election.and_then(|field| Candidacy::deserialize(field).ok());
                 Arc::new(ext)
@@ -538,9 +539,22 @@ impl From<EntryJson> for MemberUpdate {
     }
 }
 
-/// The metadata among the other fields of an extension; `None` if it is not valid, or of a form that only later releases know.
-fn metadata(more: &Map<String, Value>) -> Option<Metadata> {
-    let pairs = more.get("metadata")?.as_object()?.iter();
+/// The metadata among the other fields of an extension. A field is left out if it is not valid, or of a form that only later releases know.
+fn metadata(more: &Map<String, Value>) -> Metadata {
+    let mut metadata = Metadata::default();
+    for field in METADATA_FIELDS {
+        let Some(pairs) = more.get(field).and_then(text_pairs) else {
+            continue;
+        };
+        if let Ok(both) = Metadata::new(metadata.iter().chain(pairs)) {
+            metadata = both;
+        }
+    }
+    metadata
+}
+
+fn text_pairs(field: &Value) -> Option<Vec<(&str, &str)>> {
+    let pairs = field.as_object()?.iter();
     let pairs = pairs.map(|(key, value)| Some((key.as_str(), value.as_str()?)));
-    Metadata::new(pairs.collect::<Option<Vec<_>>>()?).ok()
+    pairs.collect()
 }
