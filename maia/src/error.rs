@@ -4,6 +4,7 @@ use std::fmt;
 
 /// A value that is not valid for its field. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Serialize))]
 pub struct Invalid {
     field: String,
     reason: String,

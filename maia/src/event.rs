@@ -4,6 +4,8 @@ use crate::address::Url;
 use crate::election::quorum_problem::QuorumProblem;
 use crate::error::Invalid;
 use crate::id::{MeshNames, Name, NodeId};
+#[cfg(feature = "wire")]
+use crate::wire::durations::as_seconds;
 use std::fmt;
 use std::time::Duration;
 
@@ -18,7 +20,15 @@ use std::time::Duration;
 ///     }
 /// }
 /// ```
+///
+/// With the feature `wire`, serde writes an event as `{"kind": "leader_changed", "details": {…}}`. Durations are seconds, as in
+/// `lasted_seconds`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Serialize))]
+#[cfg_attr(
+    feature = "wire",
+    serde(tag = "kind", content = "details", rename_all = "snake_case")
+)]
 #[non_exhaustive]
 pub enum Event {
     /// A member was confirmed: it has answered, or a confirmed member has reported it. `after` is the time since this
@@ -62,6 +72,8 @@ pub enum Event {
         /// The previous leader.
         before: Option<NodeId>,
         /// How long the previous leader led, or how long there was none.
+        #[cfg_attr(feature = "wire", serde(rename = "lasted_seconds"))]
+        #[cfg_attr(feature = "wire", serde(serialize_with = "as_seconds"))]
         lasted: Duration,
     },
     /// Another node has sent a record of this node that this node did not write. To refute it, this node has started a
@@ -97,6 +109,8 @@ pub enum Event {
         /// The message of the panic.
         message: String,
         /// For how long this node does not start the task.
+        #[cfg_attr(feature = "wire", serde(rename = "pause_seconds"))]
+        #[cfg_attr(feature = "wire", serde(serialize_with = "as_seconds"))]
         pause: Duration,
     },
     /// [`Config::expected_nodes`](crate::Config::expected_nodes) does not fit the mesh.
@@ -147,6 +161,7 @@ pub enum Event {
 
 /// What happened to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct MemberEvent {
     /// The id of the member.
@@ -156,6 +171,8 @@ pub struct MemberEvent {
     /// Its address.
     pub url: Url,
     /// How long the previous state lasted.
+    #[cfg_attr(feature = "wire", serde(rename = "after_seconds"))]
+    #[cfg_attr(feature = "wire", serde(serialize_with = "as_seconds"))]
     pub after: Duration,
     /// Why its status has changed.
     pub reason: Reason,
@@ -163,6 +180,8 @@ pub struct MemberEvent {
 
 /// Why the status of a member has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Serialize))]
+#[cfg_attr(feature = "wire", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Reason {
     /// Joined: it has answered at its address.

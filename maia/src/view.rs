@@ -118,6 +118,7 @@ impl SeedView {
 
 /// Counters since the start of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Serialize))]
 pub struct Counters {
     /// Rejected requests.
     pub refused_requests: u64,

@@ -7,7 +7,9 @@
 #[doc(hidden)]
 pub mod codec;
 mod digest;
+pub(crate) mod durations;
 pub(crate) mod fields;
+mod values;
 
 use crate::address::Url;
 use crate::driver::Handle;

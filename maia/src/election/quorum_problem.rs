@@ -13,6 +13,8 @@ use std::sync::Arc;
 /// [`Event::QuorumProblem`](crate::Event::QuorumProblem) reports a problem when it has lasted for three gossip rounds, and
 /// [`View::quorum_problems`](crate::View::quorum_problems) lists the present ones. All numbers include this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "wire", derive(serde::Serialize))]
+#[cfg_attr(feature = "wire", serde(tag = "kind", rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum QuorumProblem {
     /// More members run than expected, so each side of a partition may get a lease.
