@@ -34,7 +34,8 @@ only where a row says so. A dash means that a figure was not measured.
 - Joining: all nodes start within about a second and join through the first. The time counts from the start of the last node.
 - Healing: the mesh is split into halves for 120 s. The time counts from the end of the partition.
 - Joining and healing are complete when all nodes see each other, and still do so 10 s later. Their bytes include these 10 s.
-- Bytes are the mean of all nodes. They are the payload of TCP or UDP, for `maia` with the HTTP headers.
+- Bytes are the mean of all nodes. They are the payload of TCP or UDP, for `maia` with the HTTP headers. For `maia`, the wire carries \
+about twice as many, because most exchanges open a TCP connection from 16 nodes on.
 - Crash: the time until the first and the last other node marks the node as dead. For `maia` it counts from the last heartbeat, \
 which is up to 2 s before the crash. For foca it counts from the crash.
 - Meshes of more than 2,048 nodes are measured for a shorter time, and their partition lasts 35 s.";
