@@ -200,6 +200,8 @@ MECHANISMS = [
      "mixed_timers", "one_node_with_half_the_interval_adds_little_traffic"),
     ("mixed timers: a record of unknown age is probed", "merge/staleness.rs", "can_judge", "return true;",
      "mixed_timers", "new_nodes_do_not_pass_on_the_last_slow_member_after_its_crash"),
+    ("calling a member with a forged leave", "gossip.rs", "call_if_not_left", "return;",
+     "forged", "two_members_that_hold_forged_leaves_of_each_other_meet"),
     ("seeded choices", "driver.rs", "request_rng", "return Rng::random();",
      "driver", "the_same_seed_gives_the_same_choices"),
     ("queue: late binding with one member", "choice.rs", "expecting_members", "return self;",

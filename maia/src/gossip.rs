@@ -13,6 +13,7 @@ use crate::membership::member::MemberState;
 use crate::message::{Caller, MemberList, MemberUpdate, MeshRejection, MeshRequest, Reply, Status};
 use crate::node::Node;
 use crate::node::pending::Purpose;
+use crate::record::Record;
 use crate::rng::Rng;
 use crate::time::Instant;
 use std::time::Duration;
@@ -119,11 +120,28 @@ impl Node {
         let mut urls = self.seeds_to_contact();
         urls.extend(self.tombstones.to_contact(&mut self.rng));
         for url in urls {
-            if !self.pending.gossiping().any(|to| *to == url) {
-                // Usually no node is there. If one is, it answers a single record with all of its own.
-                let request = MeshRequest::Gossip(vec![self.own_entry()].into());
-                self.send(url, request, Purpose::FindLost);
-            }
+            let recipient = self.expected_at(&url);
+            self.call_lost(url, recipient);
+        }
+    }
+
+    /// Calls a node that a member reports as alive with `record`, although its tombstone says that it has left. Only that node can
+    /// refute a forged leave, and it does not call this one if it holds a forged leave of this node too.
+    pub(crate) fn call_if_not_left(&mut self, record: &Record) {
+        let url = &record.info.url;
+        let is_free =
+            !url.is_unspecified() && *url != self.local.record.info.url && !self.has_member_at(url);
+        if is_free && !record.has_left() && self.tombstones.states_leave(&record.id) {
+            self.call_lost(url.clone(), Some(record.id.clone()));
+        }
+    }
+
+    fn call_lost(&mut self, url: Url, recipient: Option<NodeId>) {
+        if !self.pending.gossiping().any(|to| *to == url) {
+            // Usually no node is there. If one is, it answers a single record with all of its own.
+            let request = MeshRequest::Gossip(vec![self.own_entry()].into());
+            let timeout = self.config.exchange_timeout;
+            self.send_to(recipient, timeout, url, request, Purpose::FindLost);
         }
     }
 

@@ -339,7 +339,9 @@ impl LocalMember {
             (Some(ext), Some(own)) => ext.n > own.n || ext.n == own.n && ext != own,
             _ => false,
         };
-        info_is_forged || ext_is_forged
+        // A leave ends an incarnation, so later changes of this node do not replace a forged one.
+        let leave_is_forged = record.has_left() && !self.has_left();
+        info_is_forged || ext_is_forged || leave_is_forged
     }
 
     /// Begins a new incarnation after `above`. If there is none before the year 2100, the node takes a new id.

@@ -172,6 +172,12 @@ impl Tombstones {
         }
     }
 
+    /// Whether the last record of the member `id` says that it has left, and its address may still be called.
+    pub(crate) fn states_leave(&self, id: &NodeId) -> bool {
+        let tombstone = self.entries.get(id);
+        tombstone.is_some_and(|one| one.record.has_left() && !one.is_forgotten)
+    }
+
     /// The last record of a member that died or left.
     pub(crate) fn last_record(&self, id: &NodeId) -> Option<&Arc<Record>> {
         self.entries.get(id).map(|tombstone| &tombstone.record)
