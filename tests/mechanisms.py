@@ -176,7 +176,7 @@ MECHANISMS = [
      "commands", "commands_that_change_nothing_send_nothing"),
     ("announcements: one in flight", "node/pending.rs", "is_announcing_to", "return false;",
      "commands", "a_member_has_one_announcement_in_flight_and_then_gets_the_newest_record"),
-    ("announcements: rate limit", "gossip/announcements.rs", "take_change", "return std::mem::take(&mut self.has_change);",
+    ("announcements: rate limit", "gossip/announcement_queue.rs", "take_change", "return std::mem::take(&mut self.has_change);",
      "commands", "a_hundred_changes_in_a_second_take_few_bytes"),
     ("merge policy: asked in each round", "merge/removal.rs", "review_members", "return;",
      "merge_policy", "a_member_that_the_policy_no_longer_admits_is_removed_and_learns_why"),

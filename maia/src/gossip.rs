@@ -3,6 +3,7 @@
 //! (Demers et al., “Epidemic Algorithms for Replicated Database Maintenance”, 1987: push-pull anti-entropy.) Current nodes
 //! exchange digests (`gossip/sync.rs`); 0.40 nodes get complete records.
 
+pub(crate) mod announcement_queue;
 pub(crate) mod announcements;
 pub(crate) mod sync;
 

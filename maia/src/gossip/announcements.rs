@@ -5,55 +5,15 @@
 //! send each change, so the changes of the program also have a rate limit. A drain and a withdrawn claim to
 //! leadership are exempt from it, because other members must act on them at once.
 
+use super::announcement_queue::AnnouncementQueue;
 use crate::address::Url;
 use crate::gossip;
 use crate::message::MeshRequest;
 use crate::node::Node;
 use crate::node::pending::Purpose;
-use crate::time::Instant;
-use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// Members that are notified at once when this node changes or leaves.
 pub(crate) const NOTIFIED_AT_ONCE: usize = 64;
-
-/// Changes in a row that are announced without a pause. A program often sends a few commands together.
-const BURST: u32 = 3;
-/// The time between two announcements of further changes. Half of it would double the traffic of a burst.
-const PAUSE: Duration = Duration::from_millis(250);
-
-/// The announcements that have not been sent yet.
-#[derive(Debug, Default)]
-pub(crate) struct Announcements {
-    /// The members whose announcement in flight has an outdated record.
-    outdated: BTreeSet<Url>,
-    /// Whether a change of the program waits for the rate limit.
-    has_change: bool,
-    /// When the rate limit allows a whole burst again.
-    refilled: Instant,
-}
-
-impl Announcements {
-    /// Notes a change that the program has made. It is announced as soon as the rate limit allows.
-    pub(crate) fn add_change(&mut self) {
-        self.has_change = true;
-    }
-
-    /// When the change that waits may be announced.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.has_change.then(|| self.refilled - (BURST - 1) * PAUSE)
-    }
-
-    /// Whether a change waits and may be announced at `now`. If so, it counts towards the rate limit.
-    fn take_change(&mut self, now: Instant) -> bool {
-        if self.deadline().is_none_or(|due| now < due) {
-            return false;
-        }
-        self.has_change = false;
-        self.refilled = self.refilled.max(now) + PAUSE;
-        true
-    }
-}
 
 impl Node {
     /// Sends the record of this node to up to [`NOTIFIED_AT_ONCE`] members, whatever the rate limit allows.
@@ -80,7 +40,7 @@ impl Node {
     pub(crate) fn continue_announcements(&mut self) {
         if self.local.has_left() {
             // The members get the last record with the leave.
-            self.announcements = Announcements::default();
+            self.announcements = AnnouncementQueue::default();
             return;
         }
         if self.announcements.take_change(self.now) {
