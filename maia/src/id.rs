@@ -29,12 +29,6 @@ macro_rules! checked_text {
             }
         }
 
-        impl std::borrow::Borrow<str> for $name {
-            fn borrow(&self) -> &str {
-                self.as_str()
-            }
-        }
-
         text_traits! { $name, new }
     };
 }

@@ -146,7 +146,7 @@ fn addresses_and_ids_convert() {
     assert_eq!(config.seeds, [url("10.0.0.7:9000")]);
 
     let id: NodeId = "b3c1".parse().expect("an id");
-    assert_eq!(BTreeMap::from([(id.clone(), 7)]).get("b3c1"), Some(&7));
+    assert_eq!(id.as_ref(), "b3c1");
 
     let me = Identity::new(id, "ana".parse().expect("a name"), url("10.0.0.7:0"));
     assert_eq!(me.check(&config).expect_err("port 0").field(), "url");

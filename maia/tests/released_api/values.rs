@@ -142,3 +142,12 @@ fn a_seed_determines_the_random_numbers() {
     sample.sort_unstable();
     assert_eq!(sample, ["a", "b", "c"]);
 }
+
+/// The lookup gets a reference to a reference. That compiles only while ids implement no second `Borrow`, such as `Borrow<str>`.
+#[test]
+fn an_id_is_looked_up_through_two_references() {
+    let ids: [NodeId; 2] = ["ana", "bob"].map(|id| id.parse().expect("an id"));
+    let known = std::collections::BTreeSet::from([ids[0].clone()]);
+    let unknown: Vec<_> = ids.iter().filter(|id| !known.contains(id)).collect();
+    assert_eq!(unknown, [&ids[1]]);
+}
