@@ -89,10 +89,7 @@ impl Mesh {
         let mut nodes = vec![Daemon::start(settings).await.unwrap()];
         if has_gateway {
             for (name, provider) in SERVERS.iter().zip(providers) {
-                let spec = format!(
-                    "{}\nproviders: [{provider}]",
-                    mesh(&nodes[0].url().to_string())
-                );
+                let spec = format!("{}\nproviders: [{provider}]", mesh(nodes[0].url().as_str()));
                 nodes.push(crate::support::start_node(name, &spec).await);
             }
             settle(&nodes.iter().collect::<Vec<_>>()).await;
