@@ -201,7 +201,7 @@ MECHANISMS = [
     ("mixed timers: a record of unknown age is probed", "merge/staleness.rs", "can_judge", "return true;",
      "mixed_timers", "new_nodes_do_not_pass_on_the_last_slow_member_after_its_crash"),
     ("calling a member with a forged leave", "gossip.rs", "call_if_not_left", "return;",
-     "forged", "two_members_that_hold_forged_leaves_of_each_other_meet"),
+     "random", "the_mesh_converges_after_mutual_forged_leaves"),
     ("seeded choices", "driver.rs", "request_rng", "return Rng::random();",
      "driver", "the_same_seed_gives_the_same_choices"),
     ("queue: late binding with one member", "choice.rs", "expecting_members", "return self;",

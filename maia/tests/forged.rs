@@ -1,10 +1,9 @@
 //! Forged messages from unknown senders add no member, change no address and use limited resources.
 
-use maia::message::{MemberList, MeshRequest, Reply, Sender};
-use maia::node::{Input, Node, Output};
+use maia::message::{MemberList, MeshRequest, Reply};
 use maia::record::{Extension, HeartbeatSchedule, Record, Timestamp};
-use maia::sim::{Process, Sim, WALL_AT_START};
-use maia::{Command, Config, Event, Identity, Instant, Limits, Name, NodeId, Rng, Status};
+use maia::sim::Sim;
+use maia::{Config, Event, Instant, Limits, Name, NodeId};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -231,7 +230,7 @@ fn altered(
     change(&mut record);
     vec![maia::message::MemberUpdate {
         record: Arc::new(record),
-        status: Status::Alive,
+        status: maia::view::Status::Alive,
         leader: false,
     }]
 }
@@ -325,84 +324,4 @@ fn assert_dead_in_time(mesh: &Sim, paused: Instant) {
     let deaths: Vec<Duration> = deaths.map(|reported| reported.at.since(paused)).collect();
     assert_eq!(deaths.len(), 2);
     assert!(deaths.iter().all(|after| *after > secs(27)), "{deaths:?}");
-}
-
-/// A member that reports all others as left in its answers, for its first ten seconds.
-#[derive(Debug)]
-struct ForgesLeaves(Node);
-
-impl Process for ForgesLeaves {
-    fn handle(&mut self, now: Instant, input: Input) -> Vec<Output> {
-        let mut outputs = self.0.handle(now, input);
-        if now.since_start() > secs(10) {
-            return outputs;
-        }
-        for output in &mut outputs {
-            let list = match output {
-                Output::Reply {
-                    reply: Reply::State(state),
-                    ..
-                } => &mut state.table,
-                Output::Reply {
-                    reply: Reply::Gossip(list),
-                    ..
-                } => list,
-                _ => continue,
-            };
-            for entry in &mut list.entries {
-                if entry.record.id != *self.0.id() {
-                    forge_ext(Arc::make_mut(&mut entry.record), |ext| ext.left = true);
-                }
-            }
-        }
-        outputs
-    }
-
-    fn deadline(&self) -> Instant {
-        self.0.deadline()
-    }
-
-    fn speaks_as(&self) -> Option<Sender> {
-        Some(self.0.sender())
-    }
-
-    fn id(&self) -> NodeId {
-        self.0.id().clone()
-    }
-
-    fn belief(&self, id: &NodeId) -> Option<Status> {
-        self.0.status(id)
-    }
-}
-
-/// Each of the two holds a tombstone of the other one, and a member that has left is not looked for.
-#[test]
-fn two_members_that_hold_forged_leaves_of_each_other_meet() {
-    let mut mesh = Sim::empty(1, Config::default());
-    mesh.reserve("ana");
-    let (id, name) = (
-        "ana".parse().expect("an id"),
-        "ana".parse().expect("a name"),
-    );
-    let me = Identity::new(id, name, mesh.url("ana"));
-    let node = Node::new(
-        Config::default(),
-        me,
-        Instant::START,
-        WALL_AT_START,
-        Rng::from_seed(1),
-    );
-    mesh.place("ana", ForgesLeaves(node.expect("valid settings")));
-    for name in ["bob", "eve"] {
-        mesh.start(name, &["ana"]);
-        mesh.run_for(secs(4));
-    }
-    for name in ["bob", "eve"] {
-        assert_eq!(mesh.node(name).expect("it runs").remembered(), 1, "{name}");
-        // Its record then has a higher version than the forged one.
-        mesh.command(name, Command::Agents(Vec::new()));
-    }
-    assert_eq!(mesh.belief("bob", "eve"), None);
-    assert_eq!(mesh.belief("eve", "bob"), None);
-    assert!(mesh.run_until(secs(15), Sim::agrees_on_members).is_some());
 }
