@@ -1,10 +1,12 @@
-//! Each ending of an answer, in each API, on one node and on two, for each kind of client. A cell of that table checks what the client
+//! Each ending of an answer, in each API that generates text, on one node and on two, for each kind of client. A cell of that table checks what the client
 //! gets, where the next request goes, and what the views say. Each cell has its own model, whose first answer has the ending.
 
 mod answers;
 mod clients;
 mod clients_in_views;
 mod odd_servers;
+mod passed_on;
+mod unfinished;
 
 use crate::support::{STEADY, eventually, get, settings_in, settle, write_agent};
 use answers::Ending;
@@ -65,9 +67,10 @@ impl Mesh {
         let arrivals = Arrivals::default();
         let mut servers = Vec::new();
         let mut providers = Vec::new();
+        let apis = ModelApi::ALL.map(ModelApi::name);
         for name in SERVERS {
             let server = server(name, Arc::clone(&arrivals)).await;
-            providers.push(format!("{{name: {name}, type: ollama, base_url: '{}', models: {models:?}, continues: false}}", server.url("")));
+            providers.push(format!("{{name: {name}, type: ollama, base_url: '{}', models: {models:?}, apis: {apis:?}, continues: false}}", server.url("")));
             servers.push(server);
         }
         for model in models {
@@ -195,8 +198,8 @@ async fn check_all(client: Client) {
         cells.extend(
             Ending::ALL
                 .into_iter()
-                .filter(|it| it.exists(client, *api))
-                .map(|it| (*api, it)),
+                .filter(|it| it.exists(client, api))
+                .map(|it| (api, it)),
         );
     }
     let models: Vec<_> = cells

@@ -43,6 +43,7 @@ mod health;
 mod inference;
 mod invitations;
 mod limits;
+mod llama_cpp_lists;
 mod llm;
 mod lost_nodes;
 mod maintenance;

@@ -2,6 +2,7 @@
 //! server wrote it: the order of keys, the digits of numbers, and white space.
 
 use astromesh_core::api::Usage;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::token_counts::TokenCounts;
 use astromesh_core::text::excerpt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
@@ -36,7 +37,7 @@ struct Wanted<'a> {
 
 /// Returns the answer with the fields of the node, or what is wrong with it.
 pub(crate) fn complete(answer: &[u8], own: &NodeFields<'_>) -> Result<Vec<u8>, String> {
-    let fields: Fields<'_> = serde_json::from_slice(answer)
+    let fields: Fields<'_> = json_tree::parse_shallow(answer)
         .map_err(|error| format!("returned something other than a JSON object: {error}"))?;
     if !fields
         .get("answer")
@@ -68,11 +69,13 @@ pub(crate) fn complete(answer: &[u8], own: &NodeFields<'_>) -> Result<Vec<u8>, S
 
 /// Adds the three counts of the node's API to a `usage` that has other names, such as `input_tokens`. `None` if it is no object.
 fn complete_usage(usage: &str) -> Option<String> {
-    let fields: Fields<'_> = serde_json::from_str(usage).ok()?;
+    let fields: Fields<'_> = json_tree::parse_shallow(usage.as_bytes()).ok()?;
     if fields.0.is_empty() {
         return Some(NO_USAGE.to_owned());
     }
-    let counts = Usage::from(TokenCounts::read(&serde_json::from_str(usage).ok()?));
+    let counts = Usage::from(TokenCounts::read(
+        &json_tree::outline(usage.as_bytes()).ok()?,
+    ));
     let counts = [
         ("prompt_tokens", counts.prompt_tokens.to_string()),
         ("completion_tokens", counts.completion_tokens.to_string()),

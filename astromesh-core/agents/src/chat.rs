@@ -8,6 +8,7 @@ use crate::question::{self, is_text};
 use crate::run_request;
 use crate::{Agents, MAX_BODY};
 use astromesh_core::http::response::Response;
+use astromesh_core::json_tree;
 use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};
 use astromesh_router::RequestOrigin;
 use completion::ChatCompletion;
@@ -85,7 +86,7 @@ impl Agents {
 /// Returns the body of the run, whether the client wants a stream, and whether that ends with the number of tokens.
 fn read(body: &[u8]) -> Result<(Value, bool, bool), String> {
     let request: ChatRequest =
-        serde_json::from_slice(body).map_err(|error| format!("expected a chat: {error}"))?;
+        json_tree::parse(body).map_err(|error| format!("expected a chat: {error}"))?;
     let mut messages = request.messages;
     let is_of_user = |message: &Value| message["role"] == "user";
     let last = messages.iter().rposition(is_of_user);

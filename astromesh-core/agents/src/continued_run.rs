@@ -6,6 +6,7 @@
 use crate::event_stream::drive;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, full, read_bounded};
+use astromesh_core::json_tree;
 use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter};
 use astromesh_core::streams::sse::Parser;
 use futures_util::future::BoxFuture;
@@ -110,7 +111,7 @@ impl RepeatedEvents {
     fn new(sent: &[u8]) -> (Self, String) {
         let (mut repeated, mut finished) = (Self::default(), 0);
         for event in Parser::default().take(sent).unwrap_or_default() {
-            let event: Value = serde_json::from_str(&event.data).unwrap_or_default();
+            let event: Value = json_tree::parse(event.data.as_bytes()).unwrap_or_default();
             if event.get("step").is_some() {
                 (repeated.steps, finished) = (repeated.steps + 1, repeated.text.len());
             }
@@ -125,7 +126,7 @@ impl RepeatedEvents {
     fn leave_out(&mut self, data: &[u8]) -> Result<Bytes, BoxError> {
         let mut new = String::new();
         for event in self.parser.take(data)? {
-            let json: Value = serde_json::from_str(&event.data).unwrap_or_default();
+            let json: Value = json_tree::parse(event.data.as_bytes()).unwrap_or_default();
             let data = if json.get("step").is_some() && self.steps > 0 {
                 self.steps -= 1;
                 continue;

@@ -5,9 +5,12 @@ use crate::error::RunError;
 use crate::event_stream::EventSender;
 use crate::history_message::remove_empty_fields;
 use astromesh_core::http::response::Response;
-use astromesh_core::http::{Body, chain, read_bounded};
+use astromesh_core::http::{chain, read_bounded};
+use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::token_counts::TokenCounts;
 use astromesh_models::{StreamError, WholeAnswer};
 use serde::{Deserialize, Serialize};
@@ -49,12 +52,19 @@ fn failed(reason: impl std::fmt::Display) -> RunError {
 }
 
 /// Reads an answer that is one JSON object.
-pub(crate) async fn read_whole(body: Body) -> Result<Completion, RunError> {
-    let body = read_bounded(body, MAX_ANSWER_BYTES).await;
+pub(crate) async fn read_whole(mut response: Response) -> Result<Completion, RunError> {
+    let status = AnswerStatus::follow(
+        &mut response,
+        Some(TextAnswer::of(ModelApi::ChatCompletions)),
+    );
+    let body = read_bounded(response.into_body(), MAX_ANSWER_BYTES).await;
     let body = body.map_err(|error| invalid(chain(&error)))?;
-    let mut response: Value = serde_json::from_slice(&body).map_err(invalid)?;
+    let mut response: Value = json_tree::parse(&body).map_err(invalid)?;
     if let Some(failure) = AnswerOutcome::failure_in(&response) {
         return Err(failed(failure));
+    }
+    if status.outcome().is_failure() {
+        return Err(failed(status.outcome()));
     }
     let mut completion = Completion::default();
     completion.add_fields(&response);
@@ -101,7 +111,7 @@ impl Completion {
             let parsed = ToolCall::parse(call);
             // A model server rejects a message with invalid arguments, even if they are its own.
             if let Some(arguments @ Value::String(_)) = call.pointer_mut("/function/arguments")
-                && serde_json::from_str::<Map<String, Value>>(&parsed.arguments).is_err()
+                && json_tree::parse::<Map<String, Value>>(parsed.arguments.as_bytes()).is_err()
             {
                 *arguments = value!("{}");
             }

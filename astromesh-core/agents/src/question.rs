@@ -5,6 +5,7 @@
 
 use crate::history_message::HistoryMessage;
 use astromesh_core::api::RunRequest;
+use astromesh_core::json_tree;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json as value};
@@ -166,7 +167,7 @@ fn take_attachments(context: &RawValue) -> (String, Vec<Value>) {
         .iter()
         .any(|(name, _)| context.get().contains(name))
     {
-        let mut json: Value = serde_json::from_str(context.get()).unwrap_or_default();
+        let mut json: Value = json_tree::parse(context.get().as_bytes()).unwrap_or_default();
         for_each_attachment(&mut json, &mut |part| {
             let note = text_part(&note(part));
             attachments.push(for_chat_completions(std::mem::replace(part, note)));

@@ -16,6 +16,7 @@ use crate::tools::text::{STEP_CHARS, excerpt};
 use crate::turn_list::Turn;
 use astromesh_core::api::{Usage, incomplete_reason};
 use astromesh_core::config::agent::{Llm, Pattern};
+use astromesh_core::json_tree;
 use astromesh_telemetry::traces::Span;
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
@@ -280,7 +281,7 @@ impl<'a> ToolLoop<'a> {
         drop(span);
         let is_ok = result.is_ok();
         let result = result.unwrap_or_else(|error| format!("error: {}", error.detail));
-        let arguments = serde_json::from_str(&call.arguments);
+        let arguments = json_tree::parse(call.arguments.as_bytes());
         let arguments = arguments.unwrap_or_else(|_| value!(call.arguments));
         let step = value!({
             "type": "tool", "tool": call.name, "arguments": arguments, "ok": is_ok,

@@ -15,6 +15,7 @@ use crate::tool_names;
 use astromesh_core::config::agent::tool::{ToolKind, ToolSpec};
 use astromesh_core::config::settings::Environment;
 use astromesh_core::http::outbound::OutboundClient;
+use astromesh_core::json_tree;
 use astromesh_telemetry::traces::TraceHeaders;
 use endpoint::{Arguments, ToolEndpoint};
 use futures_util::future::join_all;
@@ -298,7 +299,7 @@ impl Tools {
         };
         let arguments = match arguments.trim() {
             "" => Arguments::new(),
-            text => serde_json::from_str(text).map_err(|reason| {
+            text => json_tree::parse(text.as_bytes()).map_err(|reason| {
                 let detail = format!("the arguments are not a JSON object: {reason}: {text}");
                 error("bad_arguments", detail)
             })?,

@@ -210,6 +210,11 @@ impl Attempts<'_> {
                 }
                 Err(error) => Err(error.to_string()),
             },
+            (None, _)
+                if head.status.is_success() && head.headers.contains_key(SERVER_ERROR_HEADER) =>
+            {
+                Err("the server has not finished its answer".to_owned())
+            }
             (None, _) if head.status.is_success() => {
                 read_json(body).await.and_then(without_failure)
             }
@@ -240,7 +245,7 @@ fn streamed_request(api: ModelApi, body: &[u8]) -> Option<Bytes> {
 
 /// Returns a whole answer with a successful status, unless its body says that it has failed.
 fn without_failure(answer: Box<RawValue>) -> Result<Box<RawValue>, String> {
-    match AnswerOutcome::of_whole(answer.get().as_bytes()) {
+    match AnswerOutcome::of_whole(answer.get().as_bytes(), None) {
         AnswerOutcome::Complete => Ok(answer),
         failure => Err(failure.to_string()),
     }

@@ -12,6 +12,7 @@ use astromesh_core::api::{DEPTH_HEADER, IDEMPOTENCY_KEY, REQUEST_ID_HEADER, RunS
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::batch_file::BodyFields;
 use astromesh_models::ApiFormat;
@@ -236,7 +237,7 @@ impl Batches {
         }
         let (is_failure, output) = self.output_of(id).map_err(|it| of_read(name, &it))?;
         if is_failure {
-            let output = serde_json::from_str(output.get()).unwrap_or_default();
+            let output = json_tree::outline(output.get().as_bytes()).unwrap_or_default();
             return Ok(object("failed", Some(&error_message(&output))));
         }
         let output = serde_json::from_str::<OutputLine<'_>>(output.get());

@@ -1,6 +1,7 @@
 //! JSON that passes through as text. A parsed value would lose the order of its keys, which models follow, and would need many times
 //! the memory.
 
+use astromesh_core::json_tree;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
@@ -14,7 +15,7 @@ pub(crate) struct RawObject<'a>(Vec<(String, Cow<'a, RawValue>)>);
 
 impl<'a> RawObject<'a> {
     pub(crate) fn read(json: &'a [u8]) -> serde_json::Result<Self> {
-        serde_json::from_slice(json)
+        json_tree::parse_shallow(json)
     }
 
     pub(crate) fn remove(&mut self, name: &str) {

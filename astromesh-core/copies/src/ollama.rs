@@ -4,6 +4,7 @@ use crate::progress::{Lines, Refusal};
 use astromesh_core::api::{PullProgress, is_same_model};
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::{Body, full, read_bounded};
+use astromesh_core::json_tree;
 use astromesh_models::ManagedServer;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response};
@@ -63,7 +64,7 @@ impl Ollama {
             models: Option<Vec<StoredModel>>,
         }
         let answer = self.call(Method::GET, path, None).await?;
-        let list: Result<List, _> = serde_json::from_slice(&answer);
+        let list: Result<List, _> = json_tree::parse(&answer);
         let list = list.map_err(|error| self.failed(&format!("sent no list: {error}")))?;
         Ok(list.models.unwrap_or_default())
     }
@@ -207,7 +208,7 @@ fn request(method: Method, path: &str, body: Option<&Value>) -> Request<Body> {
 
 /// The message in the body of an error.
 pub(crate) fn error_text(body: &[u8], otherwise: &str) -> String {
-    let value: Value = serde_json::from_slice(body).unwrap_or_default();
+    let value = json_tree::outline(body).unwrap_or_default();
     let places = ["/error/message", "/error", "/detail"];
     let text = places
         .iter()

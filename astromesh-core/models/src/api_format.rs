@@ -2,6 +2,7 @@
 
 use astromesh_core::http::response::{Response, json, retry_after};
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::row::Dialect;
 use astromesh_core::text::suggest::did_you_mean;
 use hyper::header::{ALLOW, CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use hyper::{Method, StatusCode};
@@ -22,10 +23,10 @@ pub enum ApiFormat {
 impl ApiFormat {
     /// The format of an API.
     pub fn of(api: ModelApi) -> Self {
-        match api {
-            api if api.is_anthropic() => Self::Anthropic,
-            api if api.is_ollama() => Self::Ollama,
-            _ => Self::OpenAi,
+        match api.row().dialect {
+            Dialect::OpenAi => Self::OpenAi,
+            Dialect::Anthropic => Self::Anthropic,
+            Dialect::Ollama => Self::Ollama,
         }
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod model_list;
 pub(crate) mod model_states;
 pub(crate) mod names;
+pub(crate) mod published_fields;
 pub(crate) mod refresh;
 
 use crate::catalog::model_list::KnownModels;
@@ -14,6 +15,7 @@ use astromesh_core::api::{Model, ModelServer};
 use astromesh_core::config::settings::ProviderKind;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::{Product, Queue};
+use std::borrow::Cow;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -72,6 +74,14 @@ impl Catalog {
     /// What it has, by the settings and its last lists.
     pub(crate) fn description(&self) -> Arc<ModelServer> {
         self.server.load_full()
+    }
+
+    /// The name under which the server lists a model. It differs if `name` is one of the model's aliases there.
+    pub(crate) fn id_of<'a>(&self, name: &'a str) -> Cow<'a, str> {
+        match names::find_same(&self.server.load().models, name) {
+            Some(model) if !names::is_same(&model.id, name) => Cow::Owned(model.id.clone()),
+            _ => Cow::Borrowed(name),
+        }
     }
 
     /// The APIs by which the server continues an answer, if it gets the text so far as the last message of the model.

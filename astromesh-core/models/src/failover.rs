@@ -413,7 +413,13 @@ impl ContinuedAnswer {
         self.is_over = true;
         let (source, tokens) = (&self.source, self.sent.tokens);
         let (events, outcome) = match ending {
-            Ending::Failed(events) => (events, self.of_server.outcome()),
+            Ending::Failed(mut events) => {
+                let outcome = self.of_server.outcome();
+                if let Some((_, error)) = outcome.reported_error() {
+                    events = self.sent.end_of_failure(events, error);
+                }
+                (events, outcome)
+            }
             Ending::Broken => {
                 let message = format!(
                     "{source} broke off this answer, and no other server can finish it: {reason}; try again"

@@ -3,9 +3,7 @@
 
 use crate::catalog::names::{self, NameMatch};
 use crate::health::record::PauseState;
-use crate::request::conversation::makes_text;
 use crate::request::read::{ModelCall, Sender};
-use crate::request::runs_model;
 use crate::routing::fit::ServerFit;
 use crate::{ApiFormat, Models, failover};
 use astromesh_core::http::Body;
@@ -77,7 +75,7 @@ impl ModelCall {
         let is_followed = !self.sender.origin.is_node()
             && self.sender.may_continue
             && self.request.is_stream
-            && makes_text(self.request.api);
+            && self.request.api.text().is_some();
         let sent = self.sent.take().filter(|_| is_followed);
         let call = Arc::<Self>::from(self);
         if let Some(text) = sent
@@ -108,7 +106,7 @@ impl ModelCall {
         !self.sender.origin.is_node()
             && !self.sender.is_background
             && is_any_asleep()
-            && runs_model(self.request.api)
+            && self.request.api.runs_model()
     }
 
     /// Wakes a machine that can run the request, which no other node could run, as `routed` says.

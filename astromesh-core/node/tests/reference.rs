@@ -7,6 +7,7 @@ mod bodies;
 mod coverage;
 mod file_schemas;
 mod headers;
+mod model_apis;
 mod openapi;
 mod operation;
 mod operations;
@@ -58,6 +59,12 @@ fn the_tables_of_the_api_page_are_current() {
         "docs/reference/http-api.md",
         &page::with_tables(&read("docs/reference/http-api.md")),
     );
+}
+
+#[test]
+fn the_tables_of_the_model_apis_are_current() {
+    let path = "docs/reference/model-apis.md";
+    assert_current(path, &model_apis::with_tables(&read(path)));
 }
 
 #[test]

@@ -122,6 +122,9 @@ impl Outcome {
         // Some model servers refuse with 500.
         if is_refusal(response) {
             Self::Rejected { status, reason }
+        } else if status.is_success() {
+            let reason = "its model server has not finished the answer".to_owned();
+            Self::Unavailable { status, reason }
         } else if status.is_server_error() {
             Self::Unavailable { status, reason }
         } else if status == StatusCode::REQUEST_TIMEOUT {
@@ -189,9 +192,9 @@ pub(crate) fn is_refusal(response: &Response) -> bool {
     }
 }
 
-/// Whether this is the 500 of a model server, which the client gets unless another server does better.
+/// Whether this is the 500 or the incomplete answer of a model server, which the client gets unless another server does better.
 pub fn is_server_error(response: &Response) -> bool {
-    response.status() == StatusCode::INTERNAL_SERVER_ERROR
+    (response.status() == StatusCode::INTERNAL_SERVER_ERROR || response.status().is_success())
         && response.headers().contains_key(SERVER_ERROR_HEADER)
 }
 

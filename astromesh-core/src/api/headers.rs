@@ -48,7 +48,7 @@ pub const TOKENS_BEFORE_HEADER: HeaderName = HeaderName::from_static("x-astromes
 /// Request and response header between nodes: how many model servers have broken off when they got this request.
 pub const BROKEN_HEADER: HeaderName = HeaderName::from_static("x-astromesh-broken");
 /// Response header of a 500 or 503: a model server has answered this request with 500 or broken off, so the request may be the reason.
-/// The retry has it too, and then pauses no further server.
+/// With the status 200, the server has not finished the answer in the body. The retry has it too, and then pauses no further server.
 pub const SERVER_ERROR_HEADER: HeaderName = HeaderName::from_static("x-astromesh-server-error");
 /// Response header: the name of the node whose provider ran the model, percent-encoded.
 pub const INFERENCE_NODE_HEADER: HeaderName = HeaderName::from_static("x-astromesh-inference-node");

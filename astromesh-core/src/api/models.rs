@@ -77,6 +77,12 @@ impl Model {
         names.filter(|name| !matches!(*name, "completion" | "text"))
     }
 
+    /// The further names under which its server takes requests for it.
+    pub fn aliases(&self) -> impl Iterator<Item = &str> {
+        let aliases = self.more.get("aliases").and_then(Value::as_array);
+        aliases.into_iter().flatten().filter_map(Value::as_str)
+    }
+
     /// The most tokens of a conversation, if its server says it.
     pub fn window(&self) -> Option<u64> {
         // llama.cpp has it among its other numbers.
@@ -87,20 +93,33 @@ impl Model {
 }
 
 impl ModelList {
-    /// Makes a list of these models. If two have the same id, the first is used.
+    /// Makes a list of these models, in the order of their ids. If two have the same id, the first is used.
     pub fn of(mut data: Vec<Model>) -> Self {
         data.sort_by(|a, b| a.id.cmp(&b.id));
         data.dedup_by(|a, b| a.id == b.id);
-        Self {
+        let mut list = Self {
             object: "list".to_owned(),
             has_more: false,
-            first_id: data.first().map(|model| model.id.clone()),
-            last_id: data.last().map(|model| model.id.clone()),
+            first_id: None,
+            last_id: None,
             prefixes: Vec::new(),
             unloaded: BTreeSet::new(),
             asleep: BTreeSet::new(),
             incomplete: false,
             data,
-        }
+        };
+        list.put_echo_last();
+        list
+    }
+
+    /// Call this after models were added. A program that expects a single server takes the first one, which must be a real one.
+    pub fn put_echo_last(&mut self) {
+        self.data.sort_by_key(|model| match model.id.as_str() {
+            "echo" => 2,
+            "agent/echo" => 1,
+            _ => 0,
+        });
+        self.first_id = self.data.first().map(|model| model.id.clone());
+        self.last_id = self.data.last().map(|model| model.id.clone());
     }
 }

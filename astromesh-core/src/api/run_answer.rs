@@ -1,6 +1,7 @@
 //! The answer of an agent. Its server must only send the string `answer`, so no other field can make an answer unreadable.
 
 use super::Usage;
+use crate::json_tree;
 use crate::model_api::token_counts::TokenCounts;
 use serde::de::{DeserializeOwned, Deserializer};
 use serde::{Deserialize, Serialize};
@@ -41,8 +42,12 @@ impl RunAnswer {
     pub fn find(body: &[u8]) -> Option<Self> {
         let read = |json: &[u8]| {
             // serde also takes a list for the fields of a struct.
-            let is_object = json.trim_ascii_start().starts_with(b"{");
-            is_object.then(|| serde_json::from_slice(json).ok())?
+            if !json.trim_ascii_start().starts_with(b"{") {
+                return None;
+            }
+            // An answer with too many steps keeps its text.
+            let outline = || Self::deserialize(json_tree::outline(json).ok()?).ok();
+            json_tree::parse(json).ok().or_else(outline)
         };
         // 0x1e separates the values of `application/json-seq`.
         let mut lines = body.rsplit(|byte| matches!(byte, b'\n' | 0x1e));

@@ -3,14 +3,16 @@
 
 use super::body::{Body, BoxError, read_bounded};
 use super::response::{Response, disable_buffering, is_event_stream, is_json};
+use crate::json_tree;
 use crate::streams::event_splitter::{Delimiter, EventEnds};
+use crate::streams::failed_response::{RESPONSE_FAILED, error_event, failed_event};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, future, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Bytes, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use serde::de::IgnoredAny;
-use serde_json::json;
+use serde_json::{Map, json};
 use std::mem::{replace, take};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -31,28 +33,35 @@ const MAX_ERROR_BYTES: usize = 256 * 1_024;
 pub struct StreamFormat {
     /// An event without a meaning.
     sign_of_life: &'static str,
-    /// The beginning of an event with an error.
-    error: &'static str,
+    /// Makes the events that end the stream from the JSON of an error, which has no line breaks.
+    error: fn(&[u8]) -> Vec<u8>,
 }
 
 impl StreamFormat {
     /// Comments, which every parser of such streams ignores.
     pub const COMMENTS: Self = Self {
         sign_of_life: ": keep-alive\n\n",
-        error: "",
+        error: |json| [b"data: ", json, b"\n\n"].concat(),
     };
 
-    /// Comments, and events that have names.
-    pub const NAMED: Self = Self {
-        error: "event: error\n",
+    /// Comments, and the events of OpenAI's Responses.
+    pub const RESPONSES: Self = Self {
+        error: failed_response,
         ..Self::COMMENTS
     };
 
     /// As Anthropic's API does it. (<https://docs.anthropic.com/en/docs/build-with-claude/streaming>)
     pub const ANTHROPIC: Self = Self {
         sign_of_life: "event: ping\ndata: {\"type\": \"ping\"}\n\n",
-        ..Self::NAMED
+        error: |json| [b"event: error\ndata: ", json, b"\n\n"].concat(),
     };
+}
+
+fn failed_response(json: &[u8]) -> Vec<u8> {
+    let body = json_tree::outline(json).unwrap_or_default();
+    let error = body.get("error").unwrap_or(&body);
+    let (first, last) = (error_event(error, 0), failed_event(error, 1, &Map::new()));
+    format!("event: error\ndata: {first}\n\nevent: {RESPONSE_FAILED}\ndata: {last}\n\n").into()
 }
 
 /// Returns the response for a client that wants a stream. If it takes long to come, the stream begins without it, and an error
@@ -104,7 +113,7 @@ fn is_stream(response: &Response) -> bool {
 enum Source {
     Response(BoxFuture<'static, Response>),
     Events(Body),
-    /// An error. It becomes the only event.
+    /// An error. It ends the stream.
     Whole(BoxFuture<'static, Bytes>),
     Ended,
 }
@@ -135,7 +144,7 @@ impl KeptAliveBody {
                     } else if response.status().is_success() {
                         Source::Events(as_events(response))
                     } else {
-                        Source::Whole(Box::pin(error_event(response, self.format)))
+                        Source::Whole(Box::pin(late_error(response, self.format)))
                     }
                 }
                 Source::Events(body) => return Pin::new(body).poll_frame(context),
@@ -216,8 +225,8 @@ fn as_events(response: Response) -> Body {
     ))
 }
 
-/// Makes an event of an error whose status comes too late.
-async fn error_event(response: Response, format: StreamFormat) -> Bytes {
+/// Makes events of an error whose status comes too late.
+async fn late_error(response: Response, format: StreamFormat) -> Bytes {
     let (status, body) = (response.status(), response.into_body());
     let body = read_bounded(body, MAX_ERROR_BYTES).await;
     let mut body = Vec::from(body.unwrap_or_default());
@@ -228,9 +237,7 @@ async fn error_event(response: Response, format: StreamFormat) -> Bytes {
     }
     // In JSON, a line break is only white space.
     body.retain(|byte| !is_line_break(*byte));
-    [format.error.as_bytes(), b"data: ", &body, b"\n\n"]
-        .concat()
-        .into()
+    (format.error)(&body).into()
 }
 
 fn is_line_break(byte: u8) -> bool {

@@ -1,9 +1,11 @@
 //! How an answer has ended that began with the status 200, and how the model APIs report a failure after that status.
 
 use super::error_reason::error_reason;
+use super::row::Completion;
 use super::size_refusal;
+use crate::json_tree;
 use hyper::StatusCode;
-use memchr::memmem::Finder;
+use memchr::memmem::{self, Finder};
 use serde_json::Value;
 use std::fmt;
 use std::sync::LazyLock;
@@ -42,20 +44,24 @@ pub enum AnswerOutcome {
 pub(super) struct Markers(Vec<Finder<'static>>);
 
 impl AnswerOutcome {
-    /// The outcome of an answer that is no stream, and has arrived with this body.
-    pub fn of_whole(body: &[u8]) -> Self {
+    /// The outcome of an answer that is no stream, and has arrived with this body. `completion` is that of its API.
+    pub fn of_whole(body: &[u8], completion: Option<Completion>) -> Self {
         if FAILURE_MARKERS.are_in(body)
-            && let Ok(answer) = serde_json::from_slice(body)
+            && let Ok(answer) = json_tree::outline(body)
             && let Some(failure) = Self::failure_in(&answer)
         {
             return failure;
         }
         // Without a length or chunks, the death of a server looks like the end of its answer.
         let body = body.trim_ascii();
-        if body.starts_with(b"{") && !body.ends_with(b"}") {
+        let is_open = |start: &[u8], end: &[u8]| body.starts_with(start) && !body.ends_with(end);
+        if is_open(b"{", b"}") || is_open(b"[", b"]") {
             return Self::CutOff("it ends in the middle of its JSON".to_owned());
         }
-        Self::Complete
+        match completion.and_then(|completion| missing_end(body, completion)) {
+            Some(reason) => Self::CutOff(reason.to_owned()),
+            None => Self::Complete,
+        }
     }
 
     /// The failure that an event or a whole answer reports, in the format of any model API.
@@ -120,6 +126,50 @@ impl AnswerOutcome {
     }
 }
 
+/// What shows that a server has not finished a text, although it has sent all of this body. An empty text is a valid answer.
+pub fn missing_end(body: &[u8], completion: Completion) -> Option<&'static str> {
+    static STOP_REASON: LazyLock<Markers> = LazyLock::new(|| Markers::new(&["\"stop_reason\""]));
+    if !body.contains(&b'{') || body.trim_ascii_start().starts_with(b"<") {
+        return Some("it has no JSON");
+    }
+    // Few answers are parsed.
+    let answer = || json_tree::outline(body).unwrap_or_default();
+    match completion {
+        Completion::FinishReason | Completion::ResponseEvent => None,
+        Completion::StopReason => {
+            let lacks_reason = !STOP_REASON.are_in(body) && answer()["type"] == "message";
+            lacks_reason.then_some("it has no stop_reason")
+        }
+        Completion::DoneFlag => {
+            let is_open = has_field(body, "\"done\"", "false") && answer()["done"] == false;
+            is_open.then_some("it has \"done\": false")
+        }
+        Completion::StopFlag => {
+            let is_open = has_field(body, "\"stop\"", "false") && answer()["stop"] == false;
+            is_open.then_some("it has \"stop\": false")
+        }
+    }
+}
+
+/// Whether a choice of a whole answer has `"finish_reason": null`. Some servers always send that.
+pub fn has_null_finish_reason(body: &[u8]) -> bool {
+    if !has_field(body, "\"finish_reason\"", "null") {
+        return false;
+    }
+    let answer = json_tree::outline(body).unwrap_or_default();
+    let mut choices = answer["choices"].as_array().into_iter().flatten();
+    choices.any(|choice| choice.get("finish_reason") == Some(&Value::Null))
+}
+
+/// Whether a text has a field with this quoted name and this value, on any level. Quotes in the text of a model are escaped.
+pub(super) fn has_field(text: &[u8], name: &str, value: &str) -> bool {
+    memmem::find_iter(text, name).any(|start| {
+        let rest = text[start + name.len()..].trim_ascii_start();
+        let rest = rest.strip_prefix(b":").unwrap_or_default();
+        rest.trim_ascii_start().starts_with(value.as_bytes())
+    })
+}
+
 fn is_empty(error: &Value) -> bool {
     *error == "" || error.as_object().is_some_and(|fields| fields.is_empty())
 }
@@ -176,6 +226,46 @@ impl Markers {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_whole_text_needs_the_end_that_its_api_has() {
+        use Completion::{DoneFlag, FinishReason, StopFlag, StopReason};
+        for (completion, body, is_complete) in [
+            (FinishReason, "\n\n", false),
+            (FinishReason, "<style>a {}</style>", false),
+            (FinishReason, "{}", true),
+            (
+                FinishReason,
+                r#"{"choices":[{"text":"","finish_reason":null}]}"#,
+                true,
+            ),
+            (FinishReason, "data: {}\n\n", true),
+            (
+                StopReason,
+                r#"{"type":"message","stop_reason":null}"#,
+                false,
+            ),
+            (StopReason, r#"{"type":"message"}"#, false),
+            (
+                StopReason,
+                r#"{"type":"message","content":[],"stop_reason":"end_turn"}"#,
+                true,
+            ),
+            (DoneFlag, r#"{"done" : false}"#, false),
+            (
+                DoneFlag,
+                r#"{"arguments":{"done":false},"done":true}"#,
+                true,
+            ),
+            (DoneFlag, "{\"done\":false}\n{\"done\":true}\n", true),
+            (StopFlag, r#"{"stop":false}"#, false),
+            (StopFlag, r#"[{"content":""},{"content":""}]"#, true),
+            (StopFlag, r#"[{"content":""}"#, false),
+        ] {
+            let outcome = AnswerOutcome::of_whole(body.as_bytes(), Some(completion));
+            assert_eq!(outcome == AnswerOutcome::Complete, is_complete, "{body}");
+        }
+    }
 
     #[test]
     fn each_api_reports_a_failure_in_its_own_way() {

@@ -2,10 +2,13 @@
 //! parses only the few events that may end an answer.
 
 use super::ModelApi;
-use super::answer_outcome::{AnswerOutcome, Markers};
+use super::answer_outcome::{AnswerOutcome, Markers, has_field};
 use super::error_reason::error_reason;
+use super::row::{Completion, Stream};
+use crate::api::SERVER_ERROR_HEADER;
 use crate::http::response::{is_event_stream, is_stream};
 use crate::http::{BoxError, chain};
+use crate::json_tree;
 use crate::streams::event_splitter::{Delimiter, EventSplitter, MAX_HELD_BYTES, SplitEvents};
 use hyper::body::{Bytes, Frame};
 use hyper::header::{CONTENT_ENCODING, HeaderMap};
@@ -38,6 +41,8 @@ pub struct AnswerReader {
     outcome: AnswerOutcome,
     has_output: bool,
     ended_choices: BTreeSet<u16>,
+    /// Whether a message has a `stop_reason`. `None` before the first event that could have one.
+    has_stop_reason: Option<bool>,
     /// Whether the last event was too long to be read, and began like the end of an answer.
     may_have_ended: bool,
 }
@@ -60,7 +65,7 @@ impl TextAnswer {
 
     /// What ends each event of its stream.
     pub fn delimiter(self) -> Delimiter {
-        if self.api.is_ollama() {
+        if self.api.row().stream == Stream::Lines {
             Delimiter::Newline
         } else {
             Delimiter::EmptyLine
@@ -85,7 +90,12 @@ impl AnswerReader {
             None if is_stream(headers) => stream(Delimiter::Newline),
             None => Form::Opaque,
         };
-        Self::with(form, text)
+        let mut reader = Self::with(form, text);
+        if text.is_some() && headers.contains_key(SERVER_ERROR_HEADER) {
+            // Only the node of the server knows all its signs.
+            reader.cut_off("its server has not finished it".to_owned());
+        }
+        reader
     }
 
     /// For a stream of this text.
@@ -104,6 +114,7 @@ impl AnswerReader {
             outcome: AnswerOutcome::Abandoned,
             has_output: false,
             ended_choices: BTreeSet::new(),
+            has_stop_reason: None,
             may_have_ended: false,
         }
     }
@@ -177,9 +188,10 @@ impl AnswerReader {
                     self.text.is_none() || self.may_have_ended && !splitter.is_inside_event();
             }
             Form::Whole(parts, _) => {
+                let completion = self.completion();
                 self.outcome = match &parts[..] {
-                    [only] => AnswerOutcome::of_whole(only),
-                    _ => AnswerOutcome::of_whole(&parts.concat()),
+                    [only] => AnswerOutcome::of_whole(only, completion),
+                    _ => AnswerOutcome::of_whole(&parts.concat(), completion),
                 };
             }
             Form::Opaque | Form::Ended => {}
@@ -196,7 +208,7 @@ impl AnswerReader {
         if data.trim_ascii() == b"[DONE]" {
             return self.complete();
         }
-        let Ok(event) = serde_json::from_slice::<Value>(data) else {
+        let Ok(event) = json_tree::outline(data) else {
             return;
         };
         let Some(text) = self.text else {
@@ -208,8 +220,16 @@ impl AnswerReader {
         if let Some(failure) = AnswerOutcome::failure_in(&event) {
             self.outcome = failure;
         } else if self.is_last(text, &event) {
+            if self.has_stop_reason == Some(false) {
+                // vLLM ends a message in this way that it has aborted.
+                self.outcome = AnswerOutcome::Aborted("stop_reason null".to_owned());
+            }
             self.complete();
         }
+    }
+
+    fn completion(&self) -> Option<Completion> {
+        self.text?.api.completion()
     }
 
     /// An agent may go on after an error, so only its last event counts.
@@ -233,12 +253,16 @@ impl AnswerReader {
     }
 
     fn read_events(&mut self, delimiter: Delimiter, events: &[u8]) {
-        let markers = end_markers(self.text);
-        if !self.outcome.is_failure() && !markers.are_in(events) {
+        let markers = end_markers(self.completion());
+        if !self.outcome.is_failure() && markers.is_some_and(|markers| !markers.are_in(events)) {
             return;
         }
         for event in delimiter.split(events) {
-            if !self.outcome.is_failure() && !markers.are_in(event) {
+            let may_end = match markers {
+                Some(markers) => markers.are_in(event),
+                None => !has_field(event, "\"stop\"", "false"),
+            };
+            if !self.outcome.is_failure() && !may_end {
                 continue;
             }
             if delimiter == Delimiter::Newline {
@@ -260,11 +284,28 @@ impl AnswerReader {
     }
 
     fn is_last(&mut self, text: TextAnswer, event: &Value) -> bool {
-        match text.api {
-            ModelApi::Messages => event["type"] == "message_stop",
-            ModelApi::Responses => RESPONSE_ENDS.iter().any(|end| event["type"] == *end),
-            ModelApi::OllamaChat | ModelApi::OllamaGenerate => event["done"] == true,
-            _ => {
+        let Some(completion) = text.api.completion() else {
+            return false;
+        };
+        match completion {
+            Completion::StopReason => {
+                if event["type"] == "message_delta" {
+                    let has_reason = event["delta"]["stop_reason"].is_string();
+                    self.has_stop_reason = self.has_stop_reason.max(Some(has_reason));
+                }
+                event["type"] == "message_stop"
+            }
+            Completion::ResponseEvent => RESPONSE_ENDS.iter().any(|end| event["type"] == *end),
+            Completion::DoneFlag => event["done"] == true,
+            Completion::StopFlag => {
+                // The client may have left out the index.
+                if event.is_object() && event["stop"] != false {
+                    self.ended_choices
+                        .extend(u16::try_from(self.ended_choices.len()));
+                }
+                self.ended_choices.len() as u64 >= text.choices.max(1)
+            }
+            Completion::FinishReason => {
                 for choice in event["choices"].as_array().into_iter().flatten() {
                     if has_finish_reason(choice) {
                         let index = choice["index"].as_u64().unwrap_or_default();
@@ -276,15 +317,16 @@ impl AnswerReader {
         }
     }
 
-    /// Whether a long event that begins like this can end the answer. The last events of the other APIs are short.
+    /// Whether a long event that begins like this can end the answer.
     fn may_be_end(&self, beginning: &[u8]) -> bool {
         let beginning = &beginning[..beginning.len().min(TYPE_BYTES)];
-        match self.text.map(|text| text.api) {
-            Some(ModelApi::Responses) => RESPONSE_ENDS
+        match self.completion() {
+            Some(Completion::ResponseEvent) => RESPONSE_ENDS
                 .iter()
                 .any(|end| memmem::find(beginning, end.as_bytes()).is_some()),
-            Some(api) => api.is_ollama(),
-            None => false,
+            // These repeat the prompt in their last event.
+            Some(Completion::DoneFlag | Completion::StopFlag) => true,
+            Some(Completion::FinishReason | Completion::StopReason) | None => false,
         }
     }
 
@@ -293,10 +335,8 @@ impl AnswerReader {
         // llama.cpp sends this after each step of a prompt, if the request has `return_progress`.
         static PROGRESS: LazyLock<Markers> =
             LazyLock::new(|| Markers::new(&["\"prompt_progress\""]));
-        if self
-            .text
-            .is_some_and(|text| matches!(text.api, ModelApi::Messages | ModelApi::Responses))
-        {
+        let stream = self.text.map(|text| text.api.row().stream);
+        if matches!(stream, Some(Stream::Messages | Stream::Responses)) {
             // These streams begin before the server has read the prompt.
             return DELTA.are_in(events);
         }
@@ -329,7 +369,7 @@ fn is_only_role(line: &[u8]) -> bool {
     let Some(data) = line.strip_prefix(b"data:").filter(|data| ROLE.are_in(data)) else {
         return false;
     };
-    let event: Value = serde_json::from_slice(data).unwrap_or_default();
+    let event = json_tree::outline(data).unwrap_or_default();
     let Some(delta) = event["choices"][0]["delta"].as_object() else {
         return false;
     };
@@ -345,26 +385,27 @@ pub fn has_finish_reason(choice: &Value) -> bool {
         .is_some_and(|reason| !reason.is_empty())
 }
 
-/// What each event has that may end such an answer.
-fn end_markers(text: Option<TextAnswer>) -> &'static Markers {
+/// What each event has that may end such an answer. `None` if such an event only lacks something.
+fn end_markers(completion: Option<Completion>) -> Option<&'static Markers> {
     const ERROR: &str = "error\"";
     const FINISH: &str = "\"finish_reason\"";
     const FAILED: &str = "response.failed";
     const DONE: &str = "[DONE]";
     static COMPLETIONS: LazyLock<Markers> = LazyLock::new(|| Markers::new(&[ERROR, FINISH, DONE]));
     static MESSAGES: LazyLock<Markers> =
-        LazyLock::new(|| Markers::new(&[ERROR, "message_stop", DONE]));
+        LazyLock::new(|| Markers::new(&[ERROR, "message_delta", "message_stop", DONE]));
     static RESPONSES: LazyLock<Markers> =
         LazyLock::new(|| Markers::new(&[ERROR, FAILED, RESPONSE_ENDS[0], RESPONSE_ENDS[1], DONE]));
     static OLLAMA: LazyLock<Markers> = LazyLock::new(|| Markers::new(&[ERROR, "\"done\""]));
     static OTHERS: LazyLock<Markers> =
         LazyLock::new(|| Markers::new(&[ERROR, FINISH, FAILED, "\"detail\""]));
-    match text.map(|text| text.api) {
-        Some(ModelApi::Messages) => &MESSAGES,
-        Some(ModelApi::Responses) => &RESPONSES,
-        Some(ModelApi::OllamaChat | ModelApi::OllamaGenerate) => &OLLAMA,
-        Some(_) => &COMPLETIONS,
-        None => &OTHERS,
+    match completion {
+        Some(Completion::StopReason) => Some(&MESSAGES),
+        Some(Completion::ResponseEvent) => Some(&RESPONSES),
+        Some(Completion::DoneFlag) => Some(&OLLAMA),
+        Some(Completion::FinishReason) => Some(&COMPLETIONS),
+        Some(Completion::StopFlag) => None,
+        None => Some(&OTHERS),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The input file of a batch: its encoding, its limits, and its requests in OpenAI's format. The command line and the node read a file
 //! with the same functions, so a mistake gets the same message at both.
 
+use crate::json_tree;
 use crate::text::excerpt;
 use crate::text::text_file;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -123,7 +124,7 @@ impl<'a> BodyFields<'a> {
 }
 
 fn parse<T: DeserializeOwned>(field: Option<&RawValue>) -> Option<T> {
-    serde_json::from_str(field?.get()).ok()
+    json_tree::parse_shallow(field?.get().as_bytes()).ok()
 }
 
 /// Decodes a file in UTF-8 or UTF-16. The text has no byte order marks, and its lines end with LF or CR LF.

@@ -1,5 +1,6 @@
 //! The reason in the error response of another program.
 
+use crate::json_tree;
 use serde_json::Value;
 
 /// The longest reason.
@@ -10,7 +11,7 @@ const PLACES: [&str; 4] = ["/detail", "/error/message", "/error", "/message"];
 
 /// Returns the message in the body of an error, or else the beginning of the body. The text is not escaped.
 pub fn error_reason(body: &[u8]) -> String {
-    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    let json = json_tree::outline(body).unwrap_or_default();
     let mut places = PLACES.iter();
     let message = places.find_map(|place| Some(json.pointer(place)?.as_str()?.to_owned()));
     let message = message.or_else(|| invalid_fields(&json["detail"]));

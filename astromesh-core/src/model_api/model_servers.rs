@@ -29,6 +29,10 @@ pub struct Product {
     pub continues: &'static [ModelApi],
     /// What it does with that text.
     pub text_so_far: TextSoFar,
+    /// Whether each choice that it has finished has a `finish_reason`, and any other one has null.
+    pub marks_unfinished_choices: bool,
+    /// The field from which `POST /tokenize` reads a text.
+    pub tokenize_field: Option<&'static str>,
 }
 
 /// What a server does with more requests than it can run.
@@ -97,6 +101,8 @@ const OTHER: Product = Product {
     memory: Memory::Unknown,
     continues: &[Completions],
     text_so_far: TextSoFar::Continued,
+    marks_unfinished_choices: false,
+    tokenize_field: None,
 };
 
 /// All programs that are known.
@@ -117,6 +123,7 @@ pub static PRODUCTS: [Product; 8] = [
             OllamaGenerate,
         ],
         text_so_far: TextSoFar::MayBeClosed,
+        marks_unfinished_choices: true,
         ..OTHER
     },
     // Its REST API, versions 0 and 1
@@ -139,6 +146,7 @@ pub static PRODUCTS: [Product; 8] = [
         slots: SlotSource::Props,
         memory: Memory::List,
         continues: &[ChatCompletions, Completions, Messages, Responses],
+        tokenize_field: Some("content"),
         ..OTHER
     },
     // `entrypoints/openai` in vllm-project/vllm. In Messages it begins a new message.
@@ -150,6 +158,7 @@ pub static PRODUCTS: [Product; 8] = [
         queue: Queue::None,
         continues: &[ChatCompletions, Completions, Responses],
         text_so_far: TextSoFar::Trimmed,
+        tokenize_field: Some("prompt"),
         ..OTHER
     },
     // `entrypoints/openai/serving_chat.py` in sgl-project/sglang

@@ -74,6 +74,18 @@ impl TokenCounts {
         };
     }
 
+    /// Adds the `timings` of another prompt of the same request.
+    pub fn add_timings(&mut self, other: Self) {
+        let add = |sum: &mut Option<u64>, count: Option<u64>| {
+            if let Some(count) = count {
+                *sum = Some(sum.unwrap_or_default().saturating_add(count));
+            }
+        };
+        add(&mut self.timed_input, other.timed_input);
+        add(&mut self.timed_output, other.timed_output);
+        add(&mut self.cached, other.cached);
+    }
+
     /// All tokens of the prompt, with those in the server's cache.
     pub fn input(&self) -> Option<u64> {
         let parts = [self.input, self.cache_creation, self.cache_read];

@@ -2,8 +2,9 @@
 
 use super::clients::Client;
 use astromesh_core::http::{Body, BoxError};
-use astromesh_core::model_api::ModelApi::{
-    self, ChatCompletions, Completions, Messages, OllamaChat, Responses,
+use astromesh_core::model_api::ModelApi::{self, ChatCompletions, Messages, OllamaChat, Responses};
+use astromesh_core::model_api::row::Completion::{
+    DoneFlag, FinishReason, ResponseEvent, StopFlag, StopReason,
 };
 use futures_util::{StreamExt, stream};
 use http_body_util::StreamBody;
@@ -21,6 +22,10 @@ pub(super) enum Ending {
     Refused,
     Failed,
     Aborted,
+    /// The body is whole, and the text in it lacks the sign of its end.
+    Unfinished,
+    /// The body has only empty lines.
+    Blank,
     /// The body ends without an error, in the middle of an event.
     Closed,
     Broken,
@@ -29,12 +34,14 @@ pub(super) enum Ending {
 }
 
 impl Ending {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Complete,
         Self::BrokenAfterEnd,
         Self::Refused,
         Self::Failed,
         Self::Aborted,
+        Self::Unfinished,
+        Self::Blank,
         Self::Closed,
         Self::Broken,
         Self::Abandoned,
@@ -43,14 +50,23 @@ impl Ending {
     pub(super) fn is_server_fault(self) -> bool {
         matches!(
             self,
-            Self::Failed | Self::Aborted | Self::Closed | Self::Broken
+            Self::Failed
+                | Self::Aborted
+                | Self::Unfinished
+                | Self::Blank
+                | Self::Closed
+                | Self::Broken
         )
     }
 
     /// Whether the table has such a cell.
     pub(super) fn exists(self, client: Client, api: ModelApi) -> bool {
+        let completion = api.completion().unwrap();
         match self {
-            Self::Aborted => matches!(api, ChatCompletions | Completions | Responses),
+            Self::Aborted if completion == StopReason => client == Client::Stream,
+            Self::Aborted => matches!(completion, FinishReason | ResponseEvent),
+            Self::Unfinished => client == Client::Whole && completion != ResponseEvent,
+            Self::Blank => client == Client::Whole,
             Self::BrokenAfterEnd => client != Client::Whole,
             Self::Abandoned => client != Client::Batch,
             _ => true,
@@ -76,7 +92,11 @@ impl Ending {
             ),
             Self::Failed => write(failure(api, is_stream)),
             Self::Closed | Self::Broken | Self::Abandoned => format!("{before}{{\"id\":\"ha"),
-            _ => write(last(api, is_stream, text, is_complete)),
+            Self::Blank => "\n\n".to_owned(),
+            _ => last(api, is_stream, text, self)
+                .into_iter()
+                .map(write)
+                .collect(),
         });
         let parts =
             stream::iter(parts).map(|part| Ok::<_, BoxError>(Frame::data(Bytes::from(part))));
@@ -100,15 +120,18 @@ impl Ending {
 
 /// Older servers send an empty `finish_reason` with each one.
 fn token(api: ModelApi, text: &str) -> Value {
-    match api {
-        ChatCompletions => json!({"choices": [{"delta": {"content": text}, "finish_reason": ""}]}),
-        Completions => json!({"choices": [{"text": text, "finish_reason": ""}]}),
-        Messages => {
+    match api.completion().unwrap() {
+        FinishReason if api == ChatCompletions => {
+            json!({"choices": [{"delta": {"content": text}, "finish_reason": ""}]})
+        }
+        FinishReason => json!({"choices": [{"text": text, "finish_reason": ""}]}),
+        StopReason => {
             json!({"type": "content_block_delta", "index": 0, "delta": {"type": "text_delta", "text": text}})
         }
-        Responses => json!({"type": "response.output_text.delta", "delta": text}),
-        OllamaChat => json!({"message": {"content": text}, "done": false}),
-        _ => json!({"response": text, "done": false}),
+        ResponseEvent => json!({"type": "response.output_text.delta", "delta": text}),
+        DoneFlag if api == OllamaChat => json!({"message": {"content": text}, "done": false}),
+        DoneFlag => json!({"response": text, "done": false}),
+        StopFlag => json!({"content": text, "stop": false}),
     }
 }
 
@@ -122,28 +145,36 @@ fn failure(api: ModelApi, is_stream: bool) -> Value {
     }
 }
 
-/// The last event of a stream, or the whole answer.
-fn last(api: ModelApi, is_stream: bool, text: &str, is_complete: bool) -> Value {
-    let (reason, status) = if is_complete {
-        ("stop", "completed")
-    } else {
-        ("abort", "cancelled")
+/// The last events of a stream, or the whole answer.
+fn last(api: ModelApi, is_stream: bool, text: &str, ending: Ending) -> Vec<Value> {
+    let is_complete = !ending.is_server_fault();
+    let (reason, status) = match ending {
+        Ending::Unfinished => (None, "in_progress"),
+        Ending::Aborted => (Some("abort"), "cancelled"),
+        _ => (Some("stop"), "completed"),
     };
+    let stop_reason = is_complete.then_some("end_turn");
     let response = json!({"object": "response", "status": status, "output_text": text});
-    match (api, is_stream) {
-        (ChatCompletions | Completions, true) => json!({"choices": [{"finish_reason": reason}]}),
-        (ChatCompletions, false) => {
+    let event = match (api.completion().unwrap(), is_stream) {
+        (FinishReason, true) => json!({"choices": [{"finish_reason": reason}]}),
+        (FinishReason, false) if api == ChatCompletions => {
             json!({"choices": [{"message": {"content": text}, "finish_reason": reason}]})
         }
-        (Completions, false) => json!({"choices": [{"text": text, "finish_reason": reason}]}),
-        (Messages, true) => json!({"type": "message_stop"}),
-        (Messages, false) => json!({"type": "message", "content": [{"text": text}]}),
-        (Responses, true) => json!({"type": "response.completed", "response": response}),
-        (Responses, false) => response,
-        _ => {
+        (FinishReason, false) => json!({"choices": [{"text": text, "finish_reason": reason}]}),
+        (StopReason, true) => {
+            let delta = json!({"type": "message_delta", "delta": {"stop_reason": stop_reason}});
+            return vec![delta, json!({"type": "message_stop"})];
+        }
+        (StopReason, false) => {
+            json!({"type": "message", "content": [{"text": text}], "stop_reason": stop_reason})
+        }
+        (ResponseEvent, true) => json!({"type": "response.completed", "response": response}),
+        (ResponseEvent, false) => response,
+        (flag @ (DoneFlag | StopFlag), _) => {
             let mut event = token(api, if is_stream { "" } else { text });
-            event["done"] = true.into();
+            event[if flag == DoneFlag { "done" } else { "stop" }] = is_complete.into();
             event
         }
-    }
+    };
+    vec![event]
 }

@@ -2,9 +2,8 @@
 
 use crate::batches::{form, id_in};
 use crate::support::{eventually, get, post, post_with};
-use astromesh_core::model_api::ModelApi::{
-    self, ChatCompletions, Completions, Messages, OllamaChat, OllamaGenerate, Responses,
-};
+use astromesh_core::model_api::ModelApi::{self, ChatCompletions, Messages, OllamaChat, Responses};
+use astromesh_core::model_api::batch_file::ENDPOINTS;
 use astromeshd::Daemon;
 use hyper::header::{CONTENT_TYPE, HeaderMap};
 use serde_json::{Value, json};
@@ -31,19 +30,14 @@ pub(super) enum Got {
 }
 
 impl Client {
-    pub(super) fn apis(self) -> &'static [ModelApi] {
-        match self {
-            Self::Stream | Self::Whole => &[
-                ChatCompletions,
-                Completions,
-                Responses,
-                Messages,
-                OllamaChat,
-                OllamaGenerate,
-            ],
-            Self::Agent => &[ChatCompletions],
-            Self::Batch => &[ChatCompletions, Completions, Responses],
-        }
+    pub(super) fn apis(self) -> Vec<ModelApi> {
+        let has = |api: &ModelApi| match self {
+            // For these servers, such a path means an API that is in the list already.
+            Self::Stream | Self::Whole => api.text().is_some() && api.for_other_servers().is_none(),
+            Self::Agent => *api == ChatCompletions,
+            Self::Batch => api.text().is_some() && ENDPOINTS.contains(&api.path()),
+        };
+        ModelApi::ALL.into_iter().filter(has).collect()
     }
 
     pub(super) async fn ask(self, node: &Daemon, api: ModelApi, model: &str) -> Got {
@@ -60,9 +54,11 @@ impl Client {
         let mut path = api.path().to_owned();
         let mut body = json!({"model": model, "stream": self == Self::Stream});
         match api {
-            Completions | OllamaGenerate => body["prompt"] = prompt.into(),
+            ChatCompletions | Messages | OllamaChat => {
+                body["messages"] = json!([{"role": "user", "content": prompt}])
+            }
             Responses => body["input"] = prompt.into(),
-            _ => body["messages"] = json!([{"role": "user", "content": prompt}]),
+            _ => body["prompt"] = prompt.into(),
         }
         if self == Self::Batch {
             return in_batch(node, &path, &body).await;

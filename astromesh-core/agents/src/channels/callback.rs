@@ -7,6 +7,7 @@ use astromesh_core::config::settings;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{ConnectError, HttpError, chain, read_bounded};
+use astromesh_core::json_tree;
 use hyper::body::Bytes;
 use hyper::{StatusCode, Uri};
 use maia::Url;
@@ -94,7 +95,7 @@ pub(super) async fn read_answer(answer: Response) -> (StatusCode, Value) {
     let body = timeout(TIMEOUT, read_bounded(answer.into_body(), MAX_ANSWER_BYTES)).await;
     let reason = match body {
         Ok(Ok(body)) => {
-            let json = serde_json::from_slice(&body);
+            let json = json_tree::parse(&body);
             let body = json.unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&body)));
             return (status, body);
         }

@@ -6,6 +6,7 @@ use astromesh_core::api::{AGENT_SERVER_HEADER, RunAnswer, Trouble, Usage};
 use astromesh_core::clock;
 use astromesh_core::http::response::{Response, event_stream, is_event_stream, json};
 use astromesh_core::http::{Body, chain, read_bounded};
+use astromesh_core::json_tree;
 use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_core::streams::sse::Parser;
 use astromesh_models::ApiFormat;
@@ -208,7 +209,7 @@ async fn read_events(
             report(Progress::KeepAlive(data));
         }
         for event in events {
-            let json: Value = serde_json::from_str(&event.data).unwrap_or_default();
+            let json = json_tree::outline(event.data.as_bytes()).unwrap_or_default();
             if let Some(text) = json["delta"].as_str().filter(|text| !text.is_empty()) {
                 report(Progress::Text(text));
                 whole_text = whole_text.map(|whole| whole + text);

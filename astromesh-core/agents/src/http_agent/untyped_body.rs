@@ -2,10 +2,10 @@
 
 use crate::MAX_ANSWER_BYTES;
 use astromesh_core::http::{Body, BoxError};
+use astromesh_core::json_tree;
 use futures_util::stream::{self, StreamExt};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Bytes, Frame};
-use serde_json::Value;
 
 /// What such a body has turned out to be.
 pub(super) enum UntypedBody {
@@ -41,7 +41,7 @@ impl UntypedBody {
 /// Whether the first line is a whole JSON value, and not yet the answer.
 fn begins_json_lines(text: &[u8]) -> bool {
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    serde_json::from_slice::<Value>(line).is_ok_and(|line| !line["answer"].is_string())
+    json_tree::outline(line).is_ok_and(|line| !line["answer"].is_string())
 }
 
 #[cfg(test)]

@@ -3,11 +3,13 @@
 //! The server is called by the latest revision. If it rejects that, it gets `initialize` and, if it opens a session, the id of
 //! the session with each request.
 
+mod header_parameters;
 mod transport;
 
 use super::{LATEST, VERSION_HEADER, WITH_HANDSHAKE, header_value, program};
 use crate::tool_headers::ToolCallContext;
 use crate::tools::endpoint::ToolEndpoint;
+use astromesh_core::text::excerpt;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde_json::{Map, Value, json as value};
@@ -194,7 +196,15 @@ impl McpServer {
             let page = serde_json::from_value::<ToolPage>(page).map_err(|error| {
                 McpError::Failed(format!("sent an invalid list of tools: {error}"))
             })?;
-            tools.extend(page.tools);
+            for tool in page.tools {
+                match header_parameters::check(&tool.input_schema) {
+                    Ok(()) => tools.push(tool),
+                    Err(reason) => log::debug!(
+                        "the MCP tool {:?} is left out: {reason}",
+                        excerpt(&tool.name)
+                    ),
+                }
+            }
             match page.next_cursor {
                 Some(cursor) if tools.len() < MAX_TOOLS => {
                     params = value!({"cursor": cursor});

@@ -8,6 +8,7 @@ use crate::{MAX_RUN_RESPONSE_BYTES, tool_names};
 use astromesh_core::api::{AGENT_SERVER_HEADER, AgentStatus, RunAnswer, Trouble};
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{empty, read_bounded};
+use astromesh_core::json_tree;
 use astromesh_telemetry::traces::TraceHeaders;
 use hyper::StatusCode;
 use hyper::body::Bytes;
@@ -164,8 +165,9 @@ impl McpCall {
         let expected = || invalid("params.name: expected the name of a tool");
         let tool = params.name.ok_or_else(expected)?;
         let arguments = params.arguments.map_or("{}", RawValue::get);
-        let mut arguments: BTreeMap<String, &RawValue> = serde_json::from_str(arguments)
-            .map_err(|reason| invalid(&format!("params.arguments: {reason}")))?;
+        let mut arguments: BTreeMap<String, &RawValue> =
+            json_tree::parse_shallow(arguments.as_bytes())
+                .map_err(|reason| invalid(&format!("params.arguments: {reason}")))?;
         // The node that runs the agent checks them.
         arguments.retain(|name, _| ["query", "session_id", "context"].contains(&name.as_str()));
         let body = serde_json::to_vec(&arguments).expect("JSON can be written again");
@@ -272,7 +274,7 @@ fn object<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, serde_json::Error
         true => Err(serde_json::Error::custom(
             "expected an object, found a list",
         )),
-        false => serde_json::from_slice(json),
+        false => json_tree::parse(json),
     }
 }
 

@@ -2,6 +2,7 @@
 //! answers here.
 
 use astromesh_core::http::response::Response;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::{TextAnswer, has_finish_reason};
@@ -82,9 +83,9 @@ impl WholeAnswer {
                 has_events = true;
                 let data = event.data.trim();
                 is_over |= data == "[DONE]";
-                let event = match serde_json::from_str(data) {
+                let event = match json_tree::parse(data.as_bytes()) {
                     Ok(event) => event,
-                    Err(_) if is_over || data.is_empty() => continue,
+                    Err(error) if !error.is_data() && (is_over || data.is_empty()) => continue,
                     Err(error) => return Err(invalid(error)),
                 };
                 on_event(&event);
@@ -92,6 +93,7 @@ impl WholeAnswer {
                 if answer.bytes > max_bytes {
                     return Err(StreamError::TooLong(max_bytes));
                 }
+                answer.check_overhead()?;
             }
             // In the other APIs, the usage follows the end of the text.
             is_over |= api == ModelApi::Responses && outcome == AnswerOutcome::Complete;
@@ -120,9 +122,25 @@ struct Answer {
     ends_with_usage: bool,
     /// About how long it is. The stream is some fifty times as long, because each event repeats the id and the model.
     bytes: usize,
+    /// The value of `bytes` at the last look at its structure.
+    checked_bytes: usize,
 }
 
 impl Answer {
+    /// Many small events can add up to a structure that no single text may have.
+    fn check_overhead(&mut self) -> Result<(), StreamError> {
+        const STEP_BYTES: usize = 128 * 1_024;
+        if self.bytes < self.checked_bytes + STEP_BYTES {
+            return Ok(());
+        }
+        self.checked_bytes = self.bytes;
+        let text = serde_json::to_vec(&(&self.fields, &self.choices)).map_err(invalid)?;
+        if json_tree::overhead(&text) > json_tree::MAX_OVERHEAD_BYTES {
+            return Err(invalid("it has too many values"));
+        }
+        Ok(())
+    }
+
     fn add(&mut self, api: ModelApi, chunk: Value) -> Result<(), StreamError> {
         let Value::Object(mut chunk) = chunk else {
             return Err(invalid("expected an object in each event"));

@@ -1,12 +1,14 @@
 //! Streams as model servers send them: server-sent events, or one JSON object a line as Ollama does.
 
 use astromesh_core::http::{Body, BoxError};
+use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::row::Stream;
 use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter, SplitEvents};
 use astromesh_core::streams::sse::Parser;
-use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame};
 use serde_json::Value;
@@ -45,7 +47,7 @@ pub(crate) fn with_changed_events(
 
 /// Makes a body of these frames.
 pub(crate) fn body_of(
-    frames: impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send + 'static,
+    frames: impl stream::Stream<Item = Result<Frame<Bytes>, BoxError>> + Send + 'static,
 ) -> Body {
     Body::new(StreamBody::new(frames.fuse()))
 }
@@ -110,15 +112,15 @@ impl Framing {
         }
     }
 
-    /// Where the first of these whole events begins that reports a failure.
+    /// Where the first of these whole events of a failed answer begins that reports the failure, or ends the answer as if there were none.
     pub(crate) fn start_of_failure(&self, events: &[u8]) -> Option<usize> {
+        let is_failure = |event: &Value| {
+            let is_end = event["type"] == "message_delta" || event["type"] == "message_stop";
+            is_end || AnswerOutcome::failure_in(event).is_some()
+        };
         let mut start = 0;
         for event in self.delimiter.split(events) {
-            if self
-                .read(event)
-                .iter()
-                .any(|it| AnswerOutcome::failure_in(it).is_some())
-            {
+            if self.read(event).iter().any(is_failure) {
                 return Some(start);
             }
             start += event.len();
@@ -131,12 +133,12 @@ impl Framing {
         if self.delimiter == Delimiter::Newline {
             let lines = events.split(|byte| *byte == b'\n');
             return lines
-                .filter_map(|line| serde_json::from_slice(line).ok())
+                .filter_map(|line| json_tree::parse(line).ok())
                 .collect();
         }
         let events = Parser::default().take(events).unwrap_or_default();
         let data = events.iter().map(|event| event.data.as_str());
-        data.filter_map(|data| serde_json::from_str(data).ok())
+        data.filter_map(|data| json_tree::parse(data.as_bytes()).ok())
             .collect()
     }
 
@@ -145,8 +147,8 @@ impl Framing {
         if self.delimiter == Delimiter::Newline {
             return format!("{event}\n");
         }
-        match (self.api, event["type"].as_str()) {
-            (ModelApi::Messages | ModelApi::Responses, Some(name)) => {
+        match (self.api.row().stream, event["type"].as_str()) {
+            (Stream::Messages | Stream::Responses, Some(name)) => {
                 format!("event: {name}\ndata: {event}\n\n")
             }
             _ => format!("data: {event}\n\n"),

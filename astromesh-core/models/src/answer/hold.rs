@@ -2,11 +2,15 @@
 //! take the request.
 
 use crate::health::verdict::CallResult;
+use astromesh_core::api::SERVER_ERROR_HEADER;
 use astromesh_core::http::full;
 use astromesh_core::http::peeked_body;
 use astromesh_core::http::response::{Response, is_stream};
-use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_outcome::{
+    AnswerOutcome, has_null_finish_reason, missing_end,
+};
 use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
+use astromesh_core::model_api::model_servers::Product;
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
@@ -16,21 +20,30 @@ use tokio::time::timeout;
 /// Most servers send the body with the status. Others keep the connection open with empty lines, which proxies have to see.
 const MAX_HOLD: Duration = Duration::from_secs(5);
 
-/// Returns the response with the status that its body stands for. An error has a text that continues after the name of the provider.
+/// Marks a response whose body has arrived, and shows in this way that the server has not finished the text.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Incomplete(pub(crate) &'static str);
+
+/// Returns the response of a `product` with the status that its body stands for. An error has a text that continues after the name of the
+/// provider.
 pub(crate) async fn hold(
     response: Response,
     text: TextAnswer,
+    product: &Product,
 ) -> Result<Response, (CallResult, String)> {
     if !response.status().is_success() || is_stream(response.headers()) {
         return Ok(response);
     }
     let (mut head, mut body) = response.into_parts();
+    // A server that is a node has judged by the same signs.
+    head.headers.remove(SERVER_ERROR_HEADER);
     let mut reader = AnswerReader::new(&head.headers, Some(text));
-    let mut held = Vec::new();
+    let (mut held, mut is_broken) = (Vec::new(), false);
     let read = async {
         while *reader.outcome() == AnswerOutcome::Abandoned && held.len() <= MAX_HELD_BYTES {
             let frame = body.frame().await;
             reader.read_frame(frame.as_ref(), body.is_end_stream());
+            is_broken |= matches!(frame, Some(Err(_)));
             if let Some(Ok(frame)) = frame
                 && let Some(data) = frame.data_ref()
             {
@@ -42,6 +55,19 @@ pub(crate) async fn hold(
     let outcome = reader.outcome();
     if let Some((status, _)) = outcome.reported_error() {
         head.status = status;
+    }
+    let sign = match (outcome, text.api.completion()) {
+        (AnswerOutcome::CutOff(_), Some(completion)) if !is_broken => {
+            missing_end(&held, completion)
+        }
+        (AnswerOutcome::Complete, Some(_)) if product.marks_unfinished_choices => {
+            has_null_finish_reason(&held).then_some("its finish_reason is null")
+        }
+        _ => None,
+    };
+    if let Some(sign) = sign {
+        head.extensions.insert(Incomplete(sign));
+        return Ok(Response::from_parts(head, full(held)));
     }
     let body = match outcome {
         AnswerOutcome::Aborted(reason) => {

@@ -4,6 +4,7 @@ use crate::health::verdict::CallResult;
 use crate::provider::endpoint::{LIST_TIMEOUT, MAX_LIST_BYTES};
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
+use astromesh_core::json_tree;
 use hyper::StatusCode;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ pub(crate) async fn without_folders(response: Response) -> Result<Response, (Cal
             "did not send all its properties".to_owned(),
         ));
     };
-    let Ok(mut properties) = serde_json::from_slice(&body) else {
+    let Ok(mut properties) = json_tree::parse(&body) else {
         // Some servers answer each unknown path with their web page.
         head.status = StatusCode::NOT_FOUND;
         return Ok(Response::from_parts(head, empty()));

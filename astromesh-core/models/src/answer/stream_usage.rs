@@ -5,7 +5,9 @@ use crate::answer::events::with_changed_events;
 use crate::request::ModelRequest;
 use crate::request::json_reader::place_of_field;
 use astromesh_core::http::response::Response;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::row::Tokens;
 use astromesh_core::streams::event_splitter::Delimiter;
 use hyper::body::Bytes;
 use hyper::header::CONTENT_LENGTH;
@@ -32,10 +34,7 @@ pub(crate) struct AskingForUsage {
 
 /// The same request with the option. `None` if the answer reports its tokens anyway.
 pub(crate) fn asking_for_usage(request: &ModelRequest) -> Option<AskingForUsage> {
-    let has_option = matches!(
-        request.api,
-        ModelApi::ChatCompletions | ModelApi::Completions
-    );
+    let has_option = request.api.row().tokens == Tokens::UsageOnRequest;
     if !request.is_stream || !has_option || request.form.is_some() {
         return None;
     }
@@ -48,7 +47,7 @@ pub(crate) fn asking_for_usage(request: &ModelRequest) -> Option<AskingForUsage>
         }
         Some(false) => {
             let place = place_of_field(&request.body, FIELD)?;
-            let fields = serde_json::from_slice::<Option<Map<_, _>>>(&request.body[place.clone()]);
+            let fields = json_tree::parse::<Option<Map<_, _>>>(&request.body[place.clone()]);
             let mut fields = fields.ok()?.unwrap_or_default();
             fields.insert(OPTION.to_owned(), true.into());
             (place, Value::from(fields).to_string())
@@ -67,7 +66,7 @@ pub(crate) fn asking_for_usage(request: &ModelRequest) -> Option<AskingForUsage>
 
 /// The same request for a server that does not know the option.
 pub(crate) fn without_option(request: &ModelRequest) -> ModelRequest {
-    let fields = serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(&request.body);
+    let fields = json_tree::parse_shallow::<BTreeMap<String, Box<RawValue>>>(&request.body);
     let mut request = request.clone();
     if let Ok(mut fields) = fields
         && fields.remove(FIELD).is_some()
@@ -126,7 +125,7 @@ fn without_usage(events: Bytes) -> Bytes {
 }
 
 fn fields_of(event: &[u8]) -> Option<Map<String, Value>> {
-    serde_json::from_slice(event.trim_ascii().strip_prefix(b"data:")?).ok()
+    json_tree::parse(event.trim_ascii().strip_prefix(b"data:")?).ok()
 }
 
 fn is_usage(event: &[u8]) -> bool {
@@ -136,7 +135,7 @@ fn is_usage(event: &[u8]) -> bool {
         usage: Map<String, Value>,
     }
     let data = event.trim_ascii().strip_prefix(b"data:");
-    let chunk = data.and_then(|data| serde_json::from_slice::<Chunk>(data).ok());
+    let chunk = data.and_then(|data| json_tree::parse::<Chunk>(data).ok());
     chunk.is_some_and(|chunk| chunk.choices.is_empty() && !chunk.usage.is_empty())
 }
 

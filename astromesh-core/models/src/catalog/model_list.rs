@@ -1,12 +1,15 @@
 //! The models of one provider, as its own list last said.
 
+use crate::catalog::published_fields;
 use astromesh_core::api::Model;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::model_servers::{Product, is_temporary};
 use hyper::body::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Map;
+use serde_json::value::RawValue;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -19,24 +22,6 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 const MAX_MODELS: usize = 4_096;
 const MAX_NAME_BYTES: usize = 256;
-
-/// What clients read of a model in the lists of vLLM, SGLang, llama.cpp, LM Studio, OpenRouter and Ollama: its names, its window,
-/// and what it can do.
-const FIELDS: [&str; 10] = [
-    "aliases",
-    "status",
-    "max_model_len",
-    "meta",
-    "context_length",
-    "max_context_length",
-    "details",
-    "capabilities",
-    "tags",
-    "parent",
-];
-
-/// The longest value of such a field.
-const MAX_FIELD_BYTES: usize = 2_048;
 
 /// Why a provider has no list. It is asked nevertheless, after the providers that list a model.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,26 +92,26 @@ impl KnownModels {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum List {
-    Object {
-        /// Ollama sends `null` if it has no models: `ToListCompletion` in its package `openai`.
-        #[serde(deserialize_with = "Option::deserialize")]
-        data: Option<Vec<Value>>,
-    },
-    /// As Together sends it.
-    Bare(Vec<Value>),
-}
-
 /// Reads a provider's list, in the format of OpenAI, Anthropic or Together. Entries without a name are ignored, and so are models that
 /// llama.cpp has not downloaded completely.
 pub(crate) fn parse(provider: &str, list: &[u8]) -> Result<Vec<Model>, serde_json::Error> {
-    let data = match serde_json::from_slice(list)? {
-        List::Object { data } => data.unwrap_or_default(),
-        List::Bare(data) => data,
+    #[derive(Deserialize)]
+    struct List<'a> {
+        #[serde(borrow)]
+        data: &'a RawValue,
+    }
+    // Together sends no object around it.
+    let data = match list.trim_ascii_start() {
+        [b'[', ..] => list,
+        _ => serde_json::from_slice::<List<'_>>(list)?
+            .data
+            .get()
+            .as_bytes(),
     };
-    let models = data.iter().filter_map(|entry| {
+    // Ollama sends `null` if it has no models: `ToListCompletion` in its package `openai`.
+    let data: Option<Vec<&RawValue>> = json_tree::parse_shallow(data)?;
+    let models = data.iter().flatten().filter_map(|entry| {
+        let entry = json_tree::outline(entry.get().as_bytes()).ok()?;
         let text = |name: &str| entry[name].as_str();
         let id = text("id").filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len()))?;
         let status = entry["status"]["value"].as_str();
@@ -147,7 +132,10 @@ pub(crate) fn parse(provider: &str, list: &[u8]) -> Result<Vec<Model>, serde_jso
                 .filter(|it| ["deprecated", "retired"].contains(it))
                 .unwrap_or("active")
                 .to_owned(),
-            more: entry.as_object().map(passed_on).unwrap_or_default(),
+            more: entry
+                .as_object()
+                .map(published_fields::of_listed)
+                .unwrap_or_default(),
             ..model
         })
     });
@@ -174,7 +162,7 @@ where
     let product = product(&models);
     if let Some(path) = product.running_models
         && let Some(answer) = get(path).await
-        && let Ok(running) = serde_json::from_slice::<Running>(&answer)
+        && let Ok(running) = json_tree::parse::<Running>(&answer)
     {
         models.retain(|model| running.models.iter().any(|it| it.name == model.id));
     }
@@ -184,16 +172,6 @@ where
 /// The program that has these models.
 pub(crate) fn product(models: &[Model]) -> &'static Product {
     Product::of_owner(models.first().map_or("", |model| &model.owned_by))
-}
-
-/// The fields of a server's entry that its clients read.
-pub(crate) fn passed_on(entry: &Map<String, Value>) -> Map<String, Value> {
-    let fields = FIELDS.iter().filter_map(|name| {
-        let value = entry.get(*name).filter(|value| !value.is_null())?;
-        let is_short = value.to_string().len() <= MAX_FIELD_BYTES;
-        is_short.then(|| ((*name).to_owned(), value.clone()))
-    });
-    fields.collect()
 }
 
 /// Returns an entry for a list of models, with the fields of both APIs.
@@ -218,6 +196,7 @@ pub fn model(id: &str, created: Option<i64>, owned_by: &str, display_name: Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
 
     #[test]
     fn an_adapter_keeps_its_parent_and_not_its_folder() {

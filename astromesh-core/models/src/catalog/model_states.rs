@@ -3,10 +3,11 @@
 //!
 //! Other servers need no such list: while vLLM loads its model, it rejects requests at once, and the next provider gets them.
 
-use crate::catalog::model_list::passed_on;
 use crate::catalog::names;
+use crate::catalog::published_fields;
 use astromesh_core::api::ModelServer;
 use astromesh_core::clock;
+use astromesh_core::json_tree;
 use hyper::body::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -156,7 +157,7 @@ impl ModelStates {
 
     /// The same for `GET /api/version`.
     pub(crate) fn store_version(&self, answer: Option<&[u8]>) {
-        let answer = answer.and_then(|answer| serde_json::from_slice::<Value>(answer).ok());
+        let answer = answer.and_then(|answer| json_tree::outline(answer).ok());
         if let Some(answer) = answer {
             self.0.lock().version = answer["version"].as_str().map(str::to_owned);
         }
@@ -182,10 +183,12 @@ impl ModelStates {
                 let digest = entry.get("digest").and_then(Value::as_str);
                 model.digest = digest.filter(|text| is_digest(text)).map(str::to_owned);
                 model.size = entry.get("size").and_then(Value::as_u64);
-                model.more.extend(passed_on(entry));
+                model.more.extend(published_fields::of_listed(entry));
             }
             if let Some(entry) = answers.loaded.as_ref().and_then(|all| find(all, name)) {
-                server.loaded.insert(id.clone(), entry.clone());
+                server
+                    .loaded
+                    .insert(id.clone(), published_fields::of_loaded(entry));
             }
             if answers.must_load(name) {
                 server.unloaded.insert(id.clone());
@@ -232,7 +235,7 @@ fn entries(list: &[u8]) -> Option<Entries> {
     struct List {
         models: Vec<Map<String, Value>>,
     }
-    let list: List = serde_json::from_slice(list).ok()?;
+    let list: List = json_tree::parse(list).ok()?;
     let models = list.models.into_iter();
     let named = models.filter_map(|model| Some((model.get("name")?.as_str()?.to_owned(), model)));
     Some(named.collect())

@@ -76,10 +76,14 @@ pub(crate) fn find<'a>(server: &'a ModelServer, name: &'a str) -> Option<(NameMa
     server.incomplete.then_some((NameMatch::Unlisted, name))
 }
 
-/// The model in a list that `name` means: the one with this name, else the first with the [same](is_same).
+/// The model in a list that `name` means: the one with this name, else the first with the [same](is_same), else the one with this alias.
 pub(crate) fn find_same<'a>(list: &'a [Model], name: &str) -> Option<&'a Model> {
     let exact = list.iter().find(|model| model.id == name);
-    exact.or_else(|| list.iter().find(|model| is_same(&model.id, name)))
+    let same = exact.or_else(|| list.iter().find(|model| is_same(&model.id, name)));
+    same.or_else(|| {
+        list.iter()
+            .find(|model| model.aliases().any(|alias| alias == name))
+    })
 }
 
 /// Whether two names mean the same model: Ollama lists the tag `latest`, leaves out its default registry and namespace, and ignores

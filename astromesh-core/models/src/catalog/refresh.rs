@@ -8,6 +8,7 @@ use crate::provider::endpoint::{LIST_TIMEOUT, MAX_LIST_BYTES};
 use crate::slots::report::SlotQuery;
 use astromesh_core::api::Model;
 use astromesh_core::http::read_bounded;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::model_servers::{Memory, SlotSource};
 use serde_json::Value;
 use std::time::Duration;
@@ -134,7 +135,7 @@ impl Catalog {
 
     async fn loaded_in_lm_studio(&self, client: &ProviderClient) -> Option<Vec<String>> {
         let list = self.endpoint.get(client, "/api/v0/models").await?;
-        let list: Value = serde_json::from_slice(&list).ok()?;
+        let list: Value = json_tree::parse(&list).ok()?;
         let models = list["data"].as_array()?.iter();
         let loaded = models.filter(|model| model["state"] == "loaded");
         let names = loaded.filter_map(|model| Some(model["id"].as_str()?.to_owned()));

@@ -47,7 +47,8 @@ pub(super) fn request(
     if sent.is_too_long() {
         return Err("it is too long");
     }
-    let mut fields = JsonFields::read(&request.body).ok_or("the request is no JSON")?;
+    let mut fields =
+        JsonFields::read(&request.body).ok_or("the request is no JSON, or has too many values")?;
     let mut rest = request.clone();
     rest.continues = Some(sent.tokens);
     let text = sent.text.as_str();

@@ -9,6 +9,7 @@ use crate::request::json_fields::JsonFields;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};
 use astromesh_core::http::response::Response;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::TextSoFar;
 use hyper::body::Bytes;
@@ -197,7 +198,7 @@ impl RestSender<'_> {
         question.headers_mut().insert(CONTENT_TYPE, json);
         let answer = client.ask(question, MAX_ANSWER_BYTES, limit).await;
         let (_, body) = answer.filter(|(status, _)| status.is_success())?;
-        serde_json::from_slice(&body).ok()
+        json_tree::parse(&body).ok()
     }
 }
 

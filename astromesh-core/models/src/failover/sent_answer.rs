@@ -13,7 +13,9 @@ use crate::ApiFormat;
 use crate::answer::events::{Framing, has_done};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::row::Stream;
 use astromesh_core::streams::event_splitter::SplitEvents;
+use astromesh_core::streams::failed_response::{self, RESPONSE_FAILED};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use items::Items;
@@ -205,20 +207,45 @@ impl SentAnswer {
         self.framing.last_event()
     }
 
-    /// The event that tells the client why the answer ends early.
+    /// The events that tell the client why the answer ends early.
     pub(super) fn error_event(&self, message: &str) -> Bytes {
         let format = ApiFormat::of(self.api);
-        let mut event = format.body(StatusCode::BAD_GATEWAY, None, None, message);
-        if self.api == ModelApi::Responses {
-            // The reference has these fields in the event itself, and OpenAI's own clients look for `error`.
-            for name in ["code", "message", "param"] {
-                event[name] = event["error"][name].clone();
-            }
-            event["type"] = "error".into();
-            event["sequence_number"] = self.items.next_number().into();
+        let body = format.body(StatusCode::BAD_GATEWAY, None, None, message);
+        let events = match self.api.row().stream {
+            Stream::Responses => self.failed_response(&body["error"], self.items.next_number()),
+            _ => self.framing.write(&body),
+        };
+        format!("{}{events}", self.framing.end_of_half_event()).into()
+    }
+
+    /// The `events` with which the server has reported this `error`, and the last event of the API if they lack it.
+    pub(super) fn end_of_failure(&self, events: Bytes, error: &Value) -> Bytes {
+        if self.api.row().stream != Stream::Responses
+            || self
+                .framing
+                .read(&events)
+                .iter()
+                .any(|event| event["type"] == RESPONSE_FAILED)
+        {
+            return events;
         }
-        let event = self.framing.write(&event);
-        format!("{}{event}", self.framing.end_of_half_event()).into()
+        let before = &events[..self
+            .framing
+            .start_of_failure(&events)
+            .unwrap_or(events.len())];
+        let last = self.framing.read(before).pop();
+        let number = last.and_then(|event| event["sequence_number"].as_u64()?.checked_add(1));
+        let end = self.failed_response(
+            error,
+            self.items.next_number().max(number.unwrap_or_default()),
+        );
+        [before, end.as_bytes()].concat().into()
+    }
+
+    fn failed_response(&self, error: &Value, number: u64) -> String {
+        let first = failed_response::error_event(error, number);
+        let last = failed_response::failed_event(error, number.saturating_add(1), &self.identity);
+        self.framing.write(&first) + &self.framing.write(&last)
     }
 
     /// Reads the events that have passed.

@@ -5,7 +5,7 @@
 //! it is about. When a pause is over, one request tests the server, and the others continue to go elsewhere until it is answered.
 
 use crate::catalog::names;
-use crate::request::{ModelRequest, Wanted, runs_model};
+use crate::request::{ModelRequest, Wanted};
 use astromesh_core::api::PauseScope;
 use maia::selector::Changes;
 use parking_lot::Mutex;
@@ -253,7 +253,7 @@ pub(crate) fn covers(scope: &PauseScope, wanted: &Wanted) -> bool {
     let is_model = |model: &String| names::is_same(model, &wanted.model);
     let is_api = match &scope.api {
         Some(api) => api == wanted.api.name(),
-        None => scope.model.is_none() || runs_model(wanted.api),
+        None => scope.model.is_none() || wanted.api.runs_model(),
     };
     is_api && scope.model.as_ref().is_none_or(is_model) && wanted.bytes >= scope.min_bytes
 }
@@ -338,7 +338,7 @@ impl HealthRecord {
         state
             .pauses
             .retain(|pause| pause.cause.is_stall() || !pause.covers(wanted));
-        if runs_model(wanted.api) {
+        if wanted.api.runs_model() {
             state.last_answer = Some(now);
             state.left.clear();
         }

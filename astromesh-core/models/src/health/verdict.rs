@@ -6,6 +6,7 @@ use crate::health::record::{Cause, LONGEST, NewPause};
 use crate::request::ModelRequest;
 use astromesh_core::api::PauseScope;
 use astromesh_core::clock;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::size_refusal;
 use hyper::StatusCode;
 use hyper::body::Bytes;
@@ -34,6 +35,8 @@ pub(crate) enum CallResult {
     Broken,
     /// The status was 200, but the server has not finished the text.
     Aborted,
+    /// The same, and the answer does not say so. A client may still want it.
+    Incomplete,
     /// There was no answer in time. The model may still be working.
     Late,
 }
@@ -143,6 +146,14 @@ impl Verdict {
                 let pause = pause(&model, Cause::Failure, FAILURE);
                 return Self::new(after_run(Next), pause, "failed");
             }
+            CallResult::Incomplete => {
+                let retry = if request.has_acting_tools {
+                    Deliver
+                } else {
+                    NextOrError
+                };
+                return Self::new(retry, pause(&same, Cause::Failure, ERROR), "failed");
+            }
             CallResult::Late => (504, ErrorSubject::Unknown, None),
         };
         let has_message = matches!(result, CallResult::Answer(_, body, _) if !ErrorWords::read(body).message.is_empty());
@@ -226,11 +237,11 @@ impl Verdict {
         }
     }
 
-    /// Whether the `result` is a 500 that does not say whether the server or the request is at fault.
+    /// Whether the `result` is a 500 or an incomplete answer, which does not say whether the server or the request is at fault.
     pub(crate) fn may_be_bad_request(&self, result: &CallResult) -> bool {
         let is_error = matches!(
             result,
-            CallResult::Answer(StatusCode::INTERNAL_SERVER_ERROR, ..)
+            CallResult::Answer(StatusCode::INTERNAL_SERVER_ERROR, ..) | CallResult::Incomplete
         );
         is_error
             && self
@@ -292,7 +303,7 @@ impl ErrorSubject {
                 500 | 501 => text.contains("not support"),
                 _ => false,
             };
-        let lacks_route = request.api.is_extension()
+        let lacks_route = request.api.row().is_extension
             && match status.as_u16() {
                 // A proxy may allow only some paths, or lead all others to its web page.
                 300..=399 | 401 | 403 => true,
@@ -337,7 +348,7 @@ pub(crate) struct ErrorWords {
 
 impl ErrorWords {
     pub(crate) fn read(body: &[u8]) -> Self {
-        let json: Value = serde_json::from_slice(body).unwrap_or_default();
+        let json = json_tree::outline(body).unwrap_or_default();
         // Google sends a list with one object.
         let json = json.get(0).unwrap_or(&json);
         // Mistral sends the fields without an object around them.

@@ -2,13 +2,14 @@
 
 use crate::catalog::names;
 use crate::provider::Provider;
-use crate::request::{Wanted, runs_model};
+use crate::request::Wanted;
 use crate::routing::fit::SlotWeight;
 use crate::slots::Places;
 use astromesh_core::api::PromptQuote;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::Queue;
+use astromesh_core::model_api::row::Work;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -23,14 +24,14 @@ impl Provider {
     ) -> Option<Arc<Places>> {
         let is_batch = many_texts && self.endpoint.is_private.get() == Some(&true);
         // These take milliseconds, beside the others.
-        let is_short = !runs_model(api) || api.makes_vectors() || api == ModelApi::Rerank;
+        let is_short = api.row().work != Work::Generation;
         if is_short && !is_batch {
             return None;
         }
         Some((self.slots).places(
             self.catalog.queue(),
             client,
-            self.endpoint.own_name(model),
+            &self.catalog.id_of(self.endpoint.own_name(model)),
             is_batch,
         ))
     }

@@ -12,12 +12,13 @@ use astromesh_core::http::allowed_hosts::is_public;
 use astromesh_core::http::response::{Response, disable_buffering, is_event_stream};
 use astromesh_core::http::{Body, full, read_bounded};
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::row::Dialect;
 use astromesh_core::text::secret_filter::SecretFilter;
 use hyper::body::Bytes;
 use hyper::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
 };
-use hyper::{Method, Request, StatusCode, Uri};
+use hyper::{Request, StatusCode, Uri};
 use secrecy::ExposeSecret;
 use std::borrow::Cow;
 use std::sync::OnceLock;
@@ -165,10 +166,7 @@ impl Endpoint {
 
     pub(crate) fn request(&self, request: &ModelRequest, headers: &HeaderMap) -> Request<Bytes> {
         let mut forwarded = Request::new(request.body.clone());
-        *forwarded.method_mut() = match request.api.only_reads() {
-            true => Method::GET,
-            false => Method::POST,
-        };
+        *forwarded.method_mut() = request.api.row().method.clone();
         *forwarded.uri_mut() = self.uri(request.api.path(), request.query.as_deref());
         *forwarded.headers_mut() = request_headers(headers);
         let content_type = match &request.form {
@@ -201,8 +199,8 @@ impl Endpoint {
         headers.insert(USER_AGENT, agent);
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         // Anthropic's own endpoint for Chat Completions takes a key as OpenAI does.
-        let is_anthropic =
-            self.settings.kind == ProviderKind::Anthropic && api.is_none_or(ModelApi::is_anthropic);
+        let is_anthropic = self.settings.kind == ProviderKind::Anthropic
+            && api.is_none_or(|api| api.row().dialect == Dialect::Anthropic);
         if is_anthropic {
             let version = HeaderName::from_static("anthropic-version");
             headers

@@ -1,7 +1,7 @@
 //! Sends a request to a server, until its answer begins or is known not to come.
 
 use crate::answer::body::AnswerBody;
-use crate::answer::hold::hold;
+use crate::answer::hold::{Incomplete, hold};
 use crate::answer::open_request::OpenRequest;
 use crate::answer::properties::without_folders;
 use crate::catalog::names::NameMatch;
@@ -15,6 +15,7 @@ use crate::provider::client::ProviderClient;
 use crate::request::Wanted;
 use crate::slots::Slot;
 use crate::{ApiFormat, ModelRequest};
+use astromesh_core::api::SERVER_ERROR_HEADER;
 use astromesh_core::http::response::{Response, retry_after};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
@@ -22,7 +23,7 @@ use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_telemetry::usage::ModelUse;
 use futures_util::future::FutureExt;
 use hyper::StatusCode;
-use hyper::header::HeaderMap;
+use hyper::header::{HeaderMap, HeaderValue};
 use maia::selector::{Prompt, RequestGuard};
 use std::sync::Arc;
 use std::time::Duration;
@@ -174,7 +175,7 @@ impl Provider {
             }
             None => request,
         };
-        if !self.endpoint.offers(request.api) {
+        if !self.endpoint.offers(request.api) || asked.is_unreadable_for(self.catalog.product()) {
             return Err(NoAnswer::without_response(
                 Retry::NextWithApi,
                 String::new(),
@@ -195,7 +196,7 @@ impl Provider {
         if must_load {
             self.catalog
                 .states
-                .begin_loading(&wanted.model, wanted.window);
+                .begin_loading(&self.catalog.id_of(&wanted.model), wanted.window);
             self.catalog.update_description();
         }
         let may_wait = must_load || self.may_queue(&wanted.model);
@@ -228,6 +229,17 @@ impl Provider {
             reason = self.health.wait_for_stall(&open.wanted, can_move) => Err((CallResult::Broken, reason)),
         };
         let (result, response, reason) = match answer {
+            Ok(response) if let Some(&Incomplete(sign)) = response.extensions().get() => {
+                let mut response = self.endpoint.success(response);
+                response
+                    .headers_mut()
+                    .insert(SERVER_ERROR_HEADER, HeaderValue::from_static("true"));
+                (
+                    CallResult::Incomplete,
+                    response,
+                    format!("has not finished its answer: {sign}"),
+                )
+            }
             Ok(response) if response.status().is_success() => {
                 self.counters.count("answered");
                 remembered.into_iter().for_each(NewPrefixes::keep);
@@ -262,6 +274,10 @@ impl Provider {
         open.failed(&verdict, &reason);
         let retry = match verdict.retry {
             Retry::Deliver => return Ok(response),
+            // Each attempt takes as long as an answer, and the model itself may end in this way.
+            _ if matches!(result, CallResult::Incomplete) && claim.has_failed_elsewhere => {
+                return Ok(response);
+            }
             // The server is the reason.
             Retry::OneMore if has_failed => Retry::Next,
             retry => retry,
@@ -270,6 +286,7 @@ impl Provider {
             result,
             CallResult::Broken
                 | CallResult::Aborted
+                | CallResult::Incomplete
                 | CallResult::Answer(StatusCode::INTERNAL_SERVER_ERROR, ..)
         );
         Err(NoAnswer {
@@ -295,13 +312,15 @@ impl Provider {
                 .await;
         }
         let mut response = self.endpoint.exchange(client, request, headers).await?;
-        let text = request.text_answer().filter(|_| !request.is_stream);
-        if let Some(text) = text.or(request
-            .api
-            .is_extension()
-            .then(|| TextAnswer::of(request.api)))
-        {
-            response = hold(response, text).await?;
+        let wants_whole_text = request.api.text().is_some() && !request.is_stream;
+        // Some servers answer with the status 200 that they lack an extension.
+        if wants_whole_text || request.api.row().is_extension {
+            response = hold(
+                response,
+                TextAnswer::of(request.api),
+                self.catalog.product(),
+            )
+            .await?;
         }
         if request.api == ModelApi::Props {
             response = without_folders(response).boxed().await?;
@@ -318,7 +337,7 @@ impl Provider {
 
     /// The model has answered, so it is in memory.
     fn record_loaded(&self, client: &ProviderClient, wanted: &Wanted, must_load: bool) {
-        let Wanted { model, window, .. } = wanted;
+        let (model, window) = (&self.catalog.id_of(&wanted.model), &wanted.window);
         if must_load && self.catalog.states.is_loading() || self.catalog.states.must_load(model) {
             self.catalog.states.finish_loading(model, *window);
             self.catalog.update_description();

@@ -26,15 +26,6 @@ static NAMES: [HeaderName; 5] = [
 /// How many earlier answers are looked up. Other gateways may have had the last ones.
 const MAX_LOOKUPS: usize = 8;
 
-/// Whether the answer is text. Another server can continue it, and the server has the conversation in its cache.
-pub(crate) const fn makes_text(api: ModelApi) -> bool {
-    use ModelApi::{ChatCompletions, Completions, Messages, OllamaChat, OllamaGenerate, Responses};
-    matches!(
-        api,
-        ChatCompletions | Completions | Messages | Responses | OllamaChat | OllamaGenerate
-    )
-}
-
 /// What a request says of its conversation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ConversationKeys {
@@ -81,8 +72,8 @@ impl ConversationKeys {
             name: name.map(str::to_owned),
             ..Self::default()
         };
-        // Only its server has a stored conversation that is to be compacted.
-        if !(makes_text(api) || api == ModelApi::Compact && stored.is_some()) {
+        // Only its server has a stored conversation that is to be compacted or counted.
+        if !api.is_cache_aware() && stored.is_none() {
             return named;
         }
         let mut keys = Self {

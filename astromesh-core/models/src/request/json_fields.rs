@@ -1,5 +1,6 @@
 //! The fields of a JSON object in a request. Their values keep the order of their own fields, which prompts contain.
 
+use astromesh_core::json_tree;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
@@ -10,9 +11,9 @@ use std::collections::BTreeMap;
 pub(crate) struct JsonFields(BTreeMap<String, Box<RawValue>>);
 
 impl JsonFields {
-    /// `None` if the text is no JSON object.
+    /// `None` if the text is no JSON object, or has too many values to be parsed.
     pub(crate) fn read(text: &[u8]) -> Option<Self> {
-        serde_json::from_slice(text).ok().map(Self)
+        json_tree::parse(text).ok().map(Self)
     }
 
     /// The value of a field; null if there is none.

@@ -9,6 +9,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// Texts that are nested deeper do not count.
 const MAX_DEPTH: usize = 128;
 
+/// Further messages do not count. Their summary would be longer than a list of empty ones.
+const MAX_MESSAGES: usize = 65_536;
+
 /// Reads a string, and continues a hash with it.
 type TextHash = fn(&mut JsonReader<'_>, u64) -> Result<u64, InvalidJson>;
 
@@ -53,6 +56,9 @@ impl<'a> Messages<'a> {
     }
 
     fn read_one(&mut self, reader: &mut JsonReader<'a>) -> Result<(), InvalidJson> {
+        if self.all.len() >= MAX_MESSAGES {
+            return reader.skip();
+        }
         let (mut role, mut is_result, mut parts) = (None, false, [None, None]);
         reader.object(|reader, name| {
             let is_needed = !matches!(role, Some(Message::System | Message::Model));

@@ -1,11 +1,13 @@
 //! The fields of a request's body that decide where it goes. The body is read once.
 
 use super::continuation;
-use super::conversation::{ConversationKeys, makes_text};
+use super::conversation::ConversationKeys;
 use super::json_reader::{InvalidJson, JsonReader};
 use super::messages::Messages;
 use super::prompt_text::PromptText;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::row::Completion;
 use hyper::body::Bytes;
 use hyper::header::HeaderMap;
 use jiter::Peek;
@@ -44,6 +46,8 @@ pub(super) const BATCH: usize = 16;
 pub(super) const PICTURES: &str = "pictures";
 pub(super) const SOUND: &str = "sound";
 pub(super) const TOOLS: &str = "tools";
+/// The name of a field follows.
+pub(super) const TEXT_IN: &str = "text in ";
 
 static IMAGE: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("image"));
 static AUDIO: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("audio"));
@@ -75,6 +79,8 @@ pub(super) struct RoutingFields<'a> {
     /// An object with the fields that are [relevant](continuation::is_relevant) for a continuation, if there are any.
     pub(super) form_fields: Value,
     pub(super) is_background: bool,
+    /// Whether there is a field `content`.
+    pub(super) has_content: bool,
     pub(super) includes_usage: Option<bool>,
     /// Where the system prompt is, if it is no message.
     pub(super) system: Option<Range<usize>>,
@@ -136,7 +142,7 @@ impl<'a> RoutingFields<'a> {
         name: &str,
         reader: &mut JsonReader<'a>,
     ) -> Result<bool, InvalidJson> {
-        let messages = |reader: &mut JsonReader<'a>| match makes_text(api) {
+        let messages = |reader: &mut JsonReader<'a>| match api.is_cache_aware() {
             true => Messages::read(reader),
             false => reader.skip().map(|()| Messages::default()),
         };
@@ -178,6 +184,7 @@ impl<'a> RoutingFields<'a> {
             "cache_salt" => self.cache_salt = lenient()?,
             "shift" => self.shift = lenient()?,
             _ if continuation::is_relevant(name) => self.form_fields[name] = lenient()?,
+            "content" => self.has_content = reader.skip().map(|()| true)?,
             "system" | "instructions" => self.system = Some(reader.place()?),
             _ => reader.skip()?,
         }
@@ -191,7 +198,7 @@ impl<'a> RoutingFields<'a> {
         model: &str,
         body: &Bytes,
     ) -> Option<PromptText> {
-        if body.len() < Prompt::BLOCK_BYTES || !makes_text(api) {
+        if body.len() < Prompt::BLOCK_BYTES || !api.is_cache_aware() {
             return None;
         }
         let part = |json: &str| body.slice_ref(json.as_bytes());
@@ -233,13 +240,15 @@ impl<'a> RoutingFields<'a> {
     }
 
     pub(super) fn choices(&self, api: ModelApi) -> u64 {
-        let prompts = match api {
-            ModelApi::ChatCompletions => 1,
-            ModelApi::Completions => self.prompt.summary.max(1),
-            _ => return 1,
-        };
+        let prompts = self.prompt.summary.max(1) as u64;
         let for_each = self.n.as_u64().unwrap_or(1).max(1);
-        for_each.saturating_mul(prompts as u64)
+        match api.completion() {
+            Some(Completion::FinishReason) if api == ModelApi::ChatCompletions => for_each,
+            Some(Completion::FinishReason) => for_each.saturating_mul(prompts),
+            // Earlier releases of llama.cpp ignore `n`.
+            Some(Completion::StopFlag) => prompts,
+            _ => 1,
+        }
     }
 
     /// Whether the vectors of many texts are wanted.
@@ -252,14 +261,8 @@ impl<'a> RoutingFields<'a> {
 
     /// Whether the server has a model for a request without one.
     pub(super) fn may_lack_model(&self, api: ModelApi) -> bool {
-        match api {
-            ModelApi::Images | ModelApi::ImageEdits | ModelApi::ImageVariations => true,
-            // Clients of text-embeddings-inference name none.
-            ModelApi::Rerank => true,
-            ModelApi::Responses => self.prompt.json.is_some_and(|it| it.starts_with('{')),
-            ModelApi::Voices | ModelApi::SpeechModels => true,
-            _ => false,
-        }
+        let has_stored_prompt = self.prompt.json.is_some_and(|it| it.starts_with('{'));
+        !api.row().needs_model || api == ModelApi::Responses && has_stored_prompt
     }
 
     /// The voice by its name, or by the id in an object.
@@ -280,7 +283,14 @@ impl<'a> RoutingFields<'a> {
         let format = self.response_format.as_str();
         let format = format.filter(|format| is_text_of_sound && !matches!(*format, "" | "json"));
         let has_tools = self.tools.json.is_some_and(|tools| tools != "[]");
+        let has_prompt = self.prompt.json.or(self.messages.json).is_some();
+        let text_field = match (api, self.has_content, has_prompt) {
+            (ModelApi::Tokenize, true, false) => Some("content"),
+            (ModelApi::Tokenize, false, true) => Some("prompt"),
+            _ => None,
+        };
         let needs = [
+            text_field.map(|field| format!("{TEXT_IN}{field}")),
             has(&IMAGE).then(|| PICTURES.to_owned()),
             has(&AUDIO).then(|| SOUND.to_owned()),
             has_tools.then(|| TOOLS.to_owned()),
@@ -294,6 +304,9 @@ impl<'a> RoutingFields<'a> {
 
     /// Why no server could continue the answer.
     pub(super) fn continuation_obstacle(&self, api: ModelApi) -> Option<&'static str> {
+        if !api.text().is_some_and(|text| text.failover) {
+            return Some("its API has no way to continue a text");
+        }
         if self.choices(api) > 1 {
             return Some("it has several answers");
         }
@@ -306,7 +319,15 @@ impl<'a> RoutingFields<'a> {
     /// Ollama loads a model anew for a request in which these differ. (`needsReload` in `server/sched.go`)
     pub(super) fn runner_fields(&self, api: ModelApi) -> Option<Value> {
         let has_any = self.options.is_object() || !self.shift.is_null();
-        (api.is_ollama() && has_any).then(|| json!({"options": self.options, "shift": self.shift}))
+        if !api.is_ollama() || !has_any {
+            return None;
+        }
+        // These stay in memory while the request is open. Lists, such as `stop`, do not decide how a model is loaded.
+        let is_plain = |value: &Value| value.is_number() || value.is_boolean();
+        let mut options = self.options.as_object().cloned().unwrap_or_default();
+        options.retain(|_, value| is_plain(value));
+        let shift = Some(&self.shift).filter(|shift| is_plain(shift));
+        Some(json!({"options": options, "shift": shift}))
     }
 
     pub(super) fn has_acting_tools(&self) -> bool {
@@ -315,10 +336,10 @@ impl<'a> RoutingFields<'a> {
     }
 }
 
-/// Reads the short value of the field `name`.
+/// Reads the value of the field `name`, or its outline if it is long.
 fn value(reader: &mut JsonReader<'_>, name: &str) -> Result<Value, InvalidJson> {
     let place = reader.place()?;
-    let value = serde_json::from_str(reader.text(place)?);
+    let value = json_tree::outline(reader.text(place)?.as_bytes());
     value.map_err(|_| {
         reader.invalid(format_args!(
             "{name}: the value is no valid Unicode, too large or nested too deeply"
@@ -326,14 +347,14 @@ fn value(reader: &mut JsonReader<'_>, name: &str) -> Result<Value, InvalidJson> 
     })
 }
 
-/// How many texts a value has. A list of numbers is one text, as its tokens.
+/// How many texts a value has. A list with numbers is one text, as its tokens.
 fn count_texts(reader: &mut JsonReader<'_>) -> Result<usize, InvalidJson> {
     if reader.peek()? != Peek::Array {
         return reader.skip().map(|()| 1);
     }
     let (mut count, mut has_tokens) = (0, false);
     reader.array(|reader| {
-        has_tokens |= count == 0 && reader.peek()?.is_num();
+        has_tokens |= reader.peek()?.is_num();
         count += 1;
         reader.skip()
     })?;

@@ -2,7 +2,6 @@
 //! requests in flight would mislead: a server has a long backlog, is slow, or shares its node with the server of another model.
 
 use crate::ModelRequest;
-use crate::request::conversation::makes_text;
 use astromesh_core::api::PromptQuote;
 use maia::selector::{Candidate, LowestCost, Prompt, Quote};
 use parking_lot::Mutex;
@@ -70,7 +69,7 @@ impl Quoted<'_> {
 impl Cost {
     /// Whether quotes may decide where a request goes.
     pub(crate) fn applies_to(request: &ModelRequest) -> bool {
-        request.conversation.stored.is_none() && makes_text(request.api)
+        request.conversation.stored.is_none() && request.api.is_cache_aware()
     }
 
     /// `None` if the prompt is short, and least connections does as well.

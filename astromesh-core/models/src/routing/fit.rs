@@ -2,6 +2,7 @@
 
 pub(crate) mod vectors;
 
+use crate::catalog::model_list::product;
 use crate::catalog::names::{self, NameMatch};
 use crate::health::record::{PauseState, covers};
 use crate::request::Wanted;
@@ -127,7 +128,8 @@ fn has_window(server: &ModelServer, listed: &str, wanted: Option<u64>) -> bool {
 /// What the list says about earlier requests.
 fn listed_pause(server: &ModelServer, listed: &str, wanted: &Wanted) -> PauseState {
     let mut apis = server.apis.iter();
-    let lacks_api = !server.apis.is_empty() && !apis.any(|api| api == wanted.api.name());
+    let lacks_api = !server.apis.is_empty() && !apis.any(|api| api == wanted.api.name())
+        || wanted.is_unreadable_for(product(&server.models));
     let is_paused = match &server.pauses {
         Some(pauses) => pauses.iter().any(|scope| covers(scope, wanted)),
         None => server.trouble.is_some() || server.paused.contains(listed),

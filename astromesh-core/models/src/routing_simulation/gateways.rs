@@ -6,7 +6,6 @@ use super::servers::{Kind, Line, Servers};
 use crate::catalog::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::client::{ProviderClient, SimulatedNetwork};
-use crate::request::conversation::makes_text;
 use crate::routing::providers::dispatch::Terms;
 use crate::routing::providers::selection;
 use crate::{Halt, ModelRequest, Providers};
@@ -84,7 +83,7 @@ impl Simulation {
         let request = ModelRequest::read(api, None, headers, body.to_string().into());
         let mut request = request.expect("it names a model");
         // The servers stream all texts. A field for that would change which requests are long.
-        (request.is_stream, request.includes_usage) = (makes_text(api), Some(true));
+        (request.is_stream, request.includes_usage) = (api.text().is_some(), Some(true));
         let (gateway, plainest) = &self.gateways[rng.below(self.gateways.len())];
         if self.policy == Policy::Plainest {
             let answer = timeout(patience, plainest.send(&self.servers, &request, rng));

@@ -4,6 +4,7 @@ use crate::catalog::names;
 use crate::provider::client::ProviderClient;
 use crate::provider::endpoint::Endpoint;
 use crate::slots::Report;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::model_servers::SlotSource;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -35,7 +36,7 @@ impl SlotQuery<'_> {
     }
 
     async fn get_json(&self, path: &str) -> Option<Value> {
-        serde_json::from_slice(&self.endpoint.get(self.client, path).await?).ok()
+        json_tree::parse(&self.endpoint.get(self.client, path).await?).ok()
     }
 
     async fn slots_of_llama(&self, query: &str) -> Option<usize> {

@@ -5,7 +5,6 @@
 use super::experience::Experience;
 use super::progress::{Progress, StreamCounts};
 use crate::catalog::names;
-use crate::request::conversation::makes_text;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -78,7 +77,10 @@ impl Silence<'_> {
         if !self.requests.iter().all(|request| request.is_awaited) {
             return None;
         }
-        let texts = self.requests.iter().filter(|it| makes_text(it.wanted.api));
+        let texts = self
+            .requests
+            .iter()
+            .filter(|it| it.wanted.api.text().is_some());
         let probed = texts.rev().max_by_key(|request| request.last_token())?;
         let blockers = self.possible_blockers(experience);
         if blockers.iter().any(|request| may_load(request, probed)) {

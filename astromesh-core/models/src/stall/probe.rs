@@ -6,11 +6,11 @@ use crate::provider::endpoint::Endpoint;
 use crate::request::Wanted;
 use crate::stall::progress::Progress;
 use astromesh_core::http::read_bounded;
-use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::row::Probe;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,29 +28,26 @@ pub(crate) fn probe_request(endpoint: &Endpoint, probed: &Progress) -> Request<B
     let body = body(wanted, probed.runner_fields.as_deref());
     let mut request = Request::new(Bytes::from(body.to_string()));
     *request.method_mut() = Method::POST;
-    *request.uri_mut() = endpoint.uri(wanted.api.path(), None);
+    *request.uri_mut() = endpoint.uri(probe_of(wanted).path, None);
     let json = HeaderValue::from_static("application/json");
     request.headers_mut().insert(CONTENT_TYPE, json);
     endpoint.authorize(Some(wanted.api), request.headers_mut());
     request
 }
 
+fn probe_of(wanted: &Wanted) -> &'static Probe {
+    let text = wanted.api.text();
+    &text.expect("only requests for text are probed").stall_probe
+}
+
 fn body(wanted: &Wanted, runner_fields: Option<&Value>) -> Value {
-    let messages = json!([{"role": "user", "content": "Hi"}]);
+    let mut body: Value = serde_json::from_str(probe_of(wanted).body).expect("the table has JSON");
     let runner_fields = runner_fields.unwrap_or(&Value::Null);
-    let mut options = runner_fields["options"]
-        .as_object()
-        .cloned()
-        .unwrap_or_default();
-    options.insert("num_predict".to_owned(), 1.into());
-    let mut body = match wanted.api {
-        ModelApi::Completions => json!({"prompt": "Hi", "max_tokens": 1}),
-        // This API allows no lower limit.
-        ModelApi::Responses => json!({"input": "Hi", "max_output_tokens": 16, "store": false}),
-        ModelApi::OllamaChat => json!({"messages": messages, "options": options}),
-        ModelApi::OllamaGenerate => json!({"prompt": "Hi", "options": options}),
-        _ => json!({"messages": messages, "max_tokens": 1}),
-    };
+    for (name, value) in runner_fields["options"].as_object().into_iter().flatten() {
+        if body["options"][name].is_null() {
+            body["options"][name] = value.clone();
+        }
+    }
     if !runner_fields["shift"].is_null() {
         body["shift"] = runner_fields["shift"].clone();
     }
@@ -88,7 +85,9 @@ pub(crate) async fn wait_for_reaction(client: ProviderClient, probe: Request<Byt
 mod tests {
     use super::*;
     use crate::ModelRequest;
+    use astromesh_core::model_api::ModelApi;
     use hyper::HeaderMap;
+    use serde_json::json;
 
     #[test]
     fn a_probe_makes_ollama_load_nothing() {

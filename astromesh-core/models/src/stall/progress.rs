@@ -1,7 +1,6 @@
 //! The progress of the requests that a model server has now, and how many of its streams have flowed at once.
 
 use crate::catalog::names;
-use crate::request::conversation::makes_text;
 use crate::request::{ModelRequest, Wanted};
 use crate::slots::buffered::BufferedAnswers;
 use parking_lot::Mutex;
@@ -352,7 +351,7 @@ impl ProgressReporter {
             self.count_streams();
         }
         // Other answers may have needed no slot.
-        if makes_text(progress.wanted.api)
+        if progress.wanted.api.text().is_some()
             && (progress.wanted.has_tools() || progress.flow.is_some())
         {
             self.requests.record_order(&progress);

@@ -5,7 +5,7 @@ use crate::catalog::Catalog;
 use crate::health::Health;
 use crate::provider::client::ProviderClient;
 use crate::provider::endpoint::Endpoint;
-use crate::request::{Wanted, runs_model};
+use crate::request::Wanted;
 use crate::slots::Slots;
 use crate::stall::evidence::Capacity;
 use crate::stall::probe::{probe_request, wait_for_reaction};
@@ -49,7 +49,7 @@ impl StallWatch {
         wanted: &Arc<Wanted>,
         must_load: bool,
     ) -> Option<ProgressReporter> {
-        if !runs_model(request.api) || !self.may_be_probed() {
+        if !request.api.runs_model() || !self.may_be_probed() {
             return None;
         }
         let may_load = must_load || !self.catalog.states.is_known() && !self.has_one_engine();

@@ -5,6 +5,7 @@ use astromesh_core::http::Body;
 use astromesh_core::http::body_limit::Longest;
 pub(crate) use astromesh_core::http::response::HandlerResult;
 use astromesh_core::http::response::{Response, error_response};
+use astromesh_core::json_tree;
 use astromesh_server::{ClientAddr, proxy_header};
 use hyper::body::Bytes;
 use hyper::{HeaderMap, Request, StatusCode};
@@ -97,7 +98,7 @@ impl Call<'_> {
 /// # Errors
 /// The response, if it is not a `T`.
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Response> {
-    serde_json::from_slice(body).map_err(|error| {
+    json_tree::parse(body).map_err(|error| {
         let detail = format!("expected a JSON object in the body: {error}");
         error_response(StatusCode::BAD_REQUEST, detail)
     })

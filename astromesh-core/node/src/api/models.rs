@@ -146,6 +146,5 @@ fn add_agents(app: &App, list: &mut ModelList) {
             ));
         }
     }
-    list.first_id = list.data.first().map(|model| model.id.clone());
-    list.last_id = list.data.last().map(|model| model.id.clone());
+    list.put_echo_last();
 }

@@ -24,7 +24,7 @@ use astromesh_telemetry::metrics::RouteLabel as Label;
 use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
 use maia::key::Scope;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// One route.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ pub struct RouteSummary {
 impl RouteSummary {
     /// Returns all routes of a node.
     pub fn all() -> impl Iterator<Item = Self> {
-        ROUTES.iter().map(Self::of)
+        MODEL_ROUTES.iter().chain(&ROUTES).map(Self::of)
     }
 
     /// Returns the route of a request to `path`.
@@ -104,8 +104,12 @@ macro_rules! to {
     };
 }
 
-/// The first route that matches counts. Each route needs a description in `tests/reference/operations.rs`.
-static ROUTES: [Route; 87] = {
+/// The routes of the model APIs, in the order of their table.
+static MODEL_ROUTES: LazyLock<[Route; ModelApi::ALL.len()]> =
+    LazyLock::new(|| ModelApi::ALL.map(|api| model(api.path(), api.row().method.as_str())));
+
+/// All other routes. The first one that matches counts. Each route needs a description in `tests/reference/operations.rs`.
+static ROUTES: [Route; 58] = {
     const READ: &str = "GET, HEAD";
     const FILES: &str = "GET, HEAD, DELETE, POST";
     const RUN: Access = Access::Client(Scope::Run);
@@ -121,35 +125,6 @@ static ROUTES: [Route; 87] = {
         agents("/v1/agents/{name}", READ, to!(agents::describe)),
         agents("/v1/agents", READ, to!(agents::list)),
         agents("/mcp", "POST", to!(agents::mcp)),
-        model("/v1/chat/completions", "POST"),
-        model("/v1/responses", "POST"),
-        model("/v1/completions", "POST"),
-        model("/v1/embeddings", "POST"),
-        model("/v1/rerank", "POST"),
-        model("/v1/audio/speech", "POST"),
-        model("/v1/audio/voices", READ),
-        model("/v1/audio/models", READ),
-        model("/v1/audio/transcriptions", "POST"),
-        model("/v1/audio/translations", "POST"),
-        model("/v1/images/generations", "POST"),
-        model("/v1/images/edits", "POST"),
-        model("/v1/images/variations", "POST"),
-        model("/v1/messages", "POST"),
-        model("/v1/messages/count_tokens", "POST"),
-        model("/v1/responses/compact", "POST"),
-        model("/completion", "POST"),
-        model("/completions", "POST"),
-        model("/embeddings", "POST"),
-        model("/infill", "POST"),
-        model("/tokenize", "POST"),
-        model("/detokenize", "POST"),
-        model("/apply-template", "POST"),
-        model("/props", "GET"),
-        model("/api/chat", "POST"),
-        model("/api/generate", "POST"),
-        model("/api/embed", "POST"),
-        model("/api/embeddings", "POST"),
-        model("/api/show", "POST"),
         model("/api/tags", READ),
         model("/api/ps", READ),
         model("/api/version", READ),
@@ -299,8 +274,10 @@ impl Route {
 
     /// Returns the route of a request to `path`.
     pub(crate) fn find(path: &str) -> Option<&'static Self> {
-        let path = ModelApi::usual_path(path);
-        ROUTES.iter().find(|route| route.parameter(path).is_some())
+        match ModelApi::at(path) {
+            Some(api) => MODEL_ROUTES.get(api as usize),
+            None => ROUTES.iter().find(|route| route.parameter(path).is_some()),
+        }
     }
 
     /// Returns the route of a request. If that is one of OpenAI's without `/v1`, the request gets the whole path.

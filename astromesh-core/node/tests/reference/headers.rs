@@ -116,7 +116,8 @@ pub(super) static HEADERS: &[Header] = &[
     header("X-Astromesh-Agent-Server")
         .response("The URL of the agent's own server, if the response is an error from that server."),
     header("X-Astromesh-Server-Error")
-        .response("In a 500 or 503: a model server has answered this request with 500 or has closed the connection, so the request may be the cause."),
+        .request("Only nodes send it: a model server has failed this request before.")
+        .response("In a 500 or 503: a model server has answered this request with 500 or has closed the connection, so the request may be the cause. In a 200: the model server has not finished this answer, and no other one has done better."),
     header("X-Astromesh-Node-Id")
         .request("Only nodes send it: the id of the sender.")
         .response("The id of the responding node, if it has a mesh."),

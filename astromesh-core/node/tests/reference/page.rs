@@ -27,14 +27,18 @@ pub(super) fn with_tables(page: &str) -> String {
         ),
     ];
     parts.iter().fold(page.to_owned(), |page, (name, text)| {
-        let start = format!("<!-- generated: {name} -->");
-        let (before, rest) = page.split_once(&start).expect(name);
-        let (_, after) = rest.split_once(END).expect(END);
-        format!("{before}{start}\n\n{text}\n{END}{after}")
+        with_part(&page, name, text)
     })
 }
 
-fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+pub(super) fn with_part(page: &str, name: &str, text: &str) -> String {
+    let start = format!("<!-- generated: {name} -->");
+    let (before, rest) = page.split_once(&start).expect(name);
+    let (_, after) = rest.split_once(END).expect(END);
+    format!("{before}{start}\n\n{text}\n{END}{after}")
+}
+
+pub(super) fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut lines = vec![columns.join(" | "), vec!["---"; columns.len()].join(" | ")];
     lines.extend(rows.map(|row| row.join(" | ")));
     let lines: Vec<_> = lines.iter().map(|line| format!("| {line} |\n")).collect();

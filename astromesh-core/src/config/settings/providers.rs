@@ -6,6 +6,7 @@ use super::secrets::{named_secret, secret};
 use crate::config::config_file::ConfigFile;
 use crate::config::error::ConfigError;
 use crate::model_api::ModelApi;
+use crate::model_api::row::ServerType;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use maia::Invalid;
 use maia::Label;
@@ -152,40 +153,15 @@ impl ProviderKind {
     /// The APIs of a provider at `base_url` if none are set. Many servers with OpenAI's API, such as llama.cpp and vLLM, also
     /// speak Anthropic's. OpenAI itself does not.
     fn default_apis(self, base_url: &str) -> Vec<ModelApi> {
-        use ModelApi::*;
-        match self {
-            Self::OpenAi if base_url != self.default_url() => {
-                let apis = ModelApi::ALL.into_iter();
-                apis.filter(|api| !api.is_ollama()).collect()
-            }
-            Self::OpenAi => vec![
-                ChatCompletions,
-                Responses,
-                Compact,
-                Completions,
-                Embeddings,
-                Speech,
-                Transcriptions,
-                Translations,
-                Images,
-                ImageEdits,
-                ImageVariations,
-            ],
-            Self::Anthropic => vec![Messages, CountTokens, ChatCompletions],
-            Self::Ollama => vec![
-                ChatCompletions,
-                Responses,
-                Completions,
-                Embeddings,
-                Transcriptions,
-                Messages,
-                OllamaChat,
-                OllamaGenerate,
-                OllamaEmbed,
-                OllamaEmbeddings,
-                OllamaShow,
-            ],
-        }
+        let server = match self {
+            Self::OpenAi if base_url != self.default_url() => ServerType::Compatible,
+            Self::OpenAi => ServerType::OpenAi,
+            Self::Anthropic => ServerType::Anthropic,
+            Self::Ollama => ServerType::Ollama,
+        };
+        let apis = ModelApi::ALL.into_iter();
+        apis.filter(|api| api.row().offered_by.contains(&server))
+            .collect()
     }
 
     /// Whether a variable adds a provider.

@@ -143,3 +143,34 @@ fn the_role_alone_is_no_output() {
         );
     }
 }
+
+#[test]
+fn a_stream_of_llama_cpp_has_a_last_event_for_each_prompt() {
+    let text = |choices| {
+        Some(TextAnswer {
+            api: ModelApi::LlamaCompletion,
+            choices,
+        })
+    };
+    let token = r#"{"content":"\"stop\":true","stop": false}"#;
+    let (last, selected) = (r#"{"content":"","stop":true}"#, r#"{"timings/prompt_n":3}"#);
+    assert_outcome(text(1), &[token], "CutOff");
+    assert_outcome(text(1), &[token, selected], "Complete");
+    assert_outcome(text(2), &[token, last, token], "CutOff");
+    assert_outcome(text(2), &[token, last, last], "Complete");
+    assert_outcome(text(1), &[r#"{"error":{"code":400}}"#], "Refused");
+}
+
+#[test]
+fn a_message_that_stops_without_a_reason_is_aborted() {
+    let delta =
+        |reason| format!(r#"{{"type":"message_delta","delta":{{"stop_reason":{reason}}}}}"#);
+    let (none, reason, stop) = (
+        delta("null"),
+        delta("\"end_turn\""),
+        r#"{"type":"message_stop"}"#,
+    );
+    let text = Some(TextAnswer::of(Messages));
+    assert_outcome(text, &[&none, stop], "Aborted");
+    assert_outcome(text, &[&none, &reason, &none, stop], "Complete");
+}

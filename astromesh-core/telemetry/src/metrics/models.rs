@@ -10,6 +10,7 @@ use crate::traces::Span;
 use crate::usage::ModelUse;
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_core::model_api::row::Tokens;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame};
 use prometheus_client::encoding::EncodeLabelSet;
@@ -80,6 +81,7 @@ impl ModelMetrics {
         start: Instant,
         model_use: ModelUse,
         span: Span,
+        tokens: Tokens,
     ) -> Response {
         if !response.status().is_success() {
             return response;
@@ -91,7 +93,7 @@ impl ModelMetrics {
             start: is_stream.then_some(start),
             status: response.extensions().get().cloned(),
             estimate: is_stream.then(EstimatedTokens::default),
-            reported: ReportedTokens::new(is_stream),
+            reported: ReportedTokens::new(is_stream, tokens),
             first: Vec::new(),
             last: Vec::new(),
             replica: ReplicaRun::log_of(&response),
@@ -252,7 +254,7 @@ mod tests {
             start: None,
             status: None,
             estimate: None,
-            reported: ReportedTokens::new(false),
+            reported: ReportedTokens::new(false, Tokens::Usage),
             first: Vec::new(),
             last: Vec::new(),
             replica: None,

@@ -1,13 +1,19 @@
 //! What a model server reports beside its answer: the tokens, and texts such as the name of the model.
 
+use astromesh_core::model_api::row::Tokens;
 use astromesh_core::model_api::token_counts::TokenCounts;
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-/// The fields with token counts. Ollama has no object around its three, and llama.cpp has three more among its timings.
-const KEYS: [&str; 7] = [
+/// The fields with token counts. Ollama has no object around its three, and llama.cpp has three more among its timings. It names
+/// these by their paths if a client selects the fields.
+const KEYS: [&str; 11] = [
+    STOP,
+    "\"timings/prompt_n\"",
+    "\"timings/predicted_n\"",
+    "\"timings/cache_n\"",
     "\"prompt_n\"",
     "\"predicted_n\"",
     "\"usage\"",
@@ -18,8 +24,11 @@ const KEYS: [&str; 7] = [
 ];
 const LONGEST_KEY: &str = "\"prompt_eval_cached_count\"";
 
-/// Each key has one of these parts. A response is searched once for each of them.
-const KEY_PARTS: [&str; 3] = ["\"usage\"", "_n\"", "eval_c"];
+/// In llama.cpp's own API, this says whether the timings behind it are the last ones of their prompt.
+const STOP: &str = "\"stop\"";
+
+/// Each key has one of these parts. A response is searched once for each of them, and for the last one only in that API.
+const KEY_PARTS: [&str; 4] = ["\"usage\"", "_n\"", "eval_c", STOP];
 
 /// A longer value of such a field is not read.
 const MAX_VALUE_BYTES: usize = 4 * 1_024;
@@ -39,6 +48,17 @@ pub(super) struct ReportedTokens {
     counts: TokenCounts,
     /// Whether the counts are from Ollama's fields.
     is_ollama: bool,
+    /// `None` unless each prompt of the request has its own timings.
+    prompts: Option<PromptTimings>,
+}
+
+/// The timings of the prompts of one request.
+#[derive(Debug, Default)]
+struct PromptTimings {
+    /// The sum for those that have ended.
+    ended: TokenCounts,
+    /// Whether the present event is not the last one of its prompt.
+    is_partial: bool,
 }
 
 /// What follows a key.
@@ -52,18 +72,22 @@ enum Field {
 }
 
 impl ReportedTokens {
-    pub(super) fn new(is_stream: bool) -> Self {
+    pub(super) fn new(is_stream: bool, tokens: Tokens) -> Self {
         Self {
             is_stream,
             unread: Vec::new(),
             counts: TokenCounts::default(),
             is_ollama: false,
+            prompts: (tokens == Tokens::Timings).then(PromptTimings::default),
         }
     }
 
     /// The counts that the server has reported so far.
     pub(super) fn counts(&self) -> TokenCounts {
-        self.counts
+        match &self.prompts {
+            Some(prompts) if !prompts.ended.is_empty() => prompts.ended,
+            _ => self.counts,
+        }
     }
 
     /// Searches the next part of the response.
@@ -86,8 +110,9 @@ impl ReportedTokens {
 
     /// Records the whole fields in `text`. Returns how many of its bytes are not needed again.
     fn search(&mut self, text: &[u8]) -> usize {
-        static FINDERS: LazyLock<[Finder<'_>; 3]> = LazyLock::new(|| KEY_PARTS.map(Finder::new));
-        let found = FINDERS.iter().flat_map(|finder| finder.find_iter(text));
+        static FINDERS: LazyLock<[Finder<'_>; 4]> = LazyLock::new(|| KEY_PARTS.map(Finder::new));
+        let finders = &FINDERS[..3 + usize::from(self.prompts.is_some())];
+        let found = finders.iter().flat_map(|finder| finder.find_iter(text));
         let mut places: Vec<_> = found.filter_map(|place| key_around(text, place)).collect();
         places.sort_unstable();
         let mut read_bytes = 0;
@@ -111,10 +136,20 @@ impl ReportedTokens {
     }
 
     fn record(&mut self, name: &str, value: &Value) {
+        let name = name.strip_prefix("timings/").unwrap_or(name);
         let counts = match name {
             "usage" => TokenCounts::read(value),
             _ => TokenCounts::read(&json!({ name: value })),
         };
+        if let Some(prompts) = &mut self.prompts {
+            match (name, value) {
+                ("stop", Value::Bool(is_last)) => prompts.is_partial = !is_last,
+                _ if name.ends_with("_n") && !prompts.is_partial => {
+                    prompts.ended.add_timings(counts)
+                }
+                _ => {}
+            }
+        }
         // The timings of llama.cpp follow its report, and only add to it.
         if counts.is_empty() || name.ends_with("_n") {
             return self.counts.update(counts);
@@ -312,7 +347,7 @@ mod tests {
         ] {
             for (is_stream, part_bytes) in (1..=text.len()).flat_map(|it| [(true, it), (false, it)])
             {
-                let mut tokens = ReportedTokens::new(is_stream);
+                let mut tokens = ReportedTokens::new(is_stream, Tokens::Usage);
                 text.as_bytes()
                     .chunks(part_bytes)
                     .for_each(|part| tokens.add(part));
@@ -334,11 +369,49 @@ mod tests {
     }
 
     fn find(is_stream: bool, text: &str, part_bytes: usize) -> (Option<u64>, Option<u64>) {
-        let mut tokens = ReportedTokens::new(is_stream);
+        let mut tokens = ReportedTokens::new(is_stream, Tokens::Usage);
         for part in text.as_bytes().chunks(part_bytes) {
             tokens.add(part);
             assert!(tokens.unread.len() < 2 * MAX_VALUE_BYTES);
         }
         (tokens.counts().input(), tokens.counts().output())
+    }
+
+    #[test]
+    fn the_timings_of_several_prompts_add_up() {
+        let timings = |stop: bool, output: u64| {
+            format!(
+                r#"{{"stop":{stop},"settings":{{"stop":[]}},"timings":{{"prompt_n":3,"predicted_n":{output}}}}}"#
+            )
+        };
+        for (events, expected) in [
+            (vec![timings(true, 4), timings(true, 5)], (6, 9)),
+            (
+                vec![
+                    timings(false, 1),
+                    timings(true, 2),
+                    timings(false, 1),
+                    timings(true, 2),
+                ],
+                (6, 4),
+            ),
+            (vec![timings(false, 1), timings(false, 2)], (3, 2)),
+            (
+                vec![r#"{"timings/prompt_n":14,"timings/predicted_n":4}"#.to_owned()],
+                (14, 4),
+            ),
+        ] {
+            let mut reported = ReportedTokens::new(true, Tokens::Timings);
+            events
+                .concat()
+                .bytes()
+                .for_each(|byte| reported.add(&[byte]));
+            let counts = reported.counts();
+            assert_eq!(
+                counts.input().zip(counts.output()),
+                Some(expected),
+                "{events:?}"
+            );
+        }
     }
 }

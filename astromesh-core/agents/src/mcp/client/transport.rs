@@ -3,15 +3,17 @@
 use super::super::{
     CAPABILITIES_KEY, LATEST, METHOD_HEADER, NAME_HEADER, VERSION_KEY, header_value, program,
 };
+use super::header_parameters::repeat_arguments;
 use super::{McpError, McpServer, McpSession, McpTool, SESSION_HEADER};
 use crate::check_encoding;
 use crate::tool_headers::ToolCallContext;
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{Response, is_event_stream};
+use astromesh_core::json_tree;
 use astromesh_core::streams::sse::Parser;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
-use hyper::header::{ACCEPT, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{ACCEPT, HeaderMap, HeaderValue};
 use serde_json::{Value, json as value};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -159,7 +161,7 @@ impl McpServer {
         if !is_stream {
             let body = read_bounded(body, MAX_RESPONSE_BYTES).await;
             let body = body.map_err(|error| error.to_string())?;
-            return serde_json::from_slice(&body)
+            return json_tree::parse(&body)
                 .map_err(|error| format!("sent an invalid response: {error}"));
         }
         let mut events = Parser::up_to(MAX_RESPONSE_BYTES);
@@ -168,7 +170,12 @@ impl McpServer {
             let data = frame.into_data().unwrap_or_default();
             for event in events.take(&data).map_err(|error| error.to_string())? {
                 // Other messages of the server may come first.
-                let message: Value = serde_json::from_str(&event.data).unwrap_or_default();
+                let message: Value = match json_tree::parse(event.data.as_bytes()) {
+                    Err(error) if error.is_data() => {
+                        return Err(format!("sent an invalid response: {error}"));
+                    }
+                    message => message.unwrap_or_default(),
+                };
                 match message["method"].as_str() {
                     None if message["id"] == id => return Ok(message),
                     Some("notifications/progress") if message["params"]["progressToken"] == id => {
@@ -216,20 +223,5 @@ impl McpServer {
             drop(timeout(NOTICE_TIMEOUT, endpoint.post(headers, message)).await);
             drop(place);
         });
-    }
-}
-
-/// Repeats arguments in headers where the schema asks for it with `x-mcp-header`: proxies route by them.
-fn repeat_arguments(schema: &Value, arguments: &Value, headers: &mut HeaderMap) {
-    for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
-        let argument = &arguments[name];
-        let field = schema["x-mcp-header"].as_str();
-        let field = field.and_then(|field| format!("mcp-param-{field}").parse::<HeaderName>().ok());
-        match (field, argument) {
-            (_, Value::Null) => {}
-            (Some(field), Value::String(text)) => drop(headers.insert(field, header_value(text))),
-            (Some(field), other) => drop(headers.insert(field, header_value(&other.to_string()))),
-            (None, _) => repeat_arguments(schema, argument, headers),
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::SentAnswer;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::row::Completion;
 use serde_json::{Map, Value};
 
 /// Whether a field of a message has a value: servers send many fields with each event.
@@ -21,11 +22,15 @@ impl SentAnswer {
             // No API has such events.
             return false;
         }
-        match self.api {
-            ModelApi::Messages => self.follow_message(event),
-            ModelApi::Responses => self.follow_response(event),
-            ModelApi::OllamaChat | ModelApi::OllamaGenerate => self.follow_ollama(event),
-            _ => self.follow_completion(event),
+        match self.api.completion() {
+            Some(Completion::StopReason) => self.follow_message(event),
+            Some(Completion::ResponseEvent) => self.follow_response(event),
+            Some(Completion::DoneFlag) => self.follow_ollama(event),
+            Some(Completion::FinishReason) => self.follow_completion(event),
+            Some(Completion::StopFlag) | None => {
+                self.add(event.get_mut("content"));
+                true
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! The models of all servers in the mesh.
 
 use crate::catalog::names::{self, NameMatch};
+use crate::catalog::published_fields;
 use crate::request::read::ListRequest;
 use crate::service::LIST_TIMEOUT;
 use crate::{Models, Providers};
@@ -80,6 +81,10 @@ impl Models {
 fn merge(servers: &[&ModelServer], is_complete: bool) -> ModelList {
     let models = servers.iter().flat_map(|server| &server.models);
     let mut list = ModelList::of(models.cloned().collect());
+    for model in &mut list.data {
+        // Nodes of earlier releases publish more.
+        model.more = published_fields::of_listed(&model.more);
+    }
     let prefixes = servers.iter().flat_map(|server| &server.prefixes);
     list.prefixes = prefixes.cloned().collect();
     list.prefixes.sort();

@@ -115,6 +115,9 @@ impl ModelCall {
             target.avoid_after_fault(&node, &routed.response);
             let last = &models.conversations;
             routed.response = response_id::remember(last, request, node, routed.response);
+        } else if routed.response.status().is_success() {
+            // No server has done better than this incomplete answer, which counts as cut off.
+            AnswerStatus::follow(&mut routed.response, request.text_answer());
         }
         routed
     }
@@ -540,7 +543,14 @@ impl Target for ModelTarget<'_> {
         }
         result.map(|response| {
             let metrics = &models.context.metrics.models;
-            let response = metrics.observe(response, model, start, model_use, span);
+            let response = metrics.observe(
+                response,
+                model,
+                start,
+                model_use,
+                span,
+                self.request.api.row().tokens,
+            );
             let mut response = without_unwanted_usage(response);
             let node = models.context.node.name_value.clone();
             response.headers_mut().insert(INFERENCE_NODE_HEADER, node);

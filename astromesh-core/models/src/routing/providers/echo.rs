@@ -4,6 +4,7 @@ use crate::api_format::ApiFormat;
 use crate::request::ModelRequest;
 use astromesh_core::clock;
 use astromesh_core::http::response::{Response, event_stream, json};
+use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use futures_util::stream;
 use hyper::StatusCode;
@@ -66,7 +67,7 @@ pub(crate) fn answer(request: &ModelRequest) -> Option<Response> {
         let message = format!("messages: {reason}");
         ApiFormat::of(request.api).invalid_request("messages", &message)
     };
-    let asked: EchoRequest = match serde_json::from_slice(&request.body) {
+    let asked: EchoRequest = match json_tree::parse(&request.body) {
         Ok(asked) => asked,
         Err(error) => return Some(invalid(&error.to_string())),
     };

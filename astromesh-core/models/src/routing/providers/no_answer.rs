@@ -8,6 +8,7 @@ use crate::request::Wanted;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::{Response, forbid_retry, header_text};
+use astromesh_core::model_api::ModelApi;
 use astromesh_core::text::excerpt;
 use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue};
@@ -34,7 +35,7 @@ pub(crate) struct Obstacles {
     refusals: Vec<String>,
     /// The first response of a provider that refused the request. One whose rate limit is reached is preferred.
     refusal: Option<Response>,
-    /// The first 500 of a provider that has a message.
+    /// The first incomplete answer of a provider, or its 500 with a message.
     server_error: Option<Response>,
     /// A provider that keeps refusing such requests, and its response to this one.
     doubted_refusal: Option<(Arc<Provider>, Response)>,
@@ -216,6 +217,9 @@ impl Obstacles {
         if !self.without_api.is_empty() {
             let way_out = match request.api.is_ollama() && self.has_unnamed_ollama {
                 true => "; an Ollama server needs \"type: ollama\" in its settings for it",
+                false if request.api == ModelApi::Tokenize => {
+                    " in this form: llama.cpp reads the field \"content\", and vLLM \"prompt\" or \"messages\""
+                }
                 false => "",
             };
             let message = format!(

@@ -6,7 +6,9 @@ use crate::reference::operation::{
 };
 use crate::reference::schemas::{SchemaOf, read, written};
 use astromesh_core::api::{Deleted, Model, ModelList, PullProgress, PullRequest};
+use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::batch_file::ENDPOINTS;
+use astromesh_core::model_api::row::{Dialect, Stream};
 use serde_json::json;
 
 const OPENAI: Api = Api {
@@ -51,6 +53,7 @@ const LINES: &str = "application/x-ndjson";
 
 type Answer = &'static [(&'static str, SchemaOf)];
 
+const ANY: Answer = &[(JSON, ANYTHING)];
 const WHOLE: Answer = &[(JSON, OBJECT)];
 const WHOLE_OR_EVENTS: Answer = &[(JSON, OBJECT), (EVENTS, ANYTHING)];
 const ANY_OR_EVENTS: Answer = &[(JSON, ANYTHING), (EVENTS, ANYTHING)];
@@ -89,21 +92,111 @@ fn forwarded(operation: Operation, api: Api, answer: Answer) -> Operation {
         .responds(200, "The response of the model server.", answer)
 }
 
-fn with_json(operation: Operation, api: Api, answer: Answer) -> Operation {
-    forwarded(operation, api, answer).takes::<ModelRequest>()
+/// The operations of a model API, one for each of its paths.
+fn of_api(api: ModelApi) -> Vec<Operation> {
+    let (id, summary, origin) = description(api);
+    let mut operations = vec![at_path(api, api.path(), id, summary, origin)];
+    for path in api.row().other_paths {
+        let (id, summary) = match *path {
+            "/v2/rerank" => (
+                "rerank_v2",
+                "The same as `/v1/rerank`, for clients of Cohere",
+            ),
+            "/rerank" => (
+                "rerank_unversioned",
+                "The same as `/v1/rerank`, for clients of Infinity",
+            ),
+            "/v1/reranking" => (
+                "reranking",
+                "The same as `/v1/rerank`, for clients of llama.cpp",
+            ),
+            "/reranking" => ("reranking_unversioned", "The same without `/v1`"),
+            _ => panic!("{path} needs a description"),
+        };
+        operations.push(at_path(api, path, id, summary, origin));
+    }
+    operations
 }
 
-fn with_form(operation: Operation, answer: Answer) -> Operation {
-    forwarded(operation, OPENAI, answer).takes_as(FORM, read::<ModelForm>)
+#[rustfmt::skip]
+fn description(api: ModelApi) -> (&'static str, &'static str, Api) {
+    use ModelApi::*;
+    match api {
+        ChatCompletions => ("create_chat_completion", "Chat with a model, or with `agent/NAME`", OPENAI),
+        Responses => ("create_response", "Create a response, also in the background", OPENAI),
+        Completions => ("create_completion", "Complete a text", OPENAI),
+        Embeddings => ("create_embeddings", "Create embeddings", OPENAI),
+        Rerank => ("rerank", "Rank documents for a query", VLLM),
+        Speech => ("create_speech", "Turn text into speech", OPENAI),
+        Voices => ("list_voices", "List the voices of a speech server", SPEECH_SERVERS),
+        SpeechModels => ("list_speech_models", "List the models of a speech server", SPEECH_SERVERS),
+        Transcriptions => ("create_transcription", "Transcribe a recording", OPENAI),
+        Translations => ("create_translation", "Translate a recording into English", OPENAI),
+        Images => ("create_image", "Generate an image", OPENAI),
+        ImageEdits => ("edit_image", "Edit an image", OPENAI),
+        ImageVariations => ("create_image_variation", "Vary an image", OPENAI),
+        Messages => ("create_message", "Chat with a model", ANTHROPIC),
+        CountTokens => ("count_tokens", "Count the tokens of a request", ANTHROPIC),
+        OllamaChat => ("ollama_chat", "Chat with a model", OLLAMA),
+        OllamaGenerate => ("ollama_generate", "Complete a text", OLLAMA),
+        OllamaEmbed => ("ollama_embed", "Create embeddings", OLLAMA),
+        OllamaEmbeddings => ("ollama_embeddings", "Create an embedding, for older clients", OLLAMA),
+        OllamaShow => ("ollama_show", "Describe a model", OLLAMA),
+        Compact => ("compact_response", "Shorten a long conversation", OPENAI),
+        LlamaCompletion => ("llama_completion", "Complete a text", LLAMA_CPP),
+        LlamaCompletions => ("llama_completions", "The same for llama.cpp, and `/v1/completions` for other servers", LLAMA_CPP),
+        LlamaEmbeddings => ("llama_embeddings", "The embeddings of llama.cpp, and `/v1/embeddings` for other servers", LLAMA_CPP),
+        Infill => ("infill", "Complete a text between a prefix and a suffix", LLAMA_CPP),
+        Tokenize => ("tokenize", "Turn a text into tokens", LLAMA_CPP),
+        Detokenize => ("detokenize", "Turn tokens into a text", LLAMA_CPP),
+        ApplyTemplate => ("apply_template", "Turn a chat into a prompt", LLAMA_CPP),
+        Props => ("get_properties", "Get the settings of a server, without the folders of its files", LLAMA_CPP),
+        InputTokens => ("count_input_tokens", "Count the tokens of a request for a response", OPENAI),
+        LlamaEmbedding => ("llama_embedding", "Create embeddings in the format of llama.cpp", LLAMA_CPP),
+    }
 }
 
-fn of_server(operation: Operation, api: Api) -> Operation {
-    let name = json!({"type": "string"});
-    forwarded(operation, api, &[(JSON, ANYTHING)]).in_query(
-        "model",
-        "Selects the server that has this model.",
-        name,
-    )
+fn at_path(
+    api: ModelApi,
+    path: &str,
+    id: &'static str,
+    summary: &'static str,
+    origin: Api,
+) -> Operation {
+    use ModelApi::*;
+    let answer = match (api, api.row().stream) {
+        (Speech, _) => AUDIO,
+        (Transcriptions | Translations, _) => TRANSCRIPT,
+        (LlamaCompletion | LlamaCompletions, _) => ANY_OR_EVENTS,
+        (LlamaEmbeddings | LlamaEmbedding, _) => ANY,
+        _ if api.only_reads() => ANY,
+        (_, Stream::None) => WHOLE,
+        (_, Stream::Lines) => WHOLE_OR_LINES,
+        (_, Stream::Events | Stream::Responses | Stream::Messages) => WHOLE_OR_EVENTS,
+    };
+    let request = format!("{} {path}", api.row().method).leak();
+    let operation = forwarded(operation(request, id, summary), origin, answer);
+    let messages = json!([{"role": "user", "content": "hello"}]);
+    match api {
+        _ if api.only_reads() => operation.in_query("model", "Selects the server that has this model.", json!({"type": "string"})),
+        Transcriptions | Translations | ImageEdits | ImageVariations => operation.takes_as(FORM, read::<ModelForm>),
+        ChatCompletions => operation.takes::<ModelRequest>().example(json!({"model": "echo", "messages": messages})),
+        Messages => operation.takes::<ModelRequest>().example(json!({"model": "echo", "max_tokens": 16, "messages": messages})),
+        Responses => operation
+            .takes::<ModelRequest>()
+            .about("With `background`, the mesh stores the request, and any node returns the response later.")
+            .see("guides/batches.md#background-requests")
+            .example(json!({"model": "echo", "input": "hello"})),
+        _ => operation.takes::<ModelRequest>(),
+    }
+}
+
+/// The operations of the table of model APIs: those of Ollama's own API, or all others.
+fn of_table(is_ollama: bool) -> Vec<Operation> {
+    let apis = ModelApi::ALL.into_iter();
+    apis.filter(|api| (api.row().dialect == Dialect::Ollama) == is_ollama)
+        .flat_map(of_api)
+        .collect()
 }
 
 fn listing(operation: Operation) -> Operation {
@@ -114,45 +207,28 @@ fn listing(operation: Operation) -> Operation {
 }
 
 pub(super) fn models() -> Group {
-    let messages = json!([{"role": "user", "content": "hello"}]);
-    let operations = vec![
-        listing(operation("GET /v1/models", "list_models", "List the models of all nodes"))
-            .returns::<ModelList>("The models. A client that may run agents also gets these, as `agent/NAME`."),
-        listing(operation("GET /v1/models/{model}", "get_model", "Describe a model"))
-            .in_path("model", "The name of the model. It may contain slashes.", "echo")
-            .returns::<Model>("The model."),
-        with_json(operation("POST /v1/chat/completions", "create_chat_completion", "Chat with a model, or with `agent/NAME`"), OPENAI, WHOLE_OR_EVENTS)
-            .example(json!({"model": "echo", "messages": messages})),
-        with_json(operation("POST /v1/responses", "create_response", "Create a response, also in the background"), OPENAI, WHOLE_OR_EVENTS)
-            .about("With `background`, the mesh stores the request, and any node returns the response later.")
-            .see("guides/batches.md#background-requests")
-            .example(json!({"model": "echo", "input": "hello"})),
-        with_json(operation("POST /v1/completions", "create_completion", "Complete a text"), OPENAI, WHOLE_OR_EVENTS),
-        with_json(operation("POST /v1/embeddings", "create_embeddings", "Create embeddings"), OPENAI, WHOLE),
-        with_json(operation("POST /v1/rerank", "rerank", "Rank documents for a query"), VLLM, WHOLE),
-        with_json(operation("POST /v2/rerank", "rerank_v2", "The same as `/v1/rerank`, for clients of Cohere"), VLLM, WHOLE),
-        with_json(operation("POST /rerank", "rerank_unversioned", "The same as `/v1/rerank`, for clients of Infinity"), VLLM, WHOLE),
-        with_json(operation("POST /v1/audio/speech", "create_speech", "Turn text into speech"), OPENAI, AUDIO),
-        of_server(operation("GET /v1/audio/voices", "list_voices", "List the voices of a speech server"), SPEECH_SERVERS),
-        of_server(operation("GET /v1/audio/models", "list_speech_models", "List the models of a speech server"), SPEECH_SERVERS),
-        with_form(operation("POST /v1/audio/transcriptions", "create_transcription", "Transcribe a recording"), TRANSCRIPT),
-        with_form(operation("POST /v1/audio/translations", "create_translation", "Translate a recording into English"), TRANSCRIPT),
-        with_json(operation("POST /v1/images/generations", "create_image", "Generate an image"), OPENAI, WHOLE_OR_EVENTS),
-        with_form(operation("POST /v1/images/edits", "edit_image", "Edit an image"), WHOLE_OR_EVENTS),
-        with_form(operation("POST /v1/images/variations", "create_image_variation", "Vary an image"), WHOLE),
-        with_json(operation("POST /v1/messages", "create_message", "Chat with a model"), ANTHROPIC, WHOLE_OR_EVENTS)
-            .example(json!({"model": "echo", "max_tokens": 16, "messages": messages})),
-        with_json(operation("POST /v1/messages/count_tokens", "count_tokens", "Count the tokens of a request"), ANTHROPIC, WHOLE),
-        with_json(operation("POST /v1/responses/compact", "compact_response", "Shorten a long conversation"), OPENAI, WHOLE),
-        with_json(operation("POST /completion", "llama_completion", "Complete a text"), LLAMA_CPP, ANY_OR_EVENTS),
-        with_json(operation("POST /completions", "llama_completions", "The same for llama.cpp, and `/v1/completions` for other servers"), LLAMA_CPP, ANY_OR_EVENTS),
-        with_json(operation("POST /embeddings", "llama_embeddings", "The embeddings of llama.cpp, and `/v1/embeddings` for other servers"), LLAMA_CPP, &[(JSON, ANYTHING)]),
-        with_json(operation("POST /infill", "infill", "Complete a text between a prefix and a suffix"), LLAMA_CPP, WHOLE_OR_EVENTS),
-        with_json(operation("POST /tokenize", "tokenize", "Turn a text into tokens"), LLAMA_CPP, WHOLE),
-        with_json(operation("POST /detokenize", "detokenize", "Turn tokens into a text"), LLAMA_CPP, WHOLE),
-        with_json(operation("POST /apply-template", "apply_template", "Turn a chat into a prompt"), LLAMA_CPP, WHOLE),
-        of_server(operation("GET /props", "get_properties", "Get the settings of a server, without the folders of its files"), LLAMA_CPP),
+    let mut operations = vec![
+        listing(operation(
+            "GET /v1/models",
+            "list_models",
+            "List the models of all nodes",
+        ))
+        .returns::<ModelList>(
+            "The models. A client that may run agents also gets these, as `agent/NAME`.",
+        ),
+        listing(operation(
+            "GET /v1/models/{model}",
+            "get_model",
+            "Describe a model",
+        ))
+        .in_path(
+            "model",
+            "The name of the model. It may contain slashes.",
+            "echo",
+        )
+        .returns::<Model>("The model."),
     ];
+    operations.extend(of_table(false));
     Group {
         tag: "models",
         title: "Models",
@@ -181,36 +257,8 @@ fn of_blob(operation: Operation) -> Operation {
 }
 
 pub(super) fn ollama() -> Group {
-    let operations = vec![
-        with_json(
-            operation("POST /api/chat", "ollama_chat", "Chat with a model"),
-            OLLAMA,
-            WHOLE_OR_LINES,
-        ),
-        with_json(
-            operation("POST /api/generate", "ollama_generate", "Complete a text"),
-            OLLAMA,
-            WHOLE_OR_LINES,
-        ),
-        with_json(
-            operation("POST /api/embed", "ollama_embed", "Create embeddings"),
-            OLLAMA,
-            WHOLE,
-        ),
-        with_json(
-            operation(
-                "POST /api/embeddings",
-                "ollama_embeddings",
-                "Create an embedding, for older clients",
-            ),
-            OLLAMA,
-            WHOLE,
-        ),
-        with_json(
-            operation("POST /api/show", "ollama_show", "Describe a model"),
-            OLLAMA,
-            WHOLE,
-        ),
+    let mut operations = of_table(true);
+    operations.extend([
         of_mesh(operation(
             "GET /api/tags",
             "ollama_list",
@@ -276,7 +324,7 @@ pub(super) fn ollama() -> Group {
         .takes_as("application/octet-stream", BYTES)
         .responds(200, "The server had the file already.", &[])
         .responds(201, "The server has stored the file.", &[]),
-    ];
+    ]);
     Group {
         tag: "ollama",
         title: "Ollama",
