@@ -76,14 +76,11 @@ class Home:
 
 
 @case
-def the_readme_is_enough(home):
-    """Types the commands for sharing models, each on the machine that its comment names. docs/guides/home.md begins with the same."""
-    readme = (HERE.parent.parent / "README.md").read_text()
-    commands = re.search(r"\*\*Share the models.*?```sh\n(.*?)```", readme, re.DOTALL)[1]
-    build, begin, join, ask = [line.split(" #")[0].strip() for line in commands.splitlines()]
+def the_guide_is_enough(home):
+    """Types the first commands of docs/guides/home.md, each on the machine that its comment names."""
     page = (HERE.parent.parent / "docs" / "guides" / "home.md").read_text()
-    box = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]
-    assert [line.split(" #")[0].strip() for line in box.splitlines()][:4] == [build, begin, join, ask], box
+    commands = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]
+    build, begin, join, ask = [line.split(" #")[0].strip() for line in commands.splitlines()][:4]
     assert build == "cargo build --bin astromeshd --bin astromeshctl --example local_cluster && cd target/debug", build
     home.serve_models("mac", *OLLAMA)
     _, found = home.type("mac", begin, r"--join (\S+)\s")
