@@ -58,9 +58,7 @@ for page in maia/README.md maia/GUIDE.md; do
 done
 
 for page in docs/*.md docs/*/*.md; do
-    if [[ $page == docs/README.md ]] || grep -qx '# This page has moved' "$page"; then
-        continue
-    fi
+    [[ $page != docs/README.md ]] || continue
     grep -qF "](${page#docs/})" docs/README.md || report_error "docs/README.md: the index lacks $page"
 done
 
