@@ -194,7 +194,7 @@ async fn the_model_list_has_the_fields_of_openai_and_anthropic() {
     );
     let echo = body_json(&get(&node, "/v1/models/echo").await);
     let agent = body_json(&get(&node, "/v1/models/agent/echo").await);
-    assert_eq!(list["data"], json!([echo, agent]));
+    assert_eq!(list["data"], json!([agent, echo]));
     assert_eq!(
         (&echo["object"], &echo["type"]),
         (&json!("model"), &json!("model"))
@@ -250,7 +250,7 @@ async fn agents_are_models_for_chat_programs() {
     let worker = member("worker", &[&gateway], "api: false").await;
     wait_for_members(&[&gateway, &worker]).await;
     let list: Value = get(&gateway, "/v1/models").await.json().unwrap();
-    assert_eq!(list["last_id"], "agent/echo");
+    assert_eq!(list["first_id"], "agent/echo");
     let chat = |stream: bool| {
         let messages = json!([{"role": "user", "content": "one two three four five"}]);
         json!({"model": "agent/echo", "stream": stream, "messages": messages}).to_string()

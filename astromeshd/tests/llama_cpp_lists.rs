@@ -11,7 +11,7 @@ async fn mesh(entries: &[Value]) -> (Vec<Daemon>, Vec<MockServer>) {
     let mut nodes = vec![steady_member("gateway", &[], "inference: false").await];
     let mut servers = Vec::new();
     for (number, entry) in entries.iter().cloned().enumerate() {
-        let server = MockServer::new(move |request, _| {
+        let server = MockServer::with_list(move |request, _| {
             let body = match request.path.as_str() {
                 "/v1/models" => json!({ "data": [entry] }),
                 _ => json!({"model": entry["id"], "owner": entry["owned_by"]}),

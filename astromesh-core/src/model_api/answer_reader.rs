@@ -289,7 +289,7 @@ impl AnswerReader {
         };
         match completion {
             Completion::StopReason => {
-                if event["type"] == "message_delta" {
+                if event["type"] == "message_delta" && event["delta"].is_object() {
                     let has_reason = event["delta"]["stop_reason"].is_string();
                     self.has_stop_reason = self.has_stop_reason.max(Some(has_reason));
                 }

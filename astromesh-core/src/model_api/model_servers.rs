@@ -85,7 +85,10 @@ pub enum TextSoFar {
     MayBeClosed,
 }
 
-use ModelApi::{ChatCompletions, Completions, Messages, OllamaChat, OllamaGenerate, Responses};
+use ModelApi::{
+    ChatCompletions, Completions, Infill, LlamaCompletion, LlamaCompletions, Messages, OllamaChat,
+    OllamaGenerate, Responses,
+};
 
 /// Any other program. Most servers continue a plain text, also those of which nothing is known.
 const OTHER: Product = Product {
@@ -145,7 +148,15 @@ pub static PRODUCTS: [Product; 8] = [
         answers_while_busy: true,
         slots: SlotSource::Props,
         memory: Memory::List,
-        continues: &[ChatCompletions, Completions, Messages, Responses],
+        continues: &[
+            ChatCompletions,
+            Completions,
+            Messages,
+            Responses,
+            LlamaCompletion,
+            LlamaCompletions,
+            Infill,
+        ],
         tokenize_field: Some("content"),
         ..OTHER
     },

@@ -258,7 +258,7 @@ model_apis! {
         needs_model: true, operation: "text_completion", work: Work::Generation,
         stream: Stream::Events, keep_alive: true, tokens: Tokens::Timings,
         text: Some(TextRow {
-            completion: Completion::StopFlag, cache_aware: false, failover: false,
+            completion: Completion::StopFlag, cache_aware: false, failover: true,
             stall_probe: Probe { path: "/completion", body: LLAMA_PROBE },
         }),
     }
@@ -270,7 +270,7 @@ model_apis! {
         needs_model: true, operation: "text_completion", work: Work::Generation,
         stream: Stream::Events, keep_alive: true, tokens: Tokens::Timings,
         text: Some(TextRow {
-            completion: Completion::StopFlag, cache_aware: false, failover: false,
+            completion: Completion::StopFlag, cache_aware: false, failover: true,
             stall_probe: Probe { path: "/completions", body: LLAMA_PROBE },
         }),
     }
@@ -291,7 +291,7 @@ model_apis! {
         needs_model: true, operation: "text_completion", work: Work::Generation,
         stream: Stream::Events, keep_alive: true, tokens: Tokens::Timings,
         text: Some(TextRow {
-            completion: Completion::StopFlag, cache_aware: false, failover: false,
+            completion: Completion::StopFlag, cache_aware: false, failover: true,
             stall_probe: Probe { path: "/completion", body: LLAMA_PROBE },
         }),
     }

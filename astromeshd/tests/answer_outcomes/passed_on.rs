@@ -15,7 +15,7 @@ async fn each_path_reaches_a_server_that_answers() {
     let mut servers = Vec::new();
     for name in ["a", "b"] {
         let fails_next = Arc::clone(&fails_next);
-        let server = MockServer::new(move |request, _| {
+        let server = MockServer::with_list(move |request, _| {
             let (status, body) = match request.path.as_str() {
                 "/v1/models" => (200, json!({"data": [{"id": "m", "owned_by": "llamacpp"}]})),
                 "/props" => (200, json!({"path": "props"})),

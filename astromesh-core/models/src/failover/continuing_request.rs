@@ -68,9 +68,15 @@ pub(super) fn request(
         ModelApi::Messages | ModelApi::OllamaChat => {
             add_answer(&mut fields, "messages", answer, text);
         }
-        ModelApi::Completions => {
-            let Value::String(prompt) = fields.value("prompt") else {
-                return Err("its prompt is a list");
+        ModelApi::Completions
+        | ModelApi::LlamaCompletion
+        | ModelApi::LlamaCompletions
+        | ModelApi::Infill => {
+            let prompt = match fields.value("prompt") {
+                Value::String(prompt) => prompt,
+                // There the prompt is the beginning of the text between the prefix and the suffix.
+                Value::Null if request.api == ModelApi::Infill => String::new(),
+                _ => return Err("its prompt is a list"),
             };
             fields.set("prompt", &format!("{prompt}{text}"));
         }
@@ -207,6 +213,37 @@ mod tests {
                 rest(ModelApi::ChatCompletions, &body, &events),
                 Err(expected)
             );
+        }
+    }
+
+    #[test]
+    fn llama_cpp_continues_its_prompt() {
+        let event = "data: {\"content\":\" a\",\"stop\":false}\n\n";
+        for (api, fields, expected) in [
+            (
+                ModelApi::LlamaCompletion,
+                r#""prompt":"Once""#,
+                Ok("Once a"),
+            ),
+            (ModelApi::Infill, r#""input_prefix":"return""#, Ok(" a")),
+            (
+                ModelApi::LlamaCompletion,
+                r#""prompt":[1,2]"#,
+                Err("its prompt is a list"),
+            ),
+            (
+                ModelApi::LlamaCompletion,
+                r#""prompt":"Once","n_cmpl":2"#,
+                Err("it has several answers"),
+            ),
+        ] {
+            let found = rest(
+                api,
+                &format!(r#"{{"model":"m","n_predict":8,{fields}}}"#),
+                event,
+            );
+            let found = found.map(|body| json!([body["prompt"], body["n_predict"]]));
+            assert_eq!(found, expected.map(|prompt| json!([prompt, 7])), "{fields}");
         }
     }
 

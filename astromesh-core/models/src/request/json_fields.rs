@@ -58,7 +58,12 @@ impl JsonFields {
 
     /// Lowers the limits of a request by the tokens that the client has. They may be lowered by an `estimate` already.
     pub(crate) fn lower_limits(&mut self, estimate: usize, tokens: usize) {
-        for name in ["max_tokens", "max_completion_tokens", "max_output_tokens"] {
+        for name in [
+            "max_tokens",
+            "max_completion_tokens",
+            "max_output_tokens",
+            "n_predict",
+        ] {
             if let Some(left) = self.value(name).as_u64() {
                 let all = left.saturating_add(estimate as u64);
                 self.set(name, &all.saturating_sub(tokens as u64).max(1));

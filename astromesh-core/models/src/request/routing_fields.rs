@@ -151,6 +151,9 @@ impl<'a> RoutingFields<'a> {
             "name" => self.name = value(reader, name)?,
             "stream" => self.stream = value(reader, name)?,
             "n" => self.n = value(reader, name)?,
+            "n_cmpl" if api.completion() == Some(Completion::StopFlag) => {
+                self.n = value(reader, name)?
+            }
             "options" => self.options = value(reader, name)?,
             "prompt_cache_key" => self.prompt_cache_key = value(reader, name)?,
             "session_id" => self.session_id = value(reader, name)?,
@@ -307,7 +310,9 @@ impl<'a> RoutingFields<'a> {
         if !api.text().is_some_and(|text| text.failover) {
             return Some("its API has no way to continue a text");
         }
-        if self.choices(api) > 1 {
+        let has_several =
+            api.completion() == Some(Completion::StopFlag) && self.n.as_u64() > Some(1);
+        if has_several || self.choices(api) > 1 {
             return Some("it has several answers");
         }
         if self.has_acting_tools() {

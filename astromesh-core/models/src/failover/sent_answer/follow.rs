@@ -29,6 +29,7 @@ impl SentAnswer {
             Some(Completion::FinishReason) => self.follow_completion(event),
             Some(Completion::StopFlag) | None => {
                 self.add(event.get_mut("content"));
+                self.count(Some(event), "tokens_evaluated", "tokens_predicted");
                 true
             }
         }
