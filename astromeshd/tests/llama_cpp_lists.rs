@@ -16,7 +16,7 @@ async fn mesh(entries: &[Value]) -> (Vec<Daemon>, Vec<MockServer>) {
                 "/v1/models" => json!({ "data": [entry] }),
                 _ => json!({"model": entry["id"], "owner": entry["owned_by"]}),
             };
-            reply(200, "application/json", &body.to_string())
+            reply(200, "application/json", body.to_string())
         })
         .await;
         let (seed, url) = (nodes[0].url(), server.url("/v1"));

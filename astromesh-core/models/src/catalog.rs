@@ -2,13 +2,13 @@
 
 pub(crate) mod model_list;
 pub(crate) mod model_states;
-pub(crate) mod names;
 pub(crate) mod published_fields;
 pub(crate) mod refresh;
 
 use crate::catalog::model_list::KnownModels;
 use crate::catalog::model_states::ModelStates;
-use crate::provider::endpoint::Endpoint;
+use crate::endpoint::Endpoint;
+use crate::names;
 use crate::slots::Slots;
 use arc_swap::ArcSwap;
 use astromesh_core::api::{Model, ModelServer};

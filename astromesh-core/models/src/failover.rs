@@ -2,14 +2,11 @@
 //! none can, an event tells the client why.
 
 mod continuing_request;
-pub(crate) mod prescribed_form;
-pub(crate) mod recent;
-pub(crate) mod rest_of_answer;
 mod sent_answer;
 
 use crate::answer::events::body_of;
-use crate::provider::endpoint::error_message;
-use crate::request::read::ModelCall;
+use crate::call::ModelCall;
+use crate::endpoint::error_message;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::{
     BROKEN_HEADER, CONTINUES_HEADER, INFERENCE_NODE_HEADER, PROVIDER_HEADER, TOKENS_BEFORE_HEADER,

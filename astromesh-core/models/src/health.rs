@@ -10,10 +10,10 @@ pub(crate) mod verdict;
 
 use crate::ModelRequest;
 use crate::catalog::Catalog;
+use crate::endpoint::Endpoint;
 use crate::health::busy_watch::BusyWatch;
 use crate::health::record::{Cause, HealthRecord, NewPause};
 use crate::health::replicas::ModelLogs;
-use crate::provider::endpoint::Endpoint;
 use crate::request::Wanted;
 use hyper::StatusCode;
 use std::sync::Arc;

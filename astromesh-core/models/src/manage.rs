@@ -1,8 +1,8 @@
 //! The Ollama servers of this node, for the package that changes which models they have.
 
 use crate::Models;
+use crate::endpoint::client::ProviderClient;
 use crate::provider::Provider;
-use crate::provider::client::ProviderClient;
 use astromesh_core::config::settings::ProviderKind;
 use hyper::Request;
 use std::sync::Arc;

@@ -1,22 +1,22 @@
 //! One model server. A [`Provider`] joins the parts that own its state, and `send` takes a request through them.
 
+mod answer_body;
 mod capacity;
-pub(crate) mod client;
-pub(crate) mod endpoint;
-mod header_allowlist;
+mod open_request;
 pub(crate) mod prefill;
+mod rest_of_answer;
 pub(crate) mod send;
 pub(crate) mod status;
 pub(crate) mod trace_names;
 
 use crate::catalog::Catalog;
-use crate::catalog::names::NameMatch;
+use crate::endpoint::Endpoint;
+use crate::endpoint::client::ProviderClient;
+use crate::fit::{REPLACING, ServerFit};
 use crate::health::Health;
-use crate::provider::client::ProviderClient;
-use crate::provider::endpoint::Endpoint;
+use crate::names::NameMatch;
 use crate::provider::prefill::Prefills;
 use crate::request::Wanted;
-use crate::routing::fit::{REPLACING, ServerFit};
 use crate::slots::Slots;
 use crate::stall::watch::StallWatch;
 use astromesh_core::config::settings;

@@ -1,10 +1,10 @@
 //! The life of a request to a model, at the node that the client has called: the best node gets it. If only a sleeping machine has the model,
 //! that wakes up, and if the server of a streamed answer breaks off, another one goes on.
 
-use crate::catalog::names::{self, NameMatch};
+use crate::call::{ModelCall, Sender};
+use crate::fit::ServerFit;
 use crate::health::record::PauseState;
-use crate::request::read::{ModelCall, Sender};
-use crate::routing::fit::ServerFit;
+use crate::names::{self, NameMatch};
 use crate::{ApiFormat, Models, failover};
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;

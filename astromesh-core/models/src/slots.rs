@@ -16,7 +16,7 @@ pub(crate) mod buffered;
 pub(crate) mod report;
 mod search;
 
-use crate::catalog::names;
+use crate::names;
 use crate::stall::progress::StreamCounts;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::model_servers::Queue;

@@ -55,7 +55,7 @@ impl Client {
         let mut body = json!({"model": model, "stream": self == Self::Stream});
         match api {
             ChatCompletions | Messages | OllamaChat => {
-                body["messages"] = json!([{"role": "user", "content": prompt}])
+                body["messages"] = json!([{"role": "user", "content": prompt}]);
             }
             Responses => body["input"] = prompt.into(),
             _ => body["prompt"] = prompt.into(),

@@ -23,7 +23,7 @@ async fn each_path_reaches_a_server_that_answers() {
                 _ if fails_next.swap(false, Ordering::SeqCst) => (503, Value::Null),
                 path => (200, json!({ "path": path })),
             };
-            reply(status, "application/json", &body.to_string())
+            reply(status, "application/json", body.to_string())
         })
         .await;
         let (seed, apis) = (nodes[0].url(), ModelApi::ALL.map(ModelApi::name));

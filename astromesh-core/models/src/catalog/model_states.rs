@@ -3,8 +3,8 @@
 //!
 //! Other servers need no such list: while vLLM loads its model, it rejects requests at once, and the next provider gets them.
 
-use crate::catalog::names;
 use crate::catalog::published_fields;
+use crate::names;
 use astromesh_core::api::ModelServer;
 use astromesh_core::clock;
 use astromesh_core::json_tree;

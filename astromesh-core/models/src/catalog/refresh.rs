@@ -3,8 +3,8 @@
 
 use crate::catalog::Catalog;
 use crate::catalog::model_list::{self, ListError};
-use crate::provider::client::ProviderClient;
-use crate::provider::endpoint::{LIST_TIMEOUT, MAX_LIST_BYTES};
+use crate::endpoint::client::ProviderClient;
+use crate::endpoint::{LIST_TIMEOUT, MAX_LIST_BYTES};
 use crate::slots::report::SlotQuery;
 use astromesh_core::api::Model;
 use astromesh_core::http::read_bounded;

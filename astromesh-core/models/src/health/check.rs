@@ -2,10 +2,10 @@
 
 use crate::catalog::model_list::ListError;
 use crate::catalog::refresh::overdue;
+use crate::endpoint::client::ProviderClient;
+use crate::endpoint::{CHECK_TIMEOUT, LIST_TIMEOUT};
 use crate::health::record::{Cause, NewPause};
 use crate::health::{Health, verdict};
-use crate::provider::client::ProviderClient;
-use crate::provider::endpoint::{CHECK_TIMEOUT, LIST_TIMEOUT};
 use astromesh_core::api::PauseScope;
 use hyper::Uri;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! A server seldom fails as a whole. It fails for one model, by one API, or from one length on. So each pause names the requests that
 //! it is about. When a pause is over, one request tests the server, and the others continue to go elsewhere until it is answered.
 
-use crate::catalog::names;
+use crate::names;
 use crate::request::{ModelRequest, Wanted};
 use astromesh_core::api::PauseScope;
 use maia::selector::Changes;

@@ -1,7 +1,7 @@
 //! The health of each model of one server, by how its requests have ended.
 
-use crate::catalog::names::{self, NameMatch};
 use crate::health::verdict::{CallResult, Retry, Verdict};
+use crate::names::{self, NameMatch};
 use astromesh_core::api::{ModelServer, ReplicaReport};
 use astromesh_telemetry::replica_log::{ReplicaLog, ReplicaRun, RunEnding};
 use hyper::HeaderMap;

@@ -1,9 +1,9 @@
 //! What routing needs to know of a model server: its slots, by its product and its address, and the prompts that it has got.
 
-use crate::catalog::names;
+use crate::fit::SlotWeight;
+use crate::names;
 use crate::provider::Provider;
 use crate::request::Wanted;
-use crate::routing::fit::SlotWeight;
 use crate::slots::Places;
 use astromesh_core::api::PromptQuote;
 use astromesh_core::identity::client_name::ClientName;

@@ -1,17 +1,17 @@
 //! Sends a request to a server, until its answer begins or is known not to come.
 
-use crate::answer::body::AnswerBody;
-use crate::answer::hold::{Incomplete, hold};
-use crate::answer::open_request::OpenRequest;
-use crate::answer::properties::without_folders;
-use crate::catalog::names::NameMatch;
-use crate::failover::rest_of_answer::RestSender;
+use crate::endpoint::client::ProviderClient;
+use crate::endpoint::hold::{Incomplete, hold};
+use crate::endpoint::properties::without_folders;
 use crate::health::give_up::HasOtherServer;
 use crate::health::record::Cause;
 use crate::health::replicas::end_run;
 use crate::health::verdict::{CallResult, Retry, Verdict};
+use crate::names::NameMatch;
 use crate::provider::Provider;
-use crate::provider::client::ProviderClient;
+use crate::provider::answer_body::AnswerBody;
+use crate::provider::open_request::OpenRequest;
+use crate::provider::rest_of_answer::RestSender;
 use crate::request::Wanted;
 use crate::slots::Slot;
 use crate::{ApiFormat, ModelRequest};

@@ -1,6 +1,6 @@
 //! What keeps another server from continuing an answer, as far as the request or a glance at the stream shows it.
 
-use crate::failover::prescribed_form::{FIELDS, is_form};
+use crate::request::prescribed_form::{FIELDS, is_form};
 use astromesh_core::model_api::ModelApi;
 use memchr::memmem;
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 /// The query and the body of a request with this `name` as its model. The rest stays as it is.
-pub(super) fn with_model(
+pub(crate) fn with_model(
     api: ModelApi,
     form: Option<&Form>,
     query: Option<&str>,

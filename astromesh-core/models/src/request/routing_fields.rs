@@ -152,7 +152,7 @@ impl<'a> RoutingFields<'a> {
             "stream" => self.stream = value(reader, name)?,
             "n" => self.n = value(reader, name)?,
             "n_cmpl" if api.completion() == Some(Completion::StopFlag) => {
-                self.n = value(reader, name)?
+                self.n = value(reader, name)?;
             }
             "options" => self.options = value(reader, name)?,
             "prompt_cache_key" => self.prompt_cache_key = value(reader, name)?,

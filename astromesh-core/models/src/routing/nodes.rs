@@ -3,18 +3,13 @@
 //! The lists decide which node is tried first, not whether a model exists: a server may have gained or lost it since. A node that
 //! lacks it answers 404, and the next one gets the request.
 
-pub(crate) mod model_list;
-mod presence;
-mod quote_memory;
-mod quotes;
-pub(crate) mod reservations;
-pub(crate) mod route;
+pub(crate) mod quote_memory;
 
-use crate::catalog::names::{self, NameMatch};
+use crate::fit::NodeFit;
+use crate::fit::vectors::VectorSources;
 use crate::health::record::{HealthRecord, PauseState};
+use crate::names::{self, NameMatch};
 use crate::request::Wanted;
-use crate::routing::fit::NodeFit;
-use crate::routing::fit::vectors::VectorSources;
 use crate::routing::nodes::quote_memory::QuoteMemory;
 use crate::routing::providers::echo::ECHO;
 use crate::routing::remembered::{MAX_REMEMBERED, Remembered};
@@ -35,7 +30,7 @@ pub(crate) struct NodeFits {
     /// What they have under the name, if the request is for vectors.
     pub(crate) vectors: Arc<VectorSources>,
     /// The nodes that have a server with the model, and one without it.
-    mixed: Arc<Vec<NodeId>>,
+    pub(crate) mixed: Arc<Vec<NodeId>>,
 }
 
 /// What is known of the other nodes.
@@ -43,7 +38,7 @@ pub(crate) struct NodeFits {
 pub(crate) struct ModelNodes {
     recent: Mutex<Recent>,
     histories: Remembered<NodeId, HealthRecord>,
-    quotes: QuoteMemory,
+    pub(crate) quotes: QuoteMemory,
 }
 
 /// The fits for recent requests, as long as the lists stay the same.

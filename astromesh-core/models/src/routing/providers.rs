@@ -2,7 +2,6 @@
 
 pub(crate) mod dispatch;
 pub(crate) mod echo;
-pub(crate) mod find;
 pub(crate) mod no_answer;
 pub(crate) mod offers;
 pub(crate) mod selection;
@@ -10,13 +9,13 @@ pub(crate) mod sets;
 mod slot_wait;
 
 use crate::catalog::model_list::{RETRY_INTERVAL, TTL, model};
-use crate::catalog::names::NameMatch;
+use crate::endpoint::client::ProviderClient;
+use crate::fit::vectors::VectorSources;
+use crate::fit::{NodeFit, ServerFit, SlotWeight};
 use crate::health::record::PauseState;
-use crate::provider::client::ProviderClient;
+use crate::names::NameMatch;
 use crate::provider::{Provider, trace_names};
 use crate::request::Wanted;
-use crate::routing::fit::vectors::VectorSources;
-use crate::routing::fit::{NodeFit, ServerFit, SlotWeight};
 use crate::routing::providers::echo::ECHO;
 use crate::routing::providers::selection::Servers;
 use crate::{Halt, ModelRequest};

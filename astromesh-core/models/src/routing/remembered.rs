@@ -6,11 +6,11 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 /// Clients choose the names of models, so the memory for them is limited.
-pub(super) const MAX_REMEMBERED: usize = 1_024;
+pub(crate) const MAX_REMEMBERED: usize = 1_024;
 
 /// What is remembered under names that others choose.
 #[derive(Debug)]
-pub(super) struct Remembered<K, V>(Mutex<HashMap<K, Arc<V>>>);
+pub(crate) struct Remembered<K, V>(Mutex<HashMap<K, Arc<V>>>);
 
 impl<K, V> Default for Remembered<K, V> {
     fn default() -> Self {
@@ -19,7 +19,7 @@ impl<K, V> Default for Remembered<K, V> {
 }
 
 impl<K: Eq + Hash, V: Default> Remembered<K, V> {
-    pub(super) fn get(&self, key: K) -> Arc<V> {
+    pub(crate) fn get(&self, key: K) -> Arc<V> {
         let mut all = self.0.lock();
         if all.len() >= MAX_REMEMBERED && !all.contains_key(&key) {
             all.clear();

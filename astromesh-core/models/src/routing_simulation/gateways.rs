@@ -3,9 +3,9 @@
 use super::baseline::Plainest;
 use super::ledger::Ledger;
 use super::servers::{Kind, Line, Servers};
-use crate::catalog::names::NameMatch;
+use crate::endpoint::client::{ProviderClient, SimulatedNetwork};
+use crate::names::NameMatch;
 use crate::provider::Provider;
-use crate::provider::client::{ProviderClient, SimulatedNetwork};
 use crate::routing::providers::dispatch::Terms;
 use crate::routing::providers::selection;
 use crate::{Halt, ModelRequest, Providers};

@@ -1,8 +1,8 @@
 //! Asks a model server how many requests it runs at once. Each product says that in its own way, if at all.
 
-use crate::catalog::names;
-use crate::provider::client::ProviderClient;
-use crate::provider::endpoint::Endpoint;
+use crate::endpoint::Endpoint;
+use crate::endpoint::client::ProviderClient;
+use crate::names;
 use crate::slots::Report;
 use astromesh_core::json_tree;
 use astromesh_core::model_api::model_servers::SlotSource;

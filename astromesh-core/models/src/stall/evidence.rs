@@ -4,7 +4,7 @@
 
 use super::experience::Experience;
 use super::progress::{Progress, StreamCounts};
-use crate::catalog::names;
+use crate::names;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! What earlier streams have shown of a model server: how fast it writes and reads.
 
 use super::progress::{Progress, StreamCounts};
-use crate::catalog::names;
+use crate::names;
 use std::time::Duration;
 use tokio::time::Instant;
 

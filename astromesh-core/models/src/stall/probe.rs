@@ -1,8 +1,8 @@
 //! The request for one token that finds out whether the engine of a silent server works.
 
+use crate::endpoint::Endpoint;
+use crate::endpoint::client::ProviderClient;
 use crate::health::verdict::CallResult;
-use crate::provider::client::ProviderClient;
-use crate::provider::endpoint::Endpoint;
 use crate::request::Wanted;
 use crate::stall::progress::Progress;
 use astromesh_core::http::read_bounded;

@@ -1,6 +1,6 @@
 //! The progress of the requests that a model server has now, and how many of its streams have flowed at once.
 
-use crate::catalog::names;
+use crate::names;
 use crate::request::{ModelRequest, Wanted};
 use crate::slots::buffered::BufferedAnswers;
 use parking_lot::Mutex;

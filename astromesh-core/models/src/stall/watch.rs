@@ -2,9 +2,9 @@
 
 use crate::ModelRequest;
 use crate::catalog::Catalog;
+use crate::endpoint::Endpoint;
+use crate::endpoint::client::ProviderClient;
 use crate::health::Health;
-use crate::provider::client::ProviderClient;
-use crate::provider::endpoint::Endpoint;
 use crate::request::Wanted;
 use crate::slots::Slots;
 use crate::stall::evidence::Capacity;

@@ -145,7 +145,7 @@ impl ReportedTokens {
             match (name, value) {
                 ("stop", Value::Bool(is_last)) => prompts.is_partial = !is_last,
                 _ if name.ends_with("_n") && !prompts.is_partial => {
-                    prompts.ended.add_timings(counts)
+                    prompts.ended.add_timings(counts);
                 }
                 _ => {}
             }

@@ -7,15 +7,15 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 #[derive(Debug, Default)]
-pub(super) struct QuoteMemory {
-    pub(super) models: Remembered<String, ModelMemory>,
+pub(crate) struct QuoteMemory {
+    pub(crate) models: Remembered<String, ModelMemory>,
     /// A node has a new id after a restart, and the same name.
-    pub(super) names: Remembered<NodeId, OnceLock<Name>>,
+    pub(crate) names: Remembered<NodeId, OnceLock<Name>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ModelMemory {
-    pub(super) prompts: RecentPrompts,
+pub(crate) struct ModelMemory {
+    pub(crate) prompts: RecentPrompts,
     /// Whether the last quotes were [uneven](crate::routing::cost::Cost::is_uneven).
-    pub(super) is_uneven: AtomicBool,
+    pub(crate) is_uneven: AtomicBool,
 }

@@ -1,8 +1,8 @@
 //! Takes one request to the providers of this node: chooses one, gets a slot there, calls it, and goes on to the next one if that fails.
 
 use crate::answer::response_id;
-use crate::catalog::names::NameMatch;
 use crate::health::give_up::HasOtherServer;
+use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::send::Claim;
 use crate::request::Wanted;

@@ -1,7 +1,7 @@
 //! The error that a client gets if no model server answers its request.
 
-use crate::catalog::names::NameMatch;
 use crate::health::verdict::Retry;
+use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::send::NoAnswer;
 use crate::request::Wanted;

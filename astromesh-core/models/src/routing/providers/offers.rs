@@ -2,11 +2,11 @@
 
 use super::Providers;
 use crate::ModelRequest;
-use crate::catalog::names::NameMatch;
+use crate::fit::ServerFit;
+use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::request::Wanted;
 use crate::routing::cost::{Cost, Quoted};
-use crate::routing::fit::ServerFit;
 use astromesh_core::api::PromptQuote;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_router::SlotQueues;

@@ -2,8 +2,8 @@
 //! and the `WaitingList` does the waiting.
 
 use crate::ModelRequest;
+use crate::endpoint::client::ProviderClient;
 use crate::provider::Provider;
-use crate::provider::client::ProviderClient;
 use crate::request::Wanted;
 use crate::slots::{Places, Slot};
 use astromesh_core::identity::client_name::ClientName;

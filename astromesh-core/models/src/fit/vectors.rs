@@ -1,7 +1,7 @@
 //! All vectors for one name come from one model. Those of two models cannot be compared, although they look alike, and an index with both
 //! finds the wrong texts without an error.
 
-use crate::catalog::names::{self, NameMatch};
+use crate::names::{self, NameMatch};
 use crate::request::Wanted;
 use astromesh_core::api::ModelServer;
 use std::collections::BTreeSet;

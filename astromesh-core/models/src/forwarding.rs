@@ -1,15 +1,19 @@
 //! A request to a model goes to the best node. On that node, it goes to the [`Providers`].
 
+mod presence;
+mod quotes;
+pub(crate) mod reservations;
+
 use crate::Models;
 use crate::answer::response_id;
 use crate::answer::stream_usage::without_unwanted_usage;
-use crate::catalog::names::NameMatch;
+use crate::call::ModelCall;
+use crate::fit::NodeFit;
 use crate::health::record::{Cause, NewPause, announce_pause};
 use crate::health::verdict;
+use crate::names::NameMatch;
 use crate::request::Wanted;
-use crate::request::read::ModelCall;
-use crate::routing::fit::NodeFit;
-use crate::routing::nodes::{NodeFits, reservations};
+use crate::routing::nodes::NodeFits;
 use crate::routing::providers::dispatch::Terms;
 use crate::routing::providers::no_answer::{RetryCauses, may_lack_ability};
 use crate::service::LIST_TIMEOUT;
@@ -252,16 +256,16 @@ fn set_wishes(request: &ModelRequest, headers: &mut HeaderMap) {
 }
 
 /// A request to a model as the router's target.
-pub(super) struct ModelTarget<'a> {
-    pub(super) models: &'a Arc<Models>,
+struct ModelTarget<'a> {
+    models: &'a Arc<Models>,
     /// Whether the client is a program on this machine.
     is_local: bool,
-    pub(super) request: Cow<'a, ModelRequest>,
-    pub(super) wanted: Wanted,
+    request: Cow<'a, ModelRequest>,
+    wanted: Wanted,
     /// How well the other nodes fit.
-    pub(super) fits: Mutex<NodeFits>,
+    fits: Mutex<NodeFits>,
     /// Servers that list the model worse would answer with another one.
-    pub(super) worst_name: NameMatch,
+    worst_name: NameMatch,
     /// The cache-aware rule, if the nodes were asked about the prompt.
     cost: OnceLock<LowestCost>,
     /// The node that has the request now, and since when.
@@ -274,7 +278,7 @@ pub(super) struct ModelTarget<'a> {
 
 impl ModelTarget<'_> {
     /// The servers of this node that the client may use. A reload may replace them while the request waits.
-    pub(super) fn providers(&self) -> Arc<Providers> {
+    fn providers(&self) -> Arc<Providers> {
         self.models.providers_for(self.is_local)
     }
 
@@ -324,7 +328,7 @@ impl ModelTarget<'_> {
     }
 
     /// How well a node fits now.
-    pub(super) fn fit(&self, node: &Candidate<'_>) -> Option<NodeFit> {
+    fn fit(&self, node: &Candidate<'_>) -> Option<NodeFit> {
         if node.is_local {
             self.providers().refresh_loaded_models();
             self.providers().fit(&self.wanted)

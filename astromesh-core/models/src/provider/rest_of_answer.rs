@@ -2,9 +2,9 @@
 
 use crate::answer::events::{Framing, with_changed_events};
 use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage};
+use crate::endpoint::Endpoint;
+use crate::endpoint::client::ProviderClient;
 use crate::health::verdict::CallResult;
-use crate::provider::client::ProviderClient;
-use crate::provider::endpoint::Endpoint;
 use crate::request::json_fields::JsonFields;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};

@@ -3,8 +3,8 @@
 pub(crate) mod vectors;
 
 use crate::catalog::model_list::product;
-use crate::catalog::names::{self, NameMatch};
 use crate::health::record::{PauseState, covers};
+use crate::names::{self, NameMatch};
 use crate::request::Wanted;
 use astromesh_core::api::{Model, ModelServer, NodeServers};
 use maia::selector::MAX_SLOTS;

@@ -1,7 +1,7 @@
 //! What a program leaves unsaid if it expects a single model server: which model it means, and whose API is at a path without `/v1`. The
 //! first node writes both into the request.
 
-use crate::catalog::names;
+use crate::names;
 use crate::routing::providers::echo::ECHO;
 use crate::{ModelRequest, Models};
 use astromesh_core::api::{ModelServer, NodeServers};

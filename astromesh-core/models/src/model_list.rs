@@ -1,8 +1,8 @@
 //! The models of all servers in the mesh.
 
-use crate::catalog::names::{self, NameMatch};
+use crate::call::ListRequest;
 use crate::catalog::published_fields;
-use crate::request::read::ListRequest;
+use crate::names::{self, NameMatch};
 use crate::service::LIST_TIMEOUT;
 use crate::{Models, Providers};
 use astromesh_core::api::{ModelList, ModelServer, NodeServers};

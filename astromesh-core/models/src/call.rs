@@ -1,7 +1,9 @@
 //! What clients and other nodes want of the models. It is read here, because only the body names the model.
 
-use crate::catalog::names;
-use crate::request::implied::KnownServers;
+mod implied;
+
+use crate::call::implied::KnownServers;
+use crate::names;
 use crate::request::model_field::with_model;
 use crate::request::multipart_form::Form;
 use crate::{ApiFormat, InvalidRequest, ModelRequest, Models};

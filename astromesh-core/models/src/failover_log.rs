@@ -33,12 +33,12 @@ struct Entry {
 
 impl ContinuedLog {
     /// The server `to` has finished an answer of `from`.
-    pub(super) fn add(&self, from: &str, to: &str) {
+    pub(crate) fn add(&self, from: &str, to: &str) {
         add(&self.continued, from, to, |entry| entry.outcome == to);
     }
 
     /// Nobody has finished an answer of `from`.
-    pub(super) fn add_lost(&self, from: &str, reason: &str) {
+    pub(crate) fn add_lost(&self, from: &str, reason: &str) {
         self.lost_total.fetch_add(1, Ordering::Relaxed);
         add(&self.lost, from, reason, |_| true);
     }

@@ -1,6 +1,6 @@
 //! Reservations and quotes for models: what a gateway asks, and what this node answers.
 
-use crate::catalog::names::NameMatch;
+use crate::names::NameMatch;
 use crate::request::Wanted;
 use crate::{ModelRequest, Models};
 use astromesh_core::api::{PromptQuote, QuoteRequest, WantedModel};

@@ -1,9 +1,9 @@
 //! Whether the mesh has the model of a request, for callers that must know it before the request runs.
 
-use crate::catalog::names::NameMatch;
+use crate::call::ModelCall;
+use crate::fit::ServerFit;
+use crate::names::NameMatch;
 use crate::request::Wanted;
-use crate::request::read::ModelCall;
-use crate::routing::fit::ServerFit;
 use crate::{ApiFormat, Models};
 use astromesh_core::http::response::Response;
 use astromesh_router::Need;

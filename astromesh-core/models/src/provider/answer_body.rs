@@ -1,7 +1,7 @@
 //! The body of an answer where it enters the node. It has the one reader, whose outcome all later steps take.
 
-use crate::answer::open_request::OpenRequest;
-use crate::provider::client::ProviderClient;
+use crate::endpoint::client::ProviderClient;
+use crate::provider::open_request::OpenRequest;
 use crate::stall::progress::ProgressReporter;
 use astromesh_core::http::local_address::{CHECK_INTERVAL, LocalAddress};
 use astromesh_core::http::response::Response;

@@ -1,11 +1,16 @@
 //! How a model server is called: its address, its key, and its names of models. The key is sent to that server only, and is removed from
 //! what it says.
 
+pub(crate) mod client;
+mod header_allowlist;
+pub(crate) mod hold;
+pub(crate) mod properties;
+
 use crate::ModelRequest;
 use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage, without_option};
+use crate::endpoint::client::ProviderClient;
+use crate::endpoint::header_allowlist::{request_headers, response_headers};
 use crate::health::verdict::{self, CallResult, ErrorWords};
-use crate::provider::client::ProviderClient;
-use crate::provider::header_allowlist::{request_headers, response_headers};
 use crate::request::Wanted;
 use astromesh_core::config::settings::{self, ProviderKind};
 use astromesh_core::http::allowed_hosts::is_public;

@@ -1,8 +1,8 @@
 //! A gateway asks the nodes for their quotes, and fills the gaps from its own memory.
 
+use crate::forwarding::ModelTarget;
+use crate::forwarding::reservations;
 use crate::routing::cost::{Cost, Quoted};
-use crate::routing::nodes::reservations;
-use crate::routing::nodes::route::ModelTarget;
 use astromesh_core::api::{PromptQuote, QuoteRequest};
 use astromesh_router::{Job, Target};
 use hyper::HeaderMap;

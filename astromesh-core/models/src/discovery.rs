@@ -4,9 +4,9 @@
 
 use crate::Models;
 use crate::catalog::model_list::{self, product};
+use crate::endpoint::client::ProviderClient;
 use crate::health::verdict::CallResult;
 use crate::provider::Provider;
-use crate::provider::client::ProviderClient;
 use crate::routing::providers::sets::FoundServer;
 use astromesh_core::api::Model;
 use astromesh_core::config::settings::{ProviderKind, ProviderSettings};

@@ -1,7 +1,7 @@
 //! The answer of llama.cpp to `GET /props`. Clients get the names of its files, and not the folders of another machine.
 
+use crate::endpoint::{LIST_TIMEOUT, MAX_LIST_BYTES};
 use crate::health::verdict::CallResult;
-use crate::provider::endpoint::{LIST_TIMEOUT, MAX_LIST_BYTES};
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::json_tree;
