@@ -42,7 +42,7 @@ def render(*values, release="maia"):
 
 
 def values_of_manual():
-    pages = ["guides/kubernetes.md", "guides/kubernetes-workloads.md", "operations/kubernetes.md", "operations/kubernetes-access.md"]
+    pages = ["guides/kubernetes.md", "operations/kubernetes.md"]
     manual = "".join((ROOT / "docs" / page).read_text() for page in pages)
     blocks = re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL)
     return [values for values in map(yaml.safe_load, blocks) if "kind" not in values]

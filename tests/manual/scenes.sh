@@ -18,7 +18,6 @@ set_scene() {
     case ${1#docs/} in
         README.md | guides/install.md | MAIA_GUIDE.md | operations/keys.md | reference/configuration.md) ;;
         guides/containers.md) compose_recipe ;;
-        guides/compose.md) compose_recipe_with_ollama ;;
         guides/kubernetes.md) pods ;;
         guides/examples.md) local_cluster ;;
         guides/home.md) machine_at_home ;;
@@ -204,12 +203,6 @@ compose_recipe() {
     node worker worker 127.0.0.1:8001
     node inference inference 127.0.0.1:8002
     wait_for_nodes 3
-}
-
-compose_recipe_with_ollama() {
-    compose_recipe
-    ollama 11434 qwen3:8b
-    node inference-ollama inference 127.0.0.1:8003 OLLAMA_HOST=127.0.0.1:11434
 }
 
 # Stands in for `docker exec astromesh-gateway COMMAND...`.

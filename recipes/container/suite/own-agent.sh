@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Tests of recipes/own-agent.yml, with the commands of docs/guides/compose.md. Sourced by test.sh; the part `page` runs them.
+# Tests of recipes/own-agent.yml, with the commands of docs/guides/containers.md. Sourced by test.sh; the part `page` runs them.
 
 declare -g compose_program image mark page_folder project published # from docker.sh and page.sh
 

@@ -10,8 +10,8 @@ page_part() {
     open mesh-3node
     gateway=$project-gateway
     # shellcheck disable=SC2034 # blocks.sh reads it
-    pages=("$recipes"/../docs/{guides/{containers,compose,several-machines,static-peers},reference/image}.md
-        "$recipes"/../docs/operations/{keys,containers,container-updates,troubleshooting}.md)
+    pages=("$recipes"/../docs/guides/{containers,several-machines,static-peers}.md
+        "$recipes"/../docs/operations/{keys,containers,troubleshooting}.md)
     page_folder=$(mktemp -d)
     used_blocks=$page_folder/used
     touch "$used_blocks"
