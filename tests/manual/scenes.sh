@@ -26,6 +26,7 @@ set_scene() {
         guides/sessions.md) model_mesh_with_an_agent ;;
         guides/agent-server.md) tutorial_mesh_with_an_agent ;;
         guides/several-machines.md) three_machines ;;
+        guides/vllm.md) two_vllm_machines ;;
         guides/static-peers.md) static_peers ;;
         operations/load-balancers.md) nodes_behind_nginx ;;
         operations/tokens.md) tutorial_mesh_with_a_key ;;
@@ -170,6 +171,23 @@ three_machines() {
     done
     export ASTROMESH_URL=http://10.0.0.1:8000
     wait_for_nodes 3
+}
+
+# The machines share their loopback, so one stand-in for vLLM serves both nodes.
+two_vllm_machines() {
+    pages=("$root/docs/guides/vllm.md")
+    python3 "$root/tests/lab/model_server.py" --kind vllm --answer 'The capital of Portugal is Lisbon.' 9000 qwen3-8b &>/dev/null &
+    eventually curl -sf http://127.0.0.1:9000/v1/models
+    block sh 'key new' | bash
+    block yaml 'kind: RuntimeConfig' >runtime.yaml
+    add_addresses 10.0.0.{1,2}
+    export ASTROMESH_KEY_FILE=mesh.key
+    local number
+    for number in 1 2; do
+        ASTROMESH_NODE_NAME=gpu-$number astromeshd --host "10.0.0.$number" &>"$number.log" &
+    done
+    export ASTROMESH_URL=http://10.0.0.1:8000
+    wait_for_nodes 2
 }
 
 nodes_behind_nginx() {
