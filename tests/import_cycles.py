@@ -5,6 +5,8 @@ Files without circular imports are easier to understand and to change. Cargo rej
 checks the files inside them. Tests, `mod` declarations and re-exports do not count. A file that imports a re-exported item
 depends on the file that defines it, and also on the module through which it imports the item, unless it is a part of that module.
 
+In the packages of LAYERED, the top-level modules with all their files must not import each other in a circle either.
+
     tests/import_cycles.py
 """
 
@@ -12,6 +14,8 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+
+LAYERED = [Path("astromesh-core/models/src")]
 
 TEST_MODULE = re.compile(r"#\[cfg\(test\)\]\s*(?:pub(?:\([^)]*\))? )?mod \w+ \{.*?^\}", re.S | re.M)
 COMMENT = re.compile(r"//.*")
@@ -102,18 +106,29 @@ def circles(edges: dict) -> list[list]:
     return sorted(sorted(group) for group in groups)
 
 
+def between_top_level_modules(edges: dict) -> dict:
+    joined: dict[tuple[str, ...], set[tuple[str, ...]]] = {}
+    for module, targets in edges.items():
+        joined.setdefault(module[:1], set()).update(target[:1] for target in targets if target[:1] != module[:1])
+    return joined
+
+
 def main() -> int:
     listed = subprocess.run(["git", "ls-files", "*Cargo.toml"], check=True, capture_output=True, text=True).stdout.split()
     count = 0
     sources = [Path(manifest).parent / "src" for manifest in listed]
     for source in sources + [folder for source in sources for folder in source.glob("bin/*/")]:
         edges = imports(source) if source.is_dir() else {}
-        for circle in circles(edges):
-            count += 1
-            print(f"{source}: these files import each other in a circle:", file=sys.stderr)
-            for module in circle:
-                targets = ", ".join("::".join(target) for target in sorted(edges[module] & set(circle)))
-                print(f"  {'::'.join(module)} uses {targets}", file=sys.stderr)
+        graphs = {"files": edges}
+        if source in LAYERED:
+            graphs["modules"] = between_top_level_modules(edges)
+        for parts, graph in graphs.items():
+            for circle in circles(graph):
+                count += 1
+                print(f"{source}: these {parts} import each other in a circle:", file=sys.stderr)
+                for module in circle:
+                    targets = ", ".join("::".join(target) for target in sorted(graph[module] & set(circle)))
+                    print(f"  {'::'.join(module)} uses {targets}", file=sys.stderr)
     print(f"{count} circles")
     return min(count, 1)
 

@@ -5,8 +5,7 @@
 mod completion;
 
 use crate::question::{self, is_text};
-use crate::run_request;
-use crate::{Agents, MAX_BODY};
+use crate::{Agents, MAX_BODY, run_request};
 use astromesh_core::http::response::Response;
 use astromesh_core::json_tree;
 use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};

@@ -3,10 +3,9 @@
 mod implied;
 
 use crate::call::implied::KnownServers;
-use crate::names;
 use crate::request::model_field::with_model;
 use crate::request::multipart_form::Form;
-use crate::{ApiFormat, InvalidRequest, ModelRequest, Models};
+use crate::{ApiFormat, InvalidRequest, ModelRequest, Models, names};
 use astromesh_core::api::{HOPS_HEADER, Model, ModelList, PROVIDER_HEADER};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::Body;
@@ -187,7 +186,7 @@ impl Models {
             })?;
         }
         if is_node {
-            request.read_wishes(&head.headers);
+            request.read_node_headers(&head.headers);
         }
         assign_request_id(&mut head.headers);
         // The body may have come in chunks.

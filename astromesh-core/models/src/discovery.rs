@@ -5,7 +5,7 @@
 use crate::Models;
 use crate::catalog::model_list::{self, product};
 use crate::endpoint::client::ProviderClient;
-use crate::health::verdict::CallResult;
+use crate::endpoint::no_answer::NoAnswerKind;
 use crate::provider::Provider;
 use crate::routing::providers::sets::FoundServer;
 use astromesh_core::api::Model;
@@ -155,7 +155,7 @@ async fn ask(client: &ProviderClient, port: u16) -> Reply {
         let question = server.endpoint.question("/v1/models", None);
         let response = match client.send(question, false).await {
             Ok(response) => response,
-            Err((CallResult::NotSent, _)) => return Reply::Closed,
+            Err(error) if matches!(error.kind, NoAnswerKind::NotSent) => return Reply::Closed,
             Err(_) => return Reply::OtherProgram,
         };
         match response.status() {

@@ -2,20 +2,23 @@
 //! what it says.
 
 pub(crate) mod client;
+pub(crate) mod error_words;
 mod header_allowlist;
 pub(crate) mod hold;
+pub(crate) mod no_answer;
 pub(crate) mod properties;
 
 use crate::ModelRequest;
 use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage, without_option};
 use crate::endpoint::client::ProviderClient;
+use crate::endpoint::error_words::{error_message, retry_after};
 use crate::endpoint::header_allowlist::{request_headers, response_headers};
-use crate::health::verdict::{self, CallResult, ErrorWords};
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};
 use crate::request::Wanted;
 use astromesh_core::config::settings::{self, ProviderKind};
 use astromesh_core::http::allowed_hosts::is_public;
 use astromesh_core::http::response::{Response, disable_buffering, is_event_stream};
-use astromesh_core::http::{Body, full, read_bounded};
+use astromesh_core::http::{Body, read_bounded};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::row::Dialect;
 use astromesh_core::text::secret_filter::SecretFilter;
@@ -23,6 +26,7 @@ use hyper::body::Bytes;
 use hyper::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
 };
+use hyper::http::response::Parts;
 use hyper::{Request, StatusCode, Uri};
 use secrecy::ExposeSecret;
 use std::borrow::Cow;
@@ -32,9 +36,6 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 const MAX_ERROR_BYTES: usize = 256 * 1_024;
-
-/// How much of a provider's error message our own messages quote.
-const MAX_QUOTED_CHARS: usize = 200;
 
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -120,7 +121,7 @@ impl Endpoint {
         client: &ProviderClient,
         request: &ModelRequest,
         headers: &HeaderMap,
-    ) -> Result<Response, (CallResult, String)> {
+    ) -> Result<Response, NoAnswer> {
         let send = |request: &ModelRequest| {
             let may_run_twice = !request.has_acting_tools;
             client.send(self.request(request, headers), may_run_twice)
@@ -236,28 +237,23 @@ impl Endpoint {
         response
     }
 
-    /// Reads a response that is no success. Returns how the request ended, the response for the client if nobody answers better, and a
-    /// text that continues after the name of the provider.
-    pub(crate) async fn read_error(
-        &self,
-        client: &ProviderClient,
-        response: Response,
-    ) -> (CallResult, Response, String) {
-        let status = response.status();
+    /// Reads a response that is no success.
+    pub(crate) async fn read_error(&self, client: &ProviderClient, response: Response) -> NoAnswer {
         let (head, body) = response.into_parts();
-        let body = timeout(client.idle_timeout, self.error_body(body)).await;
-        let body = body.ok().flatten();
-        let wait = verdict::retry_after(&head.headers);
-        let result = match &body {
-            Some(body) => CallResult::Answer(status, body.clone(), wait),
-            None => CallResult::Broken,
+        let Ok(Some(body)) = timeout(client.idle_timeout, self.error_body(body)).await else {
+            return NoAnswer::new(NoAnswerKind::Broken, self.describe_error(head.status, ""));
         };
-        let body = body.unwrap_or_default();
-        let reason = self.describe_error(status, &error_message(&body));
-        let mut response = Response::new(full(body));
-        *response.status_mut() = status;
-        *response.headers_mut() = response_headers(&head.headers, &self.secrets);
-        (result, response, reason)
+        let reason = self.describe_error(head.status, &error_message(&body));
+        NoAnswer::new(NoAnswerKind::Error(self.reply(&head, body)), reason)
+    }
+
+    fn reply(&self, head: &Parts, body: Bytes) -> Box<ServerReply> {
+        Box::new(ServerReply {
+            status: head.status,
+            headers: response_headers(&head.headers, &self.secrets),
+            body,
+            retry_after: retry_after(&head.headers),
+        })
     }
 
     /// Why a response with this status is the fault of the provider or of this node's settings.
@@ -279,19 +275,5 @@ impl Endpoint {
     pub(crate) async fn error_body(&self, body: Body) -> Option<Bytes> {
         let body = read_bounded(body, MAX_ERROR_BYTES).await.ok()?;
         Some(self.secrets.remove(body))
-    }
-}
-
-/// The message in the body of an error, on one line and shortened.
-pub(crate) fn error_message(body: &[u8]) -> String {
-    let message = ErrorWords::read(body).message;
-    let text = match message.is_empty() {
-        true => String::from_utf8_lossy(body),
-        false => message.into(),
-    };
-    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    match text.char_indices().nth(MAX_QUOTED_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
     }
 }

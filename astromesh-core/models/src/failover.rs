@@ -6,7 +6,7 @@ mod sent_answer;
 
 use crate::answer::events::body_of;
 use crate::call::ModelCall;
-use crate::endpoint::error_message;
+use crate::endpoint::error_words::error_message;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::{
     BROKEN_HEADER, CONTINUES_HEADER, INFERENCE_NODE_HEADER, PROVIDER_HEADER, TOKENS_BEFORE_HEADER,

@@ -2,6 +2,7 @@
 
 mod answer_body;
 mod capacity;
+mod exchange;
 mod open_request;
 pub(crate) mod prefill;
 mod rest_of_answer;

@@ -1,4 +1,4 @@
-//! Chooses a node for a request, and there a provider. Both go by how well their model servers fit.
+//! Chooses a provider of this node for a request, and knows how well the other nodes fit it.
 
 pub(crate) mod cost;
 pub(crate) mod nodes;

@@ -15,9 +15,10 @@
 pub(crate) mod buffered;
 pub(crate) mod report;
 mod search;
+pub(crate) mod stream_counts;
 
 use crate::names;
-use crate::stall::progress::StreamCounts;
+use crate::slots::stream_counts::StreamCounts;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::model_servers::Queue;
 use maia::selector::{ConcurrencyLimit, Permit};

@@ -13,12 +13,13 @@ pub(crate) mod watch;
 
 use crate::health::record::covers;
 use crate::request::{ModelRequest, Wanted};
+use crate::slots::stream_counts::StreamCounts;
 use astromesh_core::api::PauseScope;
 use astromesh_core::text::excerpt;
 use evidence::{Capacity, DOUBTFUL_TIMEOUT, Silence, Suspicion};
 use experience::Experience;
 use parking_lot::Mutex;
-use progress::{OpenRequests, Progress, ProgressReporter, Snapshot, StreamCounts};
+use progress::{OpenRequests, Progress, ProgressReporter, Snapshot};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -5,8 +5,7 @@
 //! loses nothing by waiting.
 
 use crate::Router;
-use crate::retry_budget::LostNode;
-use crate::target::{Job, Target};
+use crate::target::{Job, Ranking};
 use astromesh_core::http::local_address::is_lost;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
@@ -25,6 +24,15 @@ use std::time::Duration;
 
 /// How long a request must have been silent before a failed health check can move it. The check begins after a second of these.
 const SILENCE: Duration = Duration::from_millis(2_900);
+
+/// The node at which a request has lost its connection, and how.
+#[derive(Clone, Debug)]
+pub enum LostNode {
+    /// The connection was refused or closed.
+    Closed(NodeId),
+    /// This node has given the connection up.
+    Silent(NodeId),
+}
 
 /// What is known of a node during the silence of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -222,11 +230,11 @@ impl Router {
     pub(crate) fn has_other_node(
         &self,
         job: &Job<'_>,
-        target: &impl Target,
+        target: &impl Ranking,
         is_other: impl Fn(&NodeId) -> bool,
     ) -> bool {
         target.refresh();
-        self.candidates(job, target).iter().any(|mut node| {
+        self.candidates(job).iter().any(|mut node| {
             is_other(node.id())
                 && can_take_over(&node)
                 && target.suits(&mut node)

@@ -4,6 +4,7 @@
 use crate::Router;
 use crate::ask::json_post;
 use crate::attempts::Attempts;
+use crate::rejection::Rejection;
 use crate::send_ahead::WindowSlot;
 use crate::slots::{RELEASE_PATH, RESERVE_PATH};
 use crate::target::{FindQueues, Target};
@@ -78,8 +79,8 @@ pub(crate) enum Waited {
     Closed,
 }
 
-/// What the reservations for the waiting requests of a target say.
-struct Wish {
+/// Sends the reservations for the waiting requests of a target.
+struct Reserver {
     router: Arc<Router>,
     target: SlotTarget,
     own_queues: FindQueues,
@@ -117,7 +118,7 @@ fn queue_name<T: Target>(target: &SlotTarget, attempts: &Attempts<'_, T>) -> Str
         SlotTarget::Agent(name) => name,
         SlotTarget::Model(model) => &model.name,
     };
-    let may_use_local_servers = attempts.target.may_use_local_servers();
+    let may_use_local_servers = attempts.job.may_use_local_servers;
     let may_run_twice = attempts.may_run_twice();
     format!("{target:?} {may_use_local_servers} {may_run_twice}\n{name}")
 }
@@ -156,10 +157,10 @@ impl Router {
         if node.is_local || in_flight < node.slots? || in_flight < target.concurrency_limit(node)? {
             return None;
         }
-        if attempts.body_bytes <= SHORT_BODY_BYTES {
+        if attempts.request.length.unwrap_or_default() <= SHORT_BODY_BYTES {
             let queue = queue_name(&target.slot_target(), attempts);
             let list = self.gateway_queue.list(attempts.job.service);
-            let window = self.windows.get(node.id(), target.kind());
+            let window = self.windows.get(node.id(), attempts.job.kind.clone());
             let goes_ahead = window.is_some_and(|it| it.has_room()) && attempts.may_run_twice();
             if list.waiting_in(&queue) == 0 && !goes_ahead {
                 return None;
@@ -178,22 +179,22 @@ impl Router {
         attempts: &mut Attempts<'_, T>,
     ) -> Waited {
         let (job, target, client) = (attempts.job, attempts.target, attempts.client());
-        let wish = Arc::new(Wish {
+        let reserver = Arc::new(Reserver {
             router: Arc::clone(self),
             target: target.slot_target(),
             own_queues: target.own_queues(),
             // A request in the queue of a node is lost with that node.
-            ahead_kind: attempts.may_run_twice().then(|| target.kind()),
+            ahead_kind: attempts.may_run_twice().then(|| job.kind.clone()),
         });
         let key = QueueKey {
-            queue: &queue_name(&wish.target, attempts),
+            queue: &queue_name(&reserver.target, attempts),
             client: client.as_str(),
         };
         let candidates = || {
             target.refresh();
-            self.candidates(job, target)
+            self.candidates(job)
         };
-        let keep = |reservation| drop(tokio::spawn(Arc::clone(&wish).keep(reservation)));
+        let keep = |reservation| drop(tokio::spawn(Arc::clone(&reserver).keep(reservation)));
         let (list, start) = (self.gateway_queue.list(job.service), Instant::now());
         selection.declined(declined);
         let waited = tokio::select! {
@@ -222,18 +223,17 @@ impl Router {
         waited
     }
 
-    /// The request gets 429, unless a node has a free slot for it.
-    pub(crate) fn record_no_slot<T: Target>(&self, attempts: &mut Attempts<'_, T>) {
+    /// The 429 that the request gets unless a node has a free slot for it.
+    pub(crate) fn no_slot<T: Target>(&self, attempts: &Attempts<'_, T>) -> Box<Rejection> {
         let detail = format!(
             "no node has a free slot for {}, and the request cannot wait any longer at {} (limits.queued_requests): try again later",
-            attempts.target.description(),
-            self.context.node.name
+            attempts.job.description, self.context.node.name
         );
-        attempts.record_overload("queued_requests", detail, RETRY_AFTER);
+        attempts.overloaded("queued_requests", detail, RETRY_AFTER)
     }
 }
 
-impl Wish {
+impl Reserver {
     async fn keep(self: Arc<Self>, reservation: Reservation<Grant>) {
         let member = reservation.member().clone();
         let reserve = |client: &str, age: Duration, count: usize| {

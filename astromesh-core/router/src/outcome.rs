@@ -1,17 +1,8 @@
 //! How an attempt at a request ended. Health, the log, the metrics, the span and `X-Astromesh-Explain` all get it from here.
 
-use astromesh_core::api::{NODE_HEADER, PROVIDER_HEADER, ROUTED_TO_HEADER, SERVER_ERROR_HEADER};
-use astromesh_core::http::response::Response;
-use astromesh_core::http::{full, peeked_body};
 use astromesh_core::text::excerpt;
 use hyper::StatusCode;
-use hyper::body::Body as _;
-use serde_json::Value;
 use std::fmt;
-use std::mem::take;
-
-/// The longest body of a rejection that is read for its reason.
-const MAX_REASON_BYTES: u64 = 4 * 1_024;
 
 /// How an attempt at one node ended. The outcome of an answer is known only when its body has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,24 +106,6 @@ impl Outcome {
             status.is_client_error().then_some(Self::Refused(status))
         }
     }
-
-    /// The outcome of a request for which a node [ran nothing](ran_nothing).
-    pub(crate) async fn of_rejection(response: &mut Response) -> Self {
-        let (status, reason) = (response.status(), reason(response).await);
-        // Some model servers refuse with 500.
-        if is_refusal(response) {
-            Self::Rejected { status, reason }
-        } else if status.is_success() {
-            let reason = "its model server has not finished the answer".to_owned();
-            Self::Unavailable { status, reason }
-        } else if status.is_server_error() {
-            Self::Unavailable { status, reason }
-        } else if status == StatusCode::REQUEST_TIMEOUT {
-            Self::Timeout("large requests do not arrive there: check the MTU of its network")
-        } else {
-            Self::Rejected { status, reason }
-        }
-    }
 }
 
 /// One line that follows the name of the node.
@@ -155,111 +128,6 @@ impl fmt::Display for Outcome {
             Self::RequestTooLong => f.write_str("the request is too long"),
             Self::RequestBrokeOff => f.write_str("the body of the request ended early"),
             Self::Abandoned => f.write_str("the client has left"),
-        }
-    }
-}
-
-/// The message of an error in the format of a run or of a model API. A retry does not wait for a body that has not arrived yet.
-async fn reason(response: &mut Response) -> String {
-    let length = response.body().size_hint().exact();
-    let Some(length) = length.filter(|length| *length <= MAX_REASON_BYTES) else {
-        return String::new();
-    };
-    let body = match peeked_body::take_if_buffered(take(response.body_mut()), length).await {
-        Ok(body) => body,
-        Err(body) => {
-            *response.body_mut() = body;
-            return String::new();
-        }
-    };
-    let error: Value = serde_json::from_slice(&body).unwrap_or_default();
-    *response.body_mut() = full(body);
-    let messages = [
-        &error["detail"],
-        &error["error"]["message"],
-        &error["error"],
-    ];
-    let message = messages.into_iter().find_map(Value::as_str);
-    excerpt(message.unwrap_or_default())
-}
-
-/// Whether a node or its model servers refuse the request, which another node may run.
-pub(crate) fn is_refusal(response: &Response) -> bool {
-    match response.status().as_u16() {
-        400 | 413 | 422 => true,
-        ..400 | 404 | 408 | 429 | 503 => false,
-        _ => response.headers().contains_key(PROVIDER_HEADER) && !is_server_error(response),
-    }
-}
-
-/// Whether this is the 500 or the incomplete answer of a model server, which the client gets unless another server does better.
-pub fn is_server_error(response: &Response) -> bool {
-    (response.status() == StatusCode::INTERNAL_SERVER_ERROR || response.status().is_success())
-        && response.headers().contains_key(SERVER_ERROR_HEADER)
-}
-
-/// Whether the node that responded ran nothing: it does not have the target, or is full or leaving. Our nodes name the node
-/// that ran the request, if one did. The response of another server is only clear if there is nothing at the path.
-pub(crate) fn ran_nothing(response: &Response) -> bool {
-    let has = |name| response.headers().contains_key(name);
-    match response.status() {
-        StatusCode::NOT_FOUND => !has(ROUTED_TO_HEADER),
-        // Another node now has the address.
-        StatusCode::MISDIRECTED_REQUEST => !has(ROUTED_TO_HEADER),
-        StatusCode::REQUEST_TIMEOUT
-        | StatusCode::SERVICE_UNAVAILABLE
-        | StatusCode::TOO_MANY_REQUESTS => has(NODE_HEADER) && !has(ROUTED_TO_HEADER),
-        _ => {
-            (is_refusal(response) || is_server_error(response))
-                && has(NODE_HEADER)
-                && !has(ROUTED_TO_HEADER)
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use astromesh_core::http::response::{error_response, header_text};
-
-    #[test]
-    fn a_node_says_whether_it_ran_anything() {
-        for (status, is_ours, has_run, expected) in [
-            (404, false, false, true),
-            (404, true, false, true),
-            (404, true, true, false),
-            (503, true, false, true),
-            (503, true, true, false),
-            (503, false, false, false),
-            (429, true, false, true),
-            (429, true, true, false),
-            (429, false, false, false),
-            (400, true, false, true),
-            (400, true, true, false),
-            (400, false, false, false),
-            (413, true, false, true),
-            (413, true, true, false),
-            (408, true, false, true),
-            (408, true, true, false),
-            (421, false, false, true),
-            (421, true, true, false),
-            (500, true, false, false),
-            (200, true, true, false),
-        ] {
-            let status = StatusCode::from_u16(status).expect("a status");
-            let mut response = error_response(status, "for a reason");
-            let headers = response.headers_mut();
-            if is_ours {
-                headers.insert(NODE_HEADER, header_text("bob"));
-            }
-            if has_run {
-                headers.insert(ROUTED_TO_HEADER, header_text("bob"));
-            }
-            assert_eq!(
-                ran_nothing(&response),
-                expected,
-                "{status} {is_ours} {has_run}"
-            );
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use astromesh_core::http::Body;
 use hyper::Request;
+use hyper::body::Body as _;
 use hyper::http::request::Parts;
 use maia::tokio::replay_body::ReplayBody;
 
@@ -9,6 +10,10 @@ use maia::tokio::replay_body::ReplayBody;
 pub(crate) struct ReplayRequest {
     pub(crate) head: Parts,
     body: ReplayBody,
+    /// The length of the body, if the request names it.
+    pub(crate) length: Option<u64>,
+    /// Whether that is over the limit.
+    pub(crate) is_announced_too_long: bool,
 }
 
 /// The limits of a body.
@@ -23,8 +28,13 @@ pub(crate) struct ReplayLimits {
 impl ReplayRequest {
     pub(crate) fn new(request: Request<Body>, limits: ReplayLimits) -> Self {
         let (head, body) = request.into_parts();
-        let body = ReplayBody::limited(body, limits.replay_bytes, limits.bytes);
-        Self { head, body }
+        let size = body.size_hint();
+        Self {
+            head,
+            body: ReplayBody::limited(body, limits.replay_bytes, limits.bytes),
+            length: size.exact(),
+            is_announced_too_long: size.lower() > limits.bytes as u64,
+        }
     }
 
     /// Returns the body from its beginning, or `None` if it has failed or a part that was sent is no longer there. Earlier attempts can

@@ -4,6 +4,7 @@
 //! once, and the slots and queues of the other nodes protect them. So each request has one retry outside the budget for that case.
 
 use crate::Router;
+use crate::give_up::LostNode;
 use crate::open_connection::PATIENCE;
 use astromesh_core::http::{ConnectError, HttpError};
 use maia::{NodeId, Url};
@@ -11,15 +12,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::OnceCell;
-
-/// The node at which a request has lost its connection, and how.
-#[derive(Clone, Debug)]
-pub enum LostNode {
-    /// The connection was refused or closed.
-    Closed(NodeId),
-    /// This node has given the connection up.
-    Silent(NodeId),
-}
 
 /// The one retry of a request that is outside the budget, if its node is dead or refuses connections.
 #[derive(Debug, Default)]

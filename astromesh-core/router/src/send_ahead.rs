@@ -7,7 +7,7 @@
 //! The window is a guess from the last answers. It closes as soon as answers stop coming, and reservations take over again.
 
 use crate::Router;
-use crate::target::Target;
+use crate::target::{Job, Ranking};
 use maia::NodeId;
 use maia::selector::Candidate;
 use parking_lot::Mutex;
@@ -67,7 +67,8 @@ impl Router {
     pub(crate) fn enter_window(
         &self,
         node: &Candidate<'_>,
-        target: &impl Target,
+        job: &Job<'_>,
+        target: &impl Ranking,
     ) -> Option<WindowSlot> {
         node.slots?;
         let round_trip = self.link(node).round_trip();
@@ -75,7 +76,7 @@ impl Router {
             return None;
         }
         let slots = target.concurrency_limit(node)?;
-        let window = self.windows.get_or_add(node.id(), target.kind());
+        let window = self.windows.get_or_add(node.id(), job.kind.clone());
         let mut state = window.state.lock();
         state.round_trip = round_trip;
         state.slots = slots as usize;

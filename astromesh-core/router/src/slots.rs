@@ -51,7 +51,7 @@ pub(crate) struct HeldSlot {
 pub enum Admission {
     /// It waits in the queue.
     Queue,
-    /// If none is free, the response is [`declined`].
+    /// If none is free, the node declines the request.
     IfFree,
     /// This one was reserved for it.
     Reserved(Permit),
@@ -59,7 +59,7 @@ pub enum Admission {
 
 /// The same, as a gateway says it in [`SLOT_HEADER`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum SlotWish {
+pub(crate) enum SlotRequest {
     #[default]
     Queue,
     IfFree,
@@ -67,7 +67,7 @@ pub(crate) enum SlotWish {
     Reserved(u64),
 }
 
-impl SlotWish {
+impl SlotRequest {
     /// Takes the header out of a request.
     pub(crate) fn take(headers: &mut HeaderMap) -> Self {
         match headers.remove(SLOT_HEADER) {
@@ -103,12 +103,12 @@ impl HeldSlot {
         Some(self.permits.swap_remove(place))
     }
 
-    /// How a request with this wish gets the slot of a server.
-    pub(crate) fn into_admission(self, wish: SlotWish) -> Admission {
-        match (self.server, wish) {
+    /// How a request that asks in this way gets the slot of a server.
+    pub(crate) fn into_admission(self, slot: SlotRequest) -> Admission {
+        match (self.server, slot) {
             (Some(permit), _) => Admission::Reserved(permit),
-            (None, SlotWish::IfFree) => Admission::IfFree,
-            (None, SlotWish::Queue | SlotWish::Reserved(_)) => Admission::Queue,
+            (None, SlotRequest::IfFree) => Admission::IfFree,
+            (None, SlotRequest::Queue | SlotRequest::Reserved(_)) => Admission::Queue,
         }
     }
 }
@@ -147,7 +147,7 @@ impl SlotQueues {
 
 /// The response to a request that may not wait and finds no free slot. Only a gateway gets it. It has no body, so the connection is idle at
 /// once.
-pub fn declined() -> Response {
+pub(crate) fn declined() -> Response {
     let mut response = Response::default();
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
     let value = HeaderValue::from_static(DECLINED);
@@ -155,7 +155,7 @@ pub fn declined() -> Response {
     response
 }
 
-/// Whether this response is [`declined`]. Nothing was run, and nothing has failed.
+/// Whether this response declines a request that may not wait. Nothing was run, and nothing has failed.
 pub fn is_declined(response: &Response) -> bool {
     response.status() == StatusCode::TOO_MANY_REQUESTS
         && (response.headers().get(SLOT_HEADER)).is_some_and(|value| value == DECLINED)

@@ -73,12 +73,15 @@ fn descriptions(servers: &ServerList) -> BTreeMap<&str, Description> {
 
 fn table(servers: &ServerList, health: &MeshHealth) -> String {
     let (listed, descriptions) = (servers.by_model(), descriptions(servers));
-    // The worst come first. A daemon of an earlier release reports no health.
+    // The worst come first, and the built-in model last. A daemon of an earlier release reports no health.
     let services = health.of_kind(ServiceKind::Model);
     let mut models: Vec<_> = services.map(|it| (it.name.as_str(), Some(it))).collect();
     if models.is_empty() {
         models.extend(listed.keys().map(|model| (*model, None)));
     }
+    models.sort_by_key(|(name, service)| {
+        *name == "echo" && service.is_none_or(|it| it.reason.is_none())
+    });
     if models.is_empty() {
         return "No models".to_owned();
     }

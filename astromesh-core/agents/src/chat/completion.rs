@@ -3,12 +3,11 @@
 use crate::MAX_RUN_RESPONSE_BYTES;
 use crate::event_stream::{DONE, drive, to_event};
 use astromesh_core::api::{AGENT_SERVER_HEADER, RunAnswer, Trouble, Usage};
-use astromesh_core::clock;
 use astromesh_core::http::response::{Response, event_stream, is_event_stream, json};
 use astromesh_core::http::{Body, chain, read_bounded};
-use astromesh_core::json_tree;
 use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_core::streams::sse::Parser;
+use astromesh_core::{clock, json_tree};
 use astromesh_models::ApiFormat;
 use futures_util::stream;
 use http_body_util::BodyExt;

@@ -1,9 +1,8 @@
 //! What a program leaves unsaid if it expects a single model server: which model it means, and whose API is at a path without `/v1`. The
 //! first node writes both into the request.
 
-use crate::names;
 use crate::routing::providers::echo::ECHO;
-use crate::{ModelRequest, Models};
+use crate::{ModelRequest, Models, names};
 use astromesh_core::api::{ModelServer, NodeServers};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::{Product, SlotSource};

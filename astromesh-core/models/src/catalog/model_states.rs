@@ -6,8 +6,7 @@
 use crate::catalog::published_fields;
 use crate::names;
 use astromesh_core::api::ModelServer;
-use astromesh_core::clock;
-use astromesh_core::json_tree;
+use astromesh_core::{clock, json_tree};
 use hyper::body::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;

@@ -79,7 +79,7 @@ impl Catalog {
         let response = client
             .send(self.endpoint.question("/v1/models", query), true)
             .await;
-        let response = response.map_err(|(_, reason)| unreachable(reason))?;
+        let response = response.map_err(|error| unreachable(error.reason))?;
         let describe = |status| self.endpoint.describe_error(status, "");
         match response.status().as_u16() {
             200 => {}

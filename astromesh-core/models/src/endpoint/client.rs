@@ -1,7 +1,7 @@
 //! Sends requests to providers, with timeouts.
 
 use crate::Halt;
-use crate::health::verdict::CallResult;
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;
@@ -108,12 +108,12 @@ impl ProviderClient {
 
     /// Sends a request with an absolute URI and returns once the head of the response has arrived. Dropping the future or
     /// the body closes the connection, which tells the provider to stop. An extension of the response has the address of this machine
-    /// that it uses. Without a response, returns how the request ended, and a text that continues after the name of the provider.
+    /// that it uses.
     pub(crate) async fn send(
         &self,
         mut request: Request<Bytes>,
         may_run_twice: bool,
-    ) -> Result<Response<Body>, (CallResult, String)> {
+    ) -> Result<Response<Body>, NoAnswer> {
         let local = LocalAddress::default();
         request.extensions_mut().insert(local.clone());
         let response = async {
@@ -133,18 +133,18 @@ impl ProviderClient {
             }
             Ok(Err(HttpError::NotSent(cause))) => {
                 let reason = format!("cannot be reached: {}", cause.reason());
-                Err((CallResult::NotSent, reason))
+                Err(NoAnswer::new(NoAnswerKind::NotSent, reason))
             }
             Ok(Err(error)) => {
                 let reason = format!("did not answer: {}", chain(&error));
-                Err((CallResult::Broken, reason))
+                Err(NoAnswer::new(NoAnswerKind::Broken, reason))
             }
             Err(_) => {
                 let limit = self.first_byte_timeout;
                 let reason = format!(
                     "did not begin to answer within {limit:?} (spec.limits.inference_first_byte_timeout)"
                 );
-                Err((CallResult::Late, reason))
+                Err(NoAnswer::new(NoAnswerKind::Late, reason))
             }
         }
     }

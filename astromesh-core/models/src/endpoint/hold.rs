@@ -1,11 +1,11 @@
 //! Holds an answer that is no stream until it has arrived. If it has failed, the client has no status 200 yet, and another server can
 //! take the request.
 
-use crate::health::verdict::CallResult;
+use crate::endpoint::Endpoint;
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use astromesh_core::api::SERVER_ERROR_HEADER;
-use astromesh_core::http::full;
-use astromesh_core::http::peeked_body;
 use astromesh_core::http::response::{Response, is_stream};
+use astromesh_core::http::{full, peeked_body};
 use astromesh_core::model_api::answer_outcome::{
     AnswerOutcome, has_null_finish_reason, missing_end,
 };
@@ -14,23 +14,20 @@ use astromesh_core::model_api::model_servers::Product;
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
+use hyper::header::HeaderValue;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// Most servers send the body with the status. Others keep the connection open with empty lines, which proxies have to see.
 const MAX_HOLD: Duration = Duration::from_secs(5);
 
-/// Marks a response whose body has arrived, and shows in this way that the server has not finished the text.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Incomplete(pub(crate) &'static str);
-
-/// Returns the response of a `product` with the status that its body stands for. An error has a text that continues after the name of the
-/// provider.
+/// Returns the response of a `product` with the status that its body stands for.
 pub(crate) async fn hold(
+    endpoint: &Endpoint,
     response: Response,
     text: TextAnswer,
     product: &Product,
-) -> Result<Response, (CallResult, String)> {
+) -> Result<Response, NoAnswer> {
     if !response.status().is_success() || is_stream(response.headers()) {
         return Ok(response);
     }
@@ -66,19 +63,23 @@ pub(crate) async fn hold(
         _ => None,
     };
     if let Some(sign) = sign {
-        head.extensions.insert(Incomplete(sign));
-        return Ok(Response::from_parts(head, full(held)));
+        let mut reply = endpoint.reply(&head, held.into());
+        reply
+            .headers
+            .insert(SERVER_ERROR_HEADER, HeaderValue::from_static("true"));
+        let reason = format!("has not finished its answer: {sign}");
+        return Err(NoAnswer::new(NoAnswerKind::Incomplete(reply), reason));
     }
     let body = match outcome {
         AnswerOutcome::Aborted(reason) => {
-            return Err((
-                CallResult::Aborted,
+            return Err(NoAnswer::new(
+                NoAnswerKind::Aborted,
                 format!("broke off its answer ({reason})"),
             ));
         }
         AnswerOutcome::CutOff(reason) => {
-            return Err((
-                CallResult::Broken,
+            return Err(NoAnswer::new(
+                NoAnswerKind::Broken,
                 format!("broke off its answer: {reason}"),
             ));
         }

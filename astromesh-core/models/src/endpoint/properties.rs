@@ -1,7 +1,7 @@
 //! The answer of llama.cpp to `GET /props`. Clients get the names of its files, and not the folders of another machine.
 
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use crate::endpoint::{LIST_TIMEOUT, MAX_LIST_BYTES};
-use crate::health::verdict::CallResult;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::json_tree;
@@ -9,16 +9,16 @@ use hyper::StatusCode;
 use serde_json::Value;
 use tokio::time::timeout;
 
-/// Returns the response without folders. An error has a text that continues after the name of the provider.
-pub(crate) async fn without_folders(response: Response) -> Result<Response, (CallResult, String)> {
+/// Returns the response without folders.
+pub(crate) async fn without_folders(response: Response) -> Result<Response, NoAnswer> {
     if !response.status().is_success() {
         return Ok(response);
     }
     let (mut head, body) = response.into_parts();
     let Ok(Ok(body)) = timeout(LIST_TIMEOUT, read_bounded(body, MAX_LIST_BYTES)).await else {
-        return Err((
-            CallResult::Broken,
-            "did not send all its properties".to_owned(),
+        return Err(NoAnswer::new(
+            NoAnswerKind::Broken,
+            "did not send all its properties",
         ));
     };
     let Ok(mut properties) = json_tree::parse(&body) else {

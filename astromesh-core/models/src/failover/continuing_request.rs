@@ -1,7 +1,6 @@
 //! The request by which another server continues an answer: the same one, with the text so far as the last message of the model.
 
-use super::sent_answer::SentAnswer;
-use super::sent_answer::has_value;
+use super::sent_answer::{SentAnswer, has_value};
 use crate::ModelRequest;
 use crate::request::json_fields::JsonFields;
 use astromesh_core::model_api::ModelApi;

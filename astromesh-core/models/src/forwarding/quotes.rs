@@ -1,10 +1,10 @@
 //! A gateway asks the nodes for their quotes, and fills the gaps from its own memory.
 
-use crate::forwarding::ModelTarget;
 use crate::forwarding::reservations;
+use crate::forwarding::target::ModelTarget;
 use crate::routing::cost::{Cost, Quoted};
 use astromesh_core::api::{PromptQuote, QuoteRequest};
-use astromesh_router::{Job, Target};
+use astromesh_router::{Job, Ranking};
 use hyper::HeaderMap;
 use maia::NodeId;
 use maia::selector::{Candidate, LowestCost, Prompt};
@@ -35,7 +35,7 @@ impl ModelTarget<'_> {
         job: &Job<'_>,
         headers: &HeaderMap,
     ) -> Option<LowestCost> {
-        let candidates = self.models.router.candidates(job, self);
+        let candidates = self.models.router.candidates(job);
         let nodes = candidates.suitable(|node| self.suits(node));
         let has_known_slots = |node: &Candidate<'_>| {
             self.fit(node)

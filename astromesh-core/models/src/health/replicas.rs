@@ -1,6 +1,7 @@
 //! The health of each model of one server, by how its requests have ended.
 
-use crate::health::verdict::{CallResult, Retry, Verdict};
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
+use crate::health::verdict::{CallOutcome, Retry, Verdict};
 use crate::names::{self, NameMatch};
 use astromesh_core::api::{ModelServer, ReplicaReport};
 use astromesh_telemetry::replica_log::{ReplicaLog, ReplicaRun, RunEnding};
@@ -46,26 +47,25 @@ impl ModelLogs {
     }
 }
 
-/// Counts a request that the server has not answered. `reason` continues after the name of the server.
+/// Counts a request that the server has not answered.
 pub(crate) fn end_run(
     run: Option<ReplicaRun>,
     headers: &HeaderMap,
-    result: &CallResult,
+    no_answer: &NoAnswer,
     verdict: &Verdict,
-    reason: &str,
 ) {
     let Some(run) = run else { return };
-    let reason = format!("the server {reason}");
+    let reason = format!("the server {}", no_answer.reason);
     // The SDKs of OpenAI and Anthropic send a request three times that gets a 500.
     let is_retry = headers
         .get("x-stainless-retry-count")
         .is_some_and(|count| count != "0");
-    run.end(match result {
-        CallResult::NotSent => RunEnding::NotSent(reason),
+    run.end(match no_answer.kind {
+        NoAnswerKind::NotSent => RunEnding::NotSent(reason),
         _ if verdict.retry == Retry::NextOrError && is_retry => RunEnding::FailedAgain(reason),
         _ if verdict.is_failure() => RunEnding::Failed(reason),
         // A mistyped name is no replica.
-        _ if verdict.outcome == "lacks_model" => return,
+        _ if verdict.outcome == CallOutcome::LacksModel => return,
         _ => RunEnding::Refused,
     });
 }

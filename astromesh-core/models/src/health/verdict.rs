@@ -2,17 +2,13 @@
 //!
 //! An answer is about its own request, unless it says that it is about the account or the server.
 
+use crate::endpoint::error_words::ErrorWords;
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use crate::health::record::{Cause, LONGEST, NewPause};
 use crate::request::ModelRequest;
 use astromesh_core::api::PauseScope;
-use astromesh_core::clock;
-use astromesh_core::json_tree;
 use astromesh_core::model_api::size_refusal;
 use hyper::StatusCode;
-use hyper::body::Bytes;
-use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
-use jiff::fmt::rfc2822::DateTimeParser;
-use serde_json::Value;
 use std::time::Duration;
 
 /// How long a server that is full or cannot be reached is paused, if it does not say it.
@@ -21,34 +17,41 @@ pub(crate) const FAILURE: Duration = Duration::from_secs(5);
 /// The same after an error, which may be about the request.
 const ERROR: Duration = Duration::from_secs(1);
 
-/// The longest `Retry-After` that is honoured. After that time one request finds out.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(5 * 60);
-
-/// How a request to a server ended.
-#[derive(Clone, Debug)]
-pub(crate) enum CallResult {
-    /// With this status and body, and this `Retry-After`. The body of a success is not read.
-    Answer(StatusCode, Bytes, Option<Duration>),
-    /// There was no connection.
-    NotSent,
-    /// The connection closed before an answer.
-    Broken,
-    /// The status was 200, but the server has not finished the text.
-    Aborted,
-    /// The same, and the answer does not say so. A client may still want it.
-    Incomplete,
-    /// There was no answer in time. The model may still be working.
-    Late,
-}
-
-/// What follows from a [`CallResult`].
+/// What follows from a [`NoAnswer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) retry: Retry,
     /// Later requests that go elsewhere first.
     pub(crate) pause: Option<NewPause>,
+    /// How the provider counts it.
+    pub(crate) outcome: CallOutcome,
+}
+
+/// How a request to a server has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallOutcome {
+    Answered,
+    /// The request is at fault, or is too much for this server.
+    Refused,
+    LacksApi,
+    LacksModel,
+    RateLimited,
+    /// The server is at fault.
+    Failed,
+}
+
+impl CallOutcome {
     /// The name in the counters of the provider.
-    pub(crate) outcome: &'static str,
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Answered => "answered",
+            Self::Failed => "failed",
+            Self::LacksApi => "lacks_api",
+            Self::LacksModel => "lacks_model",
+            Self::Refused => "refused",
+            Self::RateLimited => "rate_limited",
+        }
+    }
 }
 
 /// What happens to the request.
@@ -96,11 +99,12 @@ enum ErrorSubject {
 impl Verdict {
     /// Judges how a request ended after so long. `is_listed` says whether the server lists the model.
     pub(crate) fn of(
-        result: &CallResult,
+        kind: &NoAnswerKind,
         request: &ModelRequest,
         is_listed: bool,
         took: Duration,
     ) -> Self {
+        use CallOutcome::{Answered, Failed, LacksApi, LacksModel, RateLimited, Refused};
         use Retry::{Acted, Deliver, Late, Next, NextOrDeliver, NextOrError, NextWithApi, OneMore};
         let wanted = request.wanted();
         let everything = PauseScope::default();
@@ -128,35 +132,38 @@ impl Verdict {
                 retry
             }
         };
-        let (status, subject, wait) = match result {
-            CallResult::Answer(status, body, wait) => (
-                status.as_u16(),
-                ErrorSubject::of(*status, body, request),
-                *wait,
+        let (status, subject, wait) = match kind {
+            NoAnswerKind::Error(reply) => (
+                reply.status.as_u16(),
+                ErrorSubject::of(reply.status, &reply.body, request),
+                reply.retry_after,
             ),
-            CallResult::NotSent => {
+            NoAnswerKind::LacksApi => return Self::new(NextWithApi, None, LacksApi),
+            NoAnswerKind::Unavailable => return Self::new(Next, None, Failed),
+            NoAnswerKind::TooManyRequests(_) => return Self::new(NextOrDeliver, None, RateLimited),
+            NoAnswerKind::NotSent => {
                 let pause = pause(&everything, Cause::Unreachable, FAILURE);
-                return Self::new(Next, pause, "failed");
+                return Self::new(Next, pause, Failed);
             }
-            CallResult::Broken => {
+            NoAnswerKind::Broken => {
                 let pause = pause(&same, Cause::Failure, ERROR);
-                return Self::new(after_run(OneMore), pause, "failed");
+                return Self::new(after_run(OneMore), pause, Failed);
             }
-            CallResult::Aborted => {
+            NoAnswerKind::Aborted => {
                 let pause = pause(&model, Cause::Failure, FAILURE);
-                return Self::new(after_run(Next), pause, "failed");
+                return Self::new(after_run(Next), pause, Failed);
             }
-            CallResult::Incomplete => {
+            NoAnswerKind::Incomplete(_) => {
                 let retry = if request.has_acting_tools {
                     Deliver
                 } else {
                     NextOrError
                 };
-                return Self::new(retry, pause(&same, Cause::Failure, ERROR), "failed");
+                return Self::new(retry, pause(&same, Cause::Failure, ERROR), Failed);
             }
-            CallResult::Late => (504, ErrorSubject::Unknown, None),
+            NoAnswerKind::Late => (504, ErrorSubject::Unknown, None),
         };
-        let has_message = matches!(result, CallResult::Answer(_, body, _) if !ErrorWords::read(body).message.is_empty());
+        let has_message = matches!(kind, NoAnswerKind::Error(reply) if !ErrorWords::read(&reply.body).message.is_empty());
         let until = |cause| {
             (
                 wait.map_or(Cause::Failure, |_| cause),
@@ -164,39 +171,33 @@ impl Verdict {
             )
         };
         let (retry, pause, outcome) = match (status, subject) {
-            (200..=299, _) => (Deliver, None, "answered"),
-            (_, ErrorSubject::Route) => (
-                NextWithApi,
-                pause(&same, Cause::Unfit, LONGEST),
-                "lacks_api",
-            ),
+            (200..=299, _) => (Deliver, None, Answered),
+            (_, ErrorSubject::Route) => {
+                (NextWithApi, pause(&same, Cause::Unfit, LONGEST), LacksApi)
+            }
             // The account may have other models.
-            (_, ErrorSubject::Account) => (Next, pause(&model, Cause::Failure, LONGEST), "failed"),
+            (_, ErrorSubject::Account) => (Next, pause(&model, Cause::Failure, LONGEST), Failed),
             (404, ErrorSubject::Request) if !is_listed => (
                 NextOrDeliver,
                 pause(&model, Cause::Unfit, FAILURE),
-                "lacks_model",
+                LacksModel,
             ),
             (_, ErrorSubject::Model) => (
                 NextOrDeliver,
                 pause(&model, Cause::Unfit, FAILURE),
-                "lacks_model",
+                LacksModel,
             ),
-            (500.., ErrorSubject::Size) => (after_run(NextOrDeliver), None, "refused"),
+            (500.., ErrorSubject::Size) => (after_run(NextOrDeliver), None, Refused),
             (_, ErrorSubject::Size | ErrorSubject::Conversation | ErrorSubject::Ability) => {
-                (NextOrDeliver, None, "refused")
+                (NextOrDeliver, None, Refused)
             }
             // llama.cpp names the option that it lacks.
-            (501, _) if has_message && is_listed => (
-                NextOrDeliver,
-                pause(&same, Cause::Unfit, LONGEST),
-                "lacks_api",
-            ),
-            (404, ErrorSubject::Unknown) | (405 | 501, _) => (
-                NextWithApi,
-                pause(&same, Cause::Unfit, LONGEST),
-                "lacks_api",
-            ),
+            (501, _) if has_message && is_listed => {
+                (NextOrDeliver, pause(&same, Cause::Unfit, LONGEST), LacksApi)
+            }
+            (404, ErrorSubject::Unknown) | (405 | 501, _) => {
+                (NextWithApi, pause(&same, Cause::Unfit, LONGEST), LacksApi)
+            }
             (429, _) => {
                 // Shorter requests may still fit into the limit.
                 let (cause, lasts) = until(Cause::RateLimited);
@@ -204,32 +205,32 @@ impl Verdict {
                     min_bytes: wanted.bytes,
                     ..same
                 };
-                (NextOrDeliver, pause(&longer, cause, lasts), "rate_limited")
+                (NextOrDeliver, pause(&longer, cause, lasts), RateLimited)
             }
             (503 | 529, _) => {
                 let (cause, lasts) = until(Cause::Overloaded);
-                (Next, pause(&same, cause, lasts), "failed")
+                (Next, pause(&same, cause, lasts), Failed)
             }
             // The next one would take as long. Some servers answer 408 at once, for a connection that was idle.
             (504 | 524, _) | (408, _) if status != 408 || took > Duration::from_secs(1) => {
-                (Late, pause(&same, Cause::Failure, LONGEST), "failed")
+                (Late, pause(&same, Cause::Failure, LONGEST), Failed)
             }
             // Ollama and llama.cpp answer so for bad requests, too.
             (500, _) if has_message => (
                 after_run(NextOrError),
                 pause(&same, Cause::Failure, ERROR),
-                "failed",
+                Failed,
             ),
-            (400..=407 | 409..=499, _) => (Deliver, None, "refused"),
+            (400..=407 | 409..=499, _) => (Deliver, None, Refused),
             _ => {
                 let pause = pause(&same, Cause::Failure, ERROR);
-                (after_run(Next), pause, "failed")
+                (after_run(Next), pause, Failed)
             }
         };
         Self::new(retry, pause, outcome)
     }
 
-    fn new(retry: Retry, pause: Option<NewPause>, outcome: &'static str) -> Self {
+    fn new(retry: Retry, pause: Option<NewPause>, outcome: CallOutcome) -> Self {
         Self {
             retry,
             pause,
@@ -237,13 +238,9 @@ impl Verdict {
         }
     }
 
-    /// Whether the `result` is a 500 or an incomplete answer, which does not say whether the server or the request is at fault.
-    pub(crate) fn may_be_bad_request(&self, result: &CallResult) -> bool {
-        let is_error = matches!(
-            result,
-            CallResult::Answer(StatusCode::INTERNAL_SERVER_ERROR, ..) | CallResult::Incomplete
-        );
-        is_error
+    /// Whether the server is paused for an error for which the request may be the reason.
+    pub(crate) fn may_be_bad_request(&self, no_answer: &NoAnswer) -> bool {
+        no_answer.is_server_error()
             && self
                 .pause
                 .as_ref()
@@ -252,7 +249,7 @@ impl Verdict {
 
     /// Whether the server failed, in contrast to a request that it refused.
     pub(crate) fn is_failure(&self) -> bool {
-        self.outcome == "failed"
+        self.outcome == CallOutcome::Failed
     }
 }
 
@@ -338,108 +335,26 @@ impl ErrorSubject {
     }
 }
 
-/// The error in the body of an answer, in the format of any server.
-pub(crate) struct ErrorWords {
-    /// Empty if there is no error in a known format.
-    pub(crate) message: String,
-    /// The fields `code` and `type`.
-    codes: [String; 2],
-}
-
-impl ErrorWords {
-    pub(crate) fn read(body: &[u8]) -> Self {
-        let json = json_tree::outline(body).unwrap_or_default();
-        // Google sends a list with one object.
-        let json = json.get(0).unwrap_or(&json);
-        // Mistral sends the fields without an object around them.
-        let error = json.get("error").unwrap_or(json);
-        let text = |value: &Value| match value {
-            Value::String(text) => text.clone(),
-            Value::Array(_) | Value::Object(_) => value.to_string(),
-            _ => String::new(),
-        };
-        let messages = [error.get("message"), json.get("error"), json.get("detail")];
-        Self {
-            message: messages
-                .into_iter()
-                .flatten()
-                .next()
-                .map_or_else(String::new, text),
-            codes: [&error["code"], &error["type"]].map(text),
-        }
-    }
-
-    /// The message and the codes in lower case, or the whole `body` if it has no known format.
-    fn text(&self, body: &[u8]) -> String {
-        let [code, kind] = &self.codes;
-        if self.message.is_empty() {
-            String::from_utf8_lossy(body).to_lowercase()
-        } else {
-            format!("{} {code} {kind}", self.message).to_lowercase()
-        }
-    }
-
-    /// Whether the server says that it lacks `model`. A 404 names the model for this: in quotes, after a colon as Anthropic does,
-    /// or as `models/NAME` as Google does. llama.cpp answers 400. (`router_validate_model` and `proxy_request` in its
-    /// `server-models.cpp`)
-    fn lacks_model(&self, status: StatusCode, model: &str) -> bool {
-        let has_code = |code: &String| code == "model_not_found" || code == "invalid_model";
-        let is_named = || {
-            let mut parts = self.message.match_indices(model);
-            parts.any(|(start, _)| {
-                let (before, after) =
-                    (&self.message[..start], &self.message[start + model.len()..]);
-                let quote = before
-                    .chars()
-                    .next_back()
-                    .filter(|last| "'\"`".contains(*last));
-                quote.is_some_and(|quote| after.starts_with(quote)) || before.ends_with("model: ")
-            })
-        };
-        let google_name = || format!("models/{} ", model.trim_start_matches("models/"));
-        let sentences = [
-            format!("{model} is not a valid model ID"),
-            format!("model '{model}' not found"),
-            "model is not loaded".to_owned(),
-        ];
-        // It may name the model otherwise, if the request has an alias.
-        let ends = [" is not running", " is not found"];
-        let is_absent = self.message.starts_with("model name=")
-            && ends.iter().any(|end| self.message.ends_with(end));
-        self.codes.iter().any(has_code)
-            || sentences.contains(&self.message)
-            || is_absent
-            || status == StatusCode::NOT_FOUND
-                && (is_named() || self.message.contains(&google_name()))
-    }
-}
-
-/// How long a server wants no requests: a number of seconds, which may have a fraction, or a date.
-pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    let date = |text: &str| DateTimeParser::new().parse_timestamp(text).ok();
-    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let seconds = match text.parse() {
-        Ok(seconds) => seconds,
-        Err(_) => {
-            // The clock of the server may differ from the one here.
-            let sent = headers.get(DATE).and_then(|sent| date(sent.to_str().ok()?));
-            let wait = date(text)?.duration_since(sent.unwrap_or_else(clock::timestamp));
-            wait.as_secs_f64().max(0.0)
-        }
-    };
-    let wait = Duration::try_from_secs_f64(seconds).ok()?;
-    Some(wait.min(MAX_RETRY_AFTER))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::endpoint::no_answer::ServerReply;
     use astromesh_core::model_api::ModelApi;
-    use hyper::header::HeaderValue;
+    use hyper::HeaderMap;
+    use hyper::body::Bytes;
+
+    fn error_with(status: StatusCode, body: Bytes, retry_after: Option<Duration>) -> NoAnswerKind {
+        NoAnswerKind::Error(Box::new(ServerReply {
+            status,
+            body,
+            retry_after,
+            ..ServerReply::default()
+        }))
+    }
 
     /// A verdict in one line: what happens now, the outcome, and the pause with its scope.
     fn describe(verdict: &Verdict) -> String {
-        let mut text = format!("{:?} {}", verdict.retry, verdict.outcome);
+        let mut text = format!("{:?} {}", verdict.retry, verdict.outcome.name());
         if let Some(NewPause {
             scope,
             cause,
@@ -599,7 +514,7 @@ mod tests {
             (524, String::new(), late),
         ] {
             let code = StatusCode::from_u16(status).expect("a status");
-            let result = CallResult::Answer(code, body.clone().into(), None);
+            let result = error_with(code, body.clone().into(), None);
             let verdict = Verdict::of(&result, &request, true, second);
             assert_eq!(describe(&verdict), expected, "{status} {body}");
         }
@@ -607,51 +522,27 @@ mod tests {
         let vague = error("no such thing");
         for (result, expected) in [
             (
-                CallResult::Answer(StatusCode::TOO_MANY_REQUESTS, Bytes::new(), wait),
+                error_with(StatusCode::TOO_MANY_REQUESTS, Bytes::new(), wait),
                 "NextOrDeliver rate_limited, RateLimited for 40s: responses m from 32",
             ),
             (
-                CallResult::Answer(StatusCode::SERVICE_UNAVAILABLE, Bytes::new(), wait),
+                error_with(StatusCode::SERVICE_UNAVAILABLE, Bytes::new(), wait),
                 "Next failed, Overloaded for 40s: responses m",
             ),
             // A server that does not list the model may only mean that it lacks it.
             (
-                CallResult::Answer(StatusCode::NOT_FOUND, vague.into(), None),
+                error_with(StatusCode::NOT_FOUND, vague.into(), None),
                 no_model,
             ),
-            (CallResult::NotSent, "Next failed, Unreachable for 5s:"),
+            (NoAnswerKind::NotSent, "Next failed, Unreachable for 5s:"),
             (
-                CallResult::Broken,
+                NoAnswerKind::Broken,
                 "OneMore failed, Failure for 1s: responses m",
             ),
-            (CallResult::Late, late),
+            (NoAnswerKind::Late, late),
         ] {
             let verdict = Verdict::of(&result, &request, false, second);
             assert_eq!(describe(&verdict), expected);
         }
-    }
-
-    #[test]
-    fn retry_after_is_seconds_a_fraction_or_a_date() {
-        let sent = "Sun, 06 Nov 1994 08:49:37 GMT";
-        for (text, expected) in [
-            ("30", Some(30_000)),
-            (" 29.5 ", Some(29_500)),
-            ("0", Some(0)),
-            ("Sun, 06 Nov 1994 08:50:07 GMT", Some(30_000)),
-            ("Sun, 06 Nov 1994 08:00:00 GMT", Some(0)),
-            ("99999999999", Some(300_000)),
-            ("-1", None),
-            ("NaN", None),
-            ("soon", None),
-            ("", None),
-        ] {
-            let mut headers = HeaderMap::new();
-            headers.insert(DATE, HeaderValue::from_static(sent));
-            headers.insert(RETRY_AFTER, HeaderValue::from_static(text));
-            let wait = retry_after(&headers).map(|wait| wait.as_millis());
-            assert_eq!(wait, expected, "{text}");
-        }
-        assert_eq!(retry_after(&HeaderMap::new()), None);
     }
 }

@@ -4,7 +4,7 @@ use crate::answer::events::{Framing, with_changed_events};
 use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage};
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
-use crate::health::verdict::CallResult;
+use crate::endpoint::no_answer::NoAnswer;
 use crate::request::json_fields::JsonFields;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};
@@ -54,7 +54,7 @@ impl RestSender<'_> {
         request: &ModelRequest,
         headers: &HeaderMap,
         estimate: usize,
-    ) -> Result<Response, (CallResult, String)> {
+    ) -> Result<Response, NoAnswer> {
         if let Some(answer) = self.continue_raw(client, request, headers).await {
             return answer;
         }
@@ -128,7 +128,7 @@ impl RestSender<'_> {
         client: &ProviderClient,
         request: &ModelRequest,
         headers: &HeaderMap,
-    ) -> Option<Result<Response, (CallResult, String)>> {
+    ) -> Option<Result<Response, NoAnswer>> {
         if self.text_so_far != TextSoFar::MayBeClosed {
             return None;
         }

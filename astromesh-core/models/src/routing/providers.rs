@@ -2,7 +2,7 @@
 
 pub(crate) mod dispatch;
 pub(crate) mod echo;
-pub(crate) mod no_answer;
+pub(crate) mod failed_attempts;
 pub(crate) mod offers;
 pub(crate) mod selection;
 pub(crate) mod sets;

@@ -6,7 +6,7 @@ use super::servers::{Kind, Line, Servers};
 use crate::endpoint::client::{ProviderClient, SimulatedNetwork};
 use crate::names::NameMatch;
 use crate::provider::Provider;
-use crate::routing::providers::dispatch::Terms;
+use crate::routing::providers::dispatch::DispatchOptions;
 use crate::routing::providers::selection;
 use crate::{Halt, ModelRequest, Providers};
 use astromesh_core::config::settings::{HttpLimits, ProviderKind, ProviderSettings};
@@ -21,7 +21,7 @@ use hyper::header::HeaderMap;
 use maia::{Label, Rng};
 use parking_lot::Mutex;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +98,7 @@ impl Simulation {
         let lifecycle = &astromesh_mesh::Lifecycle::default();
         let answer = gateway.forward(
             &request,
-            Terms {
+            DispatchOptions {
                 worst,
                 admission,
                 queued: Duration::ZERO,
@@ -109,7 +109,6 @@ impl Simulation {
             headers,
             &mut model_use,
             rng,
-            BTreeSet::new,
         );
         let answer = timeout(patience, answer).await.map_err(drop)?;
         let first = finish(answer.map_err(drop)?).await?;

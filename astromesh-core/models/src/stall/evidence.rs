@@ -3,8 +3,9 @@
 //! A false alarm costs more than a late one. So each harmless cause of a silence either rules the probe out, or gives the server more time.
 
 use super::experience::Experience;
-use super::progress::{Progress, StreamCounts};
+use super::progress::Progress;
 use crate::names;
+use crate::slots::stream_counts::StreamCounts;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;

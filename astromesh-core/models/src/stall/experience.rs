@@ -1,7 +1,8 @@
 //! What earlier streams have shown of a model server: how fast it writes and reads.
 
-use super::progress::{Progress, StreamCounts};
+use super::progress::Progress;
 use crate::names;
+use crate::slots::stream_counts::StreamCounts;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
-use crate::health::verdict::CallResult;
+use crate::endpoint::no_answer::NoAnswerKind;
 use crate::request::Wanted;
 use crate::stall::progress::Progress;
 use astromesh_core::http::read_bounded;
@@ -63,7 +63,7 @@ pub(crate) async fn wait_for_reaction(client: ProviderClient, probe: Request<Byt
     loop {
         let reacts = async {
             match client.send(probe.clone(), true).await {
-                Err((result, _)) => !matches!(result, CallResult::Late),
+                Err(error) => !matches!(error.kind, NoAnswerKind::Late),
                 // A proxy in front of the server has given up.
                 Ok(response) if response.status() == StatusCode::GATEWAY_TIMEOUT => false,
                 Ok(response) => {

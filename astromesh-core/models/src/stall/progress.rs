@@ -3,9 +3,10 @@
 use crate::names;
 use crate::request::{ModelRequest, Wanted};
 use crate::slots::buffered::BufferedAnswers;
+use crate::slots::stream_counts::StreamCounts;
 use parking_lot::Mutex;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -54,14 +55,6 @@ struct Requests {
     /// For the key of each model, the most streams that have flowed at once, and when they last did.
     most_streams: BTreeMap<String, (usize, Instant)>,
     buffered: BTreeMap<String, BufferedAnswers>,
-}
-
-/// How many streams of each model a server runs at once, by the keys of the models.
-#[derive(Debug, Default)]
-pub(crate) struct StreamCounts {
-    most: BTreeMap<String, usize>,
-    begun: BTreeMap<String, usize>,
-    may_buffer_several: BTreeSet<String>,
 }
 
 /// The requests of a server in one moment.
@@ -258,30 +251,6 @@ fn estimate_tokens(body: &[u8]) -> usize {
             .filter(|byte| byte.is_ascii_alphabetic() || **byte == b' ')
             .count();
     body.len().saturating_sub(letters) + letters / LETTERS_PER_TOKEN
-}
-
-impl StreamCounts {
-    /// The most streams of the model with this key that have flowed at once, or of any model. Each server runs one.
-    pub(crate) fn most(&self, model: Option<&str>) -> usize {
-        let most = match model {
-            Some(model) => self.most.get(model),
-            None => self.most.values().max(),
-        };
-        most.copied().unwrap_or(1)
-    }
-
-    /// Whether the server may run several answers of that model at once that cannot be counted.
-    pub(crate) fn may_buffer_several(&self, model: &str) -> bool {
-        self.may_buffer_several.contains(model)
-    }
-
-    /// How many open streams of that model have had tokens.
-    pub(crate) fn begun(&self, model: Option<&str>) -> usize {
-        match model {
-            Some(model) => self.begun.get(model).copied().unwrap_or(0),
-            None => self.begun.values().sum(),
-        }
-    }
 }
 
 impl Progress {

@@ -1,27 +1,28 @@
 //! Takes one request to the providers of this node: chooses one, gets a slot there, calls it, and goes on to the next one if that fails.
 
+use crate::ModelRequest;
 use crate::answer::response_id;
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use crate::health::give_up::HasOtherServer;
+use crate::health::verdict::Retry;
 use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::send::Claim;
 use crate::request::Wanted;
 use crate::routing::providers::Providers;
 use crate::routing::providers::echo::{self, ECHO};
-use crate::routing::providers::no_answer::{Obstacles, with_provider};
+use crate::routing::providers::failed_attempts::{FailedAttempt, FailedAttempts, with_provider};
 use crate::routing::providers::slot_wait::{Offer, SlotWait};
 use crate::slots::{Places, Slot};
-use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::SERVER_ERROR_HEADER;
-use astromesh_core::http::response::{Response, retry_after};
+use astromesh_core::http::response::Response;
 use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
-use astromesh_router::{Admission, add_queue_time, declined, log_decision};
+use astromesh_router::{Admission, Rejection, add_queue_time, log_decision};
 use astromesh_telemetry::usage::ModelUse;
 use hyper::StatusCode;
 use hyper::header::HeaderMap;
 use maia::selector::{Candidate, Selector};
 use maia::{NodeId, Rng};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -33,7 +34,7 @@ const DOUBTFUL_REFUSALS: u32 = 5;
 const RETRY_AFTER_STOP: Duration = Duration::from_secs(2);
 
 /// What the node that has chosen this one allows a request.
-pub(crate) struct Terms<'a> {
+pub(crate) struct DispatchOptions<'a> {
     /// Servers that list the model worse would answer with another one.
     pub(crate) worst: NameMatch,
     pub(crate) admission: Admission,
@@ -63,8 +64,8 @@ struct Dispatch<'a> {
     selector: Arc<dyn Selector>,
     headers: &'a HeaderMap,
     model_use: &'a mut ModelUse,
-    terms: Terms<'a>,
-    obstacles: Obstacles,
+    options: DispatchOptions<'a>,
+    failed: FailedAttempts,
 }
 
 /// A server for the next attempt.
@@ -76,32 +77,39 @@ struct Chosen<'a> {
 
 /// Why a request has got no slot.
 enum NoSlot {
-    /// Its gateway lets it wait, or other providers have replaced these.
-    Declined,
     ServersChanged,
     TimedOut,
-    NodeStops,
+    /// It gets none from these providers.
+    Left(NoProvider),
+}
+
+/// Why none of these providers has run a request.
+pub(crate) enum NoProvider {
+    /// No slot is free, and its gateway lets it wait.
+    Declined,
+    /// A reload has replaced them while it waited.
+    Replaced,
+    Rejected(Box<Rejection>),
 }
 
 impl Providers {
-    /// Forwards a request with these headers to a provider that meets the `terms`: the best one by its load and its
+    /// Forwards a request with these headers to a provider: the best one by its load and its
     /// cache, and the next one if that one fails, has reached its rate limit, or does not offer the API. `model_use` is told
-    /// when a server gets it. `rng` decides among equals. `known` has the names of all models in the mesh, to suggest one of them.
+    /// when a server gets it. `rng` decides among equals.
     ///
     /// # Errors
-    /// If no provider ran it: another node may have one that does. The response says why.
+    /// If no provider ran it: another node may have one that does.
     pub(crate) async fn forward(
         &self,
         request: &ModelRequest,
-        terms: Terms<'_>,
+        options: DispatchOptions<'_>,
         headers: &HeaderMap,
         model_use: &mut ModelUse,
         rng: Rng,
-        known: impl Fn() -> BTreeSet<String> + Send,
-    ) -> Result<Response, Response> {
+    ) -> Result<Response, NoProvider> {
         let wanted = request.wanted();
         let listed = self.refresh_lists(&wanted).await;
-        let worst = terms.worst;
+        let worst = options.worst;
         let worst = listed.map_or(worst, |name| name.min(worst));
         let mut choices = Choices {
             providers: self,
@@ -118,7 +126,7 @@ impl Providers {
             || cost.as_ref().is_some_and(Selector::follows_key);
         if choices.home.is_none()
             && !is_bound
-            && let Admission::Reserved(permit) = &terms.admission
+            && let Admission::Reserved(permit) = &options.admission
         {
             let holder = self
                 .ready(&choices.wanted, worst)
@@ -130,12 +138,12 @@ impl Providers {
             selector: request.selector(cost, &self.servers.conversations),
             headers,
             model_use,
-            terms,
-            obstacles: Obstacles::new(headers),
+            options,
+            failed: FailedAttempts::new(headers),
         };
         match dispatch.try_each(rng).await? {
             Some(response) => Ok(response),
-            None => dispatch.without_server(known),
+            None => dispatch.without_server(),
         }
     }
 }
@@ -154,7 +162,7 @@ impl<'a> Choices<'a> {
 
 impl<'a> Dispatch<'a> {
     /// Returns `None` if no server has a response for the client.
-    async fn try_each(&mut self, mut rng: Rng) -> Result<Option<Response>, Response> {
+    async fn try_each(&mut self, mut rng: Rng) -> Result<Option<Response>, NoProvider> {
         let Choices {
             providers, request, ..
         } = self.choices;
@@ -179,8 +187,7 @@ impl<'a> Dispatch<'a> {
             };
             if request.continues.is_some() && provider.health.record.is_unreachable() {
                 // The server that broke off may accept the request and send no answer.
-                self.obstacles
-                    .add_failure(format!("{} no longer responds", provider.name()));
+                self.leave(provider, "no longer responds");
                 self.choices.tried.push(server.id().clone());
                 continue;
             }
@@ -195,8 +202,7 @@ impl<'a> Dispatch<'a> {
                 Ok(chosen) => chosen,
                 Err(NoSlot::ServersChanged) => continue,
                 Err(NoSlot::TimedOut) => return Ok(None),
-                Err(NoSlot::Declined) => return Err(declined()),
-                Err(NoSlot::NodeStops) => return Err(stopped(request)),
+                Err(NoSlot::Left(reason)) => return Err(reason),
             };
             if let Some(response) = self.call(chosen).await {
                 return Ok(Some(response));
@@ -215,13 +221,13 @@ impl<'a> Dispatch<'a> {
         let provider = chosen.provider;
         let client = &self.model_use.client;
         // Only the first attempt may decline: the gateway would not learn which servers have failed.
-        let admission = std::mem::replace(&mut self.terms.admission, Admission::Queue);
+        let admission = std::mem::replace(&mut self.options.admission, Admission::Queue);
         let may_decline = matches!(admission, Admission::IfFree);
         // After an error, its gateway sends the request to that other server.
-        let has_other_server = || (self.terms.has_other_server)(provider.name(), wanted);
+        let has_other_server = || (self.options.has_other_server)(provider.name(), wanted);
         let pause = provider.health.short_exclusion(
             wanted,
-            providers.client.queue_timeout(client, self.terms.queued),
+            providers.client.queue_timeout(client, self.options.queued),
         );
         let Some(places) = provider.places(request.api, &request.model, request.is_batch, client)
         else {
@@ -229,7 +235,7 @@ impl<'a> Dispatch<'a> {
                 && !has_other_server()
             {
                 sleep(pause).await;
-                self.terms.queued += pause;
+                self.options.queued += pause;
             }
             return Ok(chosen);
         };
@@ -266,11 +272,11 @@ impl<'a> Dispatch<'a> {
             client: &self.model_use.client,
             selector: &self.selector,
             chosen: chosen.server,
-            age: self.terms.queued,
+            age: self.options.queued,
         };
         let offers = wait.offers(&self.choices.available());
         if may_decline && !offers.iter().any(Offer::has_free_slot) {
-            return Err(NoSlot::Declined);
+            return Err(NoSlot::Left(NoProvider::Declined));
         }
         let available = || {
             if providers.is_replaced() {
@@ -285,15 +291,14 @@ impl<'a> Dispatch<'a> {
         );
         let first = tokio::select! {
             biased;
-            () = self.terms.lifecycle.queues_closed() => return Err(NoSlot::NodeStops),
+            () = self.options.lifecycle.queues_closed() => return Err(NoSlot::Left(stopped())),
             first = wait.acquire(offers, available) => first,
             () = sleep(providers.client.queue_timeout(wait.client, wait.age)) => {
-                let reason = chosen.provider.too_busy(request.api, places.limit.retry_after());
-                self.obstacles.add(request, chosen.provider, reason);
+                self.failed.add(request, too_busy(chosen.provider, places));
                 return Err(NoSlot::TimedOut);
             }
         };
-        self.terms.queued += start.elapsed();
+        self.options.queued += start.elapsed();
         if let Some((offer, slot)) = first {
             return Ok(Chosen {
                 server: offer.server,
@@ -306,7 +311,7 @@ impl<'a> Dispatch<'a> {
             format_args!("chooses again: its servers have changed"),
         );
         if providers.is_replaced() {
-            return Err(NoSlot::Declined);
+            return Err(NoSlot::Left(NoProvider::Replaced));
         }
         Err(NoSlot::ServersChanged)
     }
@@ -329,15 +334,15 @@ impl<'a> Dispatch<'a> {
         let name = provider.name();
         let has_others = providers.providers.len() > 1;
         let has_failed_elsewhere =
-            self.obstacles.has_server_error || self.headers.contains_key(SERVER_ERROR_HEADER);
+            self.failed.has_server_error() || self.headers.contains_key(SERVER_ERROR_HEADER);
         let claim = Claim {
             slot,
-            queued: self.terms.queued,
+            queued: self.options.queued,
             // With one server and no mesh, nothing depends on the cache.
-            remembers_prompt: self.terms.is_in_mesh || has_others,
+            remembers_prompt: self.options.is_in_mesh || has_others,
             has_failed_elsewhere,
             in_flight: server.load.begin(),
-            has_other_server: Arc::clone(&self.terms.has_other_server),
+            has_other_server: Arc::clone(&self.options.has_other_server),
         };
         let can_move = || {
             providers
@@ -347,51 +352,74 @@ impl<'a> Dispatch<'a> {
         let answer = tokio::select! {
             answer = provider.send(&providers.client, request, self.headers, self.model_use, claim) => answer,
             () = providers.wait_for_warm_server(provider, wanted, worst), if has_others && server.warm_up == 0 => {
-                self.obstacles.add_failure(format!("{name} has to load the model again"));
+                self.leave(provider, "has to load the model again");
                 return None;
             }
             () = provider.health.wait_until_lost(wanted, can_move), if has_others && !request.has_acting_tools => {
-                self.obstacles.add_failure(format!("{name} no longer responds"));
+                self.leave(provider, "no longer responds");
                 return None;
             }
         };
-        match answer {
-            Ok(response) => self.deliver(server.id(), provider, response),
-            Err(reason) => {
-                log_decision(
-                    self.headers,
-                    format_args!("gets no answer from provider {name}"),
-                );
-                if reason.may_be_at_fault && has_failed_elsewhere {
-                    providers.excuse_errors(wanted);
-                }
-                self.obstacles.add(request, provider, reason)
+        let (retry, no_answer) = match answer {
+            Ok(response) => return Some(self.deliver(server.id(), provider, response)),
+            Err(failure) => failure,
+        };
+        if retry != Retry::Deliver {
+            log_decision(
+                self.headers,
+                format_args!("gets no answer from provider {name}"),
+            );
+            if no_answer.may_be_caused_by_request() && has_failed_elsewhere {
+                providers.excuse_errors(wanted);
             }
+        } else if let Some(reply) = no_answer.reply()
+            && !self.doubts(provider, reply.status)
+        {
+            return Some(self.deliver(server.id(), provider, reply.to_response()));
         }
+        let provider = Arc::clone(provider);
+        self.failed.add(
+            request,
+            FailedAttempt {
+                provider,
+                retry,
+                no_answer,
+            },
+        )
     }
 
-    /// Prepares the response of a server for the client. Returns `None` if it is a refusal that a second server should confirm.
-    fn deliver(
-        &mut self,
-        server: &NodeId,
-        provider: &Arc<Provider>,
-        mut response: Response,
-    ) -> Option<Response> {
+    /// The request does not wait for this provider.
+    fn leave(&mut self, provider: &Arc<Provider>, reason: &str) {
+        let attempt = FailedAttempt {
+            provider: Arc::clone(provider),
+            retry: Retry::Next,
+            no_answer: NoAnswer::new(NoAnswerKind::Unavailable, reason),
+        };
+        self.failed.add(self.choices.request, attempt);
+    }
+
+    /// Counts a refusal with this status. Returns whether a second server should confirm it.
+    fn doubts(&self, provider: &Provider, status: StatusCode) -> bool {
         let Choices {
             providers,
-            request,
             worst,
             ref wanted,
             ..
         } = self.choices;
-        if response.status().is_client_error()
+        status.is_client_error()
             && provider.health.count_refusal(wanted) >= DOUBTFUL_REFUSALS
-            && !self.obstacles.has_doubted_refusal()
+            && self.failed.doubted_refusal().is_none()
             && providers.has_equal(provider, wanted, worst)
-        {
-            self.obstacles.doubt_refusal(provider, response);
-            return None;
-        }
+    }
+
+    /// Prepares the response of a server for the client.
+    fn deliver(&self, server: &NodeId, provider: &Provider, mut response: Response) -> Response {
+        let Choices {
+            providers,
+            request,
+            ref wanted,
+            ..
+        } = self.choices;
         if response.status().is_success() {
             response = response_id::remember(
                 &providers.servers.conversations,
@@ -399,46 +427,55 @@ impl<'a> Dispatch<'a> {
                 server.clone(),
                 response,
             );
-            self.obstacles.answered_by(provider.name(), request, wanted);
+            self.failed.answered_by(provider.name(), request, wanted);
         }
         let mut response = with_provider(provider.name(), response);
-        add_queue_time(response.headers_mut(), self.terms.queued);
-        self.obstacles.add_causes(&mut response);
-        Some(response)
+        add_queue_time(response.headers_mut(), self.options.queued);
+        self.failed.add_causes(&mut response);
+        response
     }
 
-    fn without_server(
-        mut self,
-        known: impl Fn() -> BTreeSet<String>,
-    ) -> Result<Response, Response> {
+    fn without_server(self) -> Result<Response, NoProvider> {
         let Choices {
             providers,
             request,
             wanted,
             ..
         } = self.choices;
-        if let Some(refusal) = self.obstacles.take_doubted_refusal() {
-            return Ok(refusal);
+        if let Some((provider, refusal)) = self.failed.doubted_refusal() {
+            return Ok(with_provider(provider.name(), refusal.to_response()));
         }
-        if providers.has_echo(&wanted) {
-            match echo::answer(request) {
-                Some(response) => {
-                    return Ok(with_provider(
-                        ECHO,
-                        providers.echo_log.begin().attach(response),
-                    ));
-                }
-                None => self.obstacles.lacks_api(ECHO),
-            }
+        let is_echo = providers.has_echo(&wanted);
+        if is_echo && let Some(response) = echo::answer(request) {
+            return Ok(with_provider(
+                ECHO,
+                providers.echo_log.begin().attach(response),
+            ));
         }
-        Err(self.obstacles.into_response(request, known))
+        Err(NoProvider::Rejected(Box::new(
+            self.failed.rejection(request, is_echo),
+        )))
     }
 }
 
-/// The response to a request that still waits when this node stops.
-fn stopped(request: &ModelRequest) -> Response {
-    let mut response =
-        ApiFormat::of(request.api).error(StatusCode::SERVICE_UNAVAILABLE, QUEUES_CLOSED);
-    retry_after(&mut response, RETRY_AFTER_STOP);
-    response
+/// The attempt of a request that has waited too long for one of these slots.
+fn too_busy(provider: &Arc<Provider>, places: &Places) -> FailedAttempt {
+    let message = format!(
+        "provider {} has too many requests, and had no time for this one: try again later",
+        provider.name()
+    );
+    FailedAttempt {
+        provider: Arc::clone(provider),
+        retry: Retry::NextOrDeliver,
+        no_answer: NoAnswer::new(
+            NoAnswerKind::TooManyRequests(places.limit.retry_after()),
+            message,
+        ),
+    }
+}
+
+/// What a request gets that still waits when this node stops.
+fn stopped() -> NoProvider {
+    let rejection = Rejection::new(StatusCode::SERVICE_UNAVAILABLE, QUEUES_CLOSED.to_owned());
+    NoProvider::Rejected(Box::new(rejection.with_retry_after(RETRY_AFTER_STOP)))
 }

@@ -2,10 +2,9 @@
 
 use crate::api_format::ApiFormat;
 use crate::request::ModelRequest;
-use astromesh_core::clock;
 use astromesh_core::http::response::{Response, event_stream, json};
-use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::{clock, json_tree};
 use futures_util::stream;
 use hyper::StatusCode;
 use hyper::body::Bytes;

@@ -1,0 +1,89 @@
+//! Why a model server has not answered a request. This stays a value until it is known that the client gets it.
+
+use astromesh_core::http::full;
+use astromesh_core::http::response::Response;
+use hyper::body::Bytes;
+use hyper::{HeaderMap, StatusCode};
+use std::time::Duration;
+
+/// A server has not answered.
+#[derive(Clone, Debug)]
+pub(crate) struct NoAnswer {
+    pub(crate) kind: NoAnswerKind,
+    /// A text that continues after the name of the provider. For [`NoAnswerKind::TooManyRequests`], it is the message for the client.
+    pub(crate) reason: String,
+}
+
+/// What has happened instead of an answer.
+#[derive(Clone, Debug)]
+pub(crate) enum NoAnswerKind {
+    /// The server has sent an error.
+    Error(Box<ServerReply>),
+    /// It has sent a whole body with the status 200, but has not finished the text in it.
+    Incomplete(Box<ServerReply>),
+    /// It has ended the text early, and says so.
+    Aborted,
+    /// The connection closed before an answer.
+    Broken,
+    /// There was no answer in time. The model may still be working.
+    Late,
+    /// There was no connection.
+    NotSent,
+    /// This node has not asked the server, which does not offer the API.
+    LacksApi,
+    /// This node has not asked the server, or has left it, because it has stalled, is lost or accepts no requests now.
+    Unavailable,
+    /// This node has not asked the server, which has too many requests for so long.
+    TooManyRequests(Duration),
+}
+
+/// What a server has sent instead of an answer, without its key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ServerReply {
+    pub(crate) status: StatusCode,
+    /// Those that a client may get.
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+    /// How long the server wants no requests.
+    pub(crate) retry_after: Option<Duration>,
+}
+
+impl NoAnswer {
+    pub(crate) fn new(kind: NoAnswerKind, reason: impl Into<String>) -> Self {
+        Self {
+            kind,
+            reason: reason.into(),
+        }
+    }
+
+    /// What the server has sent, if anything.
+    pub(crate) fn reply(&self) -> Option<&ServerReply> {
+        match &self.kind {
+            NoAnswerKind::Error(reply) | NoAnswerKind::Incomplete(reply) => Some(reply),
+            _ => None,
+        }
+    }
+
+    /// Whether it is a 500 or an incomplete answer. Neither says whether the server or the request is at fault.
+    pub(crate) fn is_server_error(&self) -> bool {
+        match &self.kind {
+            NoAnswerKind::Error(reply) => reply.status == StatusCode::INTERNAL_SERVER_ERROR,
+            kind => matches!(kind, NoAnswerKind::Incomplete(_)),
+        }
+    }
+
+    /// Whether the server failed after it had accepted the request, which may be the reason.
+    pub(crate) fn may_be_caused_by_request(&self) -> bool {
+        self.is_server_error() || matches!(self.kind, NoAnswerKind::Broken | NoAnswerKind::Aborted)
+    }
+}
+
+impl ServerReply {
+    /// The response for the client.
+    pub(crate) fn to_response(&self) -> Response {
+        let mut response = Response::new(full(self.body.clone()));
+        *response.status_mut() = self.status;
+        response.headers_mut().clone_from(&self.headers);
+        response
+    }
+}

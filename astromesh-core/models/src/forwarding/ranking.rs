@@ -1,0 +1,208 @@
+//! Ranks the nodes for a request to a model, and remembers how its attempts have ended.
+
+use crate::endpoint::error_words::retry_after;
+use crate::fit::NodeFit;
+use crate::forwarding::target::ModelTarget;
+use crate::health::record::{Cause, NewPause, announce_pause};
+use crate::health::verdict;
+use crate::routing::providers::failed_attempts::may_lack_ability;
+use astromesh_core::api::{PROVIDER_HEADER, PauseScope, SERVER_ERROR_HEADER};
+use astromesh_core::http::response::Response;
+use astromesh_core::identity::session_id;
+use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_router::{Ranking, Rejection, Session};
+use hyper::StatusCode;
+use maia::NodeId;
+use maia::selector::{Candidate, Selector};
+use std::cmp::Reverse;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a node is tried last for a model after it had no server for it.
+const WITHOUT_SERVER: Duration = Duration::from_secs(1);
+
+/// The same after one of its answers has failed. By then its list has the pause of that server.
+const AFTER_FAILED_ANSWER: Duration = Duration::from_secs(4);
+
+impl Ranking for ModelTarget<'_> {
+    fn selector(&self) -> impl Selector {
+        (self.request).selector(self.cost.get().cloned(), &self.models.conversations)
+    }
+
+    /// The text does not depend on the quotes: they show what other clients have sent.
+    fn reason(&self) -> Option<&'static str> {
+        (self.cost.get())
+            .map(|_| "it has the lowest cost, by its load, its speed and the prompts in its cache")
+    }
+
+    fn suits(&self, member: &mut Candidate<'_>) -> bool {
+        let fit = self.fit(member);
+        let Some(fit) = fit.filter(|fit| fit.best.name <= self.worst_name) else {
+            return false;
+        };
+        let history = self.models.nodes.history(member.id());
+        let is_ready = fit.best.is_ready() && !history.has_left(&self.request, Instant::now());
+        member.preference += u8::from(!is_ready);
+        member.servers = fit.servers;
+        member.slots = fit.slots.map(|slots| slots.count);
+        (member.warm_up, member.swap) = (fit.best.warm_up, fit.best.swap);
+        true
+    }
+
+    fn concurrency_limit(&self, member: &Candidate<'_>) -> Option<u32> {
+        Some(self.fit(member)?.slots?.limit)
+    }
+
+    fn refresh(&self) {
+        let others = self.models.router.inventory.others();
+        *self.fits.lock() = self.models.nodes.fits(&others, &self.wanted);
+    }
+
+    fn sent(&self, member: &NodeId) {
+        let now = Instant::now();
+        let history = self.models.nodes.history(member);
+        history.begin(&self.wanted, now);
+        *self.open.lock() = Some((member.clone(), now));
+    }
+
+    fn returned(&self) {
+        *self.open.lock() = None;
+    }
+
+    fn record_rejection(&self, member: &NodeId, rejection: &Rejection) -> bool {
+        *self.open.lock() = None;
+        let has_server_error = rejection.headers.contains_key(SERVER_ERROR_HEADER);
+        if !has_server_error && may_lack_ability(&self.request, rejection.status) {
+            self.unable.lock().push(member.clone());
+        }
+        let history = self.models.nodes.history(member);
+        let headers = &rejection.headers;
+        let pause = match rejection.status {
+            // A bad request goes to each node, and must not pause them all.
+            _ if has_server_error && !self.record_server_error(member) => return true,
+            _ if has_server_error => history.after_error(self.new_pause(0, WITHOUT_SERVER)),
+            // Without the name of a provider, it is about the node.
+            StatusCode::TOO_MANY_REQUESTS if headers.contains_key(PROVIDER_HEADER) => {
+                let wait = retry_after(headers).unwrap_or(verdict::FAILURE);
+                self.new_pause(self.wanted.bytes, wait)
+            }
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_FOUND => {
+                self.new_pause(0, WITHOUT_SERVER)
+            }
+            _ => return false,
+        };
+        // Such requests go to other nodes first.
+        let lasts = pause.lasts;
+        history.pause(pause, String::new(), Instant::now());
+        announce_pause(self.models.context.loads.changes(), lasts);
+        true
+    }
+}
+
+impl ModelTarget<'_> {
+    /// How well a node fits now.
+    pub(super) fn fit(&self, node: &Candidate<'_>) -> Option<NodeFit> {
+        if node.is_local {
+            self.providers().refresh_loaded_models();
+            self.providers().fit(&self.wanted)
+        } else {
+            self.models
+                .nodes
+                .fit(&self.fits.lock(), node.id(), &self.wanted)
+        }
+    }
+
+    /// The node that speaks with a voice to a client, as [`Providers`] choose the server.
+    pub(super) fn speaker(&self, speaker: u64) -> Option<Session> {
+        let (models, wanted) = (self.models, &self.wanted);
+        let own = self.providers().fit(wanted);
+        let own = own.map(|fit| (&models.context.node.id, fit));
+        let fits = self.fits.lock();
+        let others = fits.nodes().filter_map(|id| {
+            let fit = models.nodes.fit(&fits, id, wanted)?;
+            Some((id, fit))
+        });
+        let ready = others.chain(own).filter(|(_, fit)| fit.best.is_ready());
+        let rank = |(id, fit): &(&NodeId, NodeFit)| {
+            let hash = session_id::hash(id.as_str(), speaker);
+            (Reverse(fit.best.name), hash)
+        };
+        let (node, _) = ready.max_by_key(rank)?;
+        Some(Session {
+            key: format!("{speaker:016x}").into(),
+            node: Some(node.clone()),
+        })
+    }
+
+    /// The request is over. `answered` is the node whose model answers.
+    pub(super) fn ended(&self, answered: Option<&NodeId>) {
+        *self.open.lock() = None;
+        if let Some(node) = answered {
+            let (nodes, now) = (&self.models.nodes, Instant::now());
+            nodes.history(node).answered(&self.wanted, now);
+            for unable in &*self.unable.lock() {
+                nodes.history(unable).lacks_ability(&self.wanted, now);
+            }
+        }
+    }
+
+    /// If this answer of another node fails, the request for its rest and the next ones go elsewhere first. The pause of the server itself
+    /// takes a moment to arrive here, and earlier releases publish none.
+    pub(super) fn avoid_after_fault(&self, node: &NodeId, response: &Response) {
+        let context = &self.models.context;
+        if *node != context.node.id
+            && let Some(status) = response.extensions().get::<AnswerStatus>()
+        {
+            let history = self.models.nodes.history(node);
+            let changes = context.loads.changes().clone();
+            let pause = NewPause::of_model(&self.wanted, Cause::Failure, AFTER_FAILED_ANSWER);
+            status.on_server_fault(move || {
+                history.pause(pause, String::new(), Instant::now());
+                announce_pause(&changes, AFTER_FAILED_ANSWER);
+            });
+        }
+    }
+
+    /// Records that a server of `node` has failed the request, and returns whether that is the first node. After a second one, the first
+    /// need not be avoided any longer.
+    pub(super) fn record_server_error(&self, node: &NodeId) -> bool {
+        let first = self.first_error.get_or_init(|| node.clone());
+        if first == node {
+            return true;
+        }
+        let context = &self.models.context;
+        if *first == context.node.id {
+            self.providers().excuse_errors(&self.wanted);
+        } else {
+            let history = self.models.nodes.history(first);
+            history.excuse_error(&self.wanted, Instant::now());
+            context.loads.changes().notify();
+        }
+        false
+    }
+
+    /// A pause for such requests from this length on.
+    fn new_pause(&self, min_bytes: usize, lasts: Duration) -> NewPause {
+        let scope = PauseScope {
+            api: Some(self.wanted.api.name().to_owned()),
+            model: Some(self.wanted.model.clone()),
+            min_bytes,
+        };
+        NewPause {
+            scope,
+            cause: Cause::Failure,
+            lasts,
+        }
+    }
+}
+
+/// If a request is still open, its client has left.
+impl Drop for ModelTarget<'_> {
+    fn drop(&mut self) {
+        let open = self.open.lock().take();
+        if let Some((node, since)) = open {
+            let history = self.models.nodes.history(&node);
+            history.client_left(self.request.try_id(), since, Instant::now());
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Runs a request to a model on this node, and counts its tokens.
+
+use crate::answer::stream_usage::without_unwanted_usage;
+use crate::forwarding::reservations;
+use crate::forwarding::target::ModelTarget;
+use crate::routing::providers::dispatch::{DispatchOptions, NoProvider};
+use crate::routing::providers::failed_attempts::RetryCauses;
+use astromesh_core::api::{INFERENCE_NODE_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
+use astromesh_core::http::Body;
+use astromesh_core::http::response::Response;
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_router::{Admission, FindQueues, LocalRunner, NotRun, Rejection};
+use astromesh_telemetry::traces::{Span, SpanKind};
+use astromesh_telemetry::usage::ModelUse;
+use hyper::header::HeaderMap;
+use hyper::{Request, StatusCode};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+impl LocalRunner for ModelTarget<'_> {
+    fn own_queues(&self) -> FindQueues {
+        let (models, is_local) = (Arc::clone(self.models), self.is_local);
+        let model = reservations::describe(&self.request, self.worst_name);
+        Box::new(move |client| models.slot_queues(&model, client, is_local))
+    }
+
+    async fn run(
+        &self,
+        mut request: Request<Body>,
+        admission: Admission,
+    ) -> Result<Response, NotRun> {
+        let (models, start) = (self.models, Instant::now());
+        let model = match self.request.model.as_str() {
+            "" => "(default)",
+            model => model,
+        };
+        let operation = self.request.operation();
+        let client = ClientName::of_request(request.headers());
+        let mut model_use = models.usage.begin(client, model);
+        let name = || format!("{operation} {model}");
+        let traces = models.context.traces.as_ref();
+        let mut span = Span::start(traces, SpanKind::Client, request.headers_mut(), name);
+        span.set_text("gen_ai.operation.name", operation);
+        span.set_text("gen_ai.request.model", model);
+        let answer = self.dispatch(request.headers(), admission, &mut model_use);
+        let result = tokio::select! {
+            biased;
+            reason = models.halt.begun() => Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, reason).into()),
+            result = answer => result,
+        };
+        let response = match result {
+            Ok(response) => response,
+            Err(NotRun::Declined) => {
+                span.discard();
+                return Err(NotRun::Declined);
+            }
+            Err(NotRun::Rejected(rejection)) => {
+                if rejection.headers.contains_key(SERVER_ERROR_HEADER) {
+                    self.record_server_error(&models.context.node.id);
+                }
+                self.describe_end(&mut span, rejection.status, &rejection.headers);
+                return Err(NotRun::Rejected(rejection));
+            }
+        };
+        if let Some(RetryCauses(causes)) = response.extensions().get() {
+            let (target, causes) = (self.description(), causes.join("; "));
+            (models.router).log_retry(request.headers(), &target, &causes, false);
+        }
+        self.describe_end(&mut span, response.status(), response.headers());
+        let (metrics, tokens) = (
+            &models.context.metrics.models,
+            self.request.api.row().tokens,
+        );
+        let response = metrics.observe(response, model, start, model_use, span, tokens);
+        let mut response = without_unwanted_usage(response);
+        let node = models.context.node.name_value.clone();
+        response.headers_mut().insert(INFERENCE_NODE_HEADER, node);
+        Ok(response)
+    }
+}
+
+impl ModelTarget<'_> {
+    /// Has one of the providers of this node run the request.
+    async fn dispatch(
+        &self,
+        headers: &HeaderMap,
+        mut admission: Admission,
+        model_use: &mut ModelUse,
+    ) -> Result<Response, NotRun> {
+        let models = self.models;
+        let may_decline = matches!(admission, Admission::IfFree);
+        let start = Instant::now();
+        let mut queued = Duration::ZERO;
+        loop {
+            let providers = self.providers();
+            let (all, own) = (Arc::clone(models), Arc::clone(&providers));
+            let options = DispatchOptions {
+                worst: self.worst_name,
+                admission,
+                queued,
+                lifecycle: &models.context.lifecycle,
+                is_in_mesh: models.context.mesh.is_some(),
+                has_other_server: Arc::new(move |name, wanted| {
+                    all.has_other_server(&own, name, wanted)
+                }),
+            };
+            let rng = models.router.rng();
+            match providers
+                .forward(&self.request, options, headers, model_use, rng)
+                .await
+            {
+                Ok(response) => return Ok(response),
+                Err(NoProvider::Replaced) if !may_decline => {}
+                Err(NoProvider::Declined | NoProvider::Replaced) => return Err(NotRun::Declined),
+                Err(NoProvider::Rejected(rejection)) => return Err(NotRun::Rejected(rejection)),
+            }
+            admission = Admission::Queue;
+            queued = start.elapsed();
+        }
+    }
+
+    /// Adds the status and the provider to the span.
+    fn describe_end(&self, span: &mut Span, status: StatusCode, headers: &HeaderMap) {
+        span.set_status(status);
+        if span.is_recording()
+            && let Some(provider) = headers.get(PROVIDER_HEADER)
+        {
+            let provider = provider.to_str().unwrap_or_default();
+            span.set_text(
+                "gen_ai.provider.name",
+                self.providers().trace_name(provider),
+            );
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! A request to a model as the router's target. `ranking` ranks the nodes for it, and `run_here` runs it on this node.
+
+use crate::forwarding::reservations;
+use crate::names::NameMatch;
+use crate::request::Wanted;
+use crate::routing::nodes::NodeFits;
+use crate::{ApiFormat, ModelRequest, Models, Providers};
+use astromesh_core::api::SlotTarget;
+use astromesh_core::http::response::{Response, forbid_retry};
+use astromesh_router::{ErrorResponses, Target};
+use hyper::StatusCode;
+use maia::NodeId;
+use maia::selector::LowestCost;
+use parking_lot::Mutex;
+use std::borrow::Cow;
+use std::sync::{Arc, OnceLock};
+use tokio::time::Instant;
+
+/// A request to a model as the router's target.
+pub(super) struct ModelTarget<'a> {
+    pub(super) models: &'a Arc<Models>,
+    /// Whether the client is a program on this machine.
+    pub(super) is_local: bool,
+    pub(super) request: Cow<'a, ModelRequest>,
+    pub(super) wanted: Wanted,
+    /// How well the other nodes fit.
+    pub(super) fits: Mutex<NodeFits>,
+    /// Servers that list the model worse would answer with another one.
+    pub(super) worst_name: NameMatch,
+    /// The cache-aware rule, if the nodes were asked about the prompt.
+    pub(super) cost: OnceLock<LowestCost>,
+    /// The node that has the request now, and since when.
+    pub(super) open: Mutex<Option<(NodeId, Instant)>>,
+    /// The nodes whose models may lack an ability that the request needs.
+    pub(super) unable: Mutex<Vec<NodeId>>,
+    /// The first node whose server has failed the request in a way for which the request may be the reason.
+    pub(super) first_error: OnceLock<NodeId>,
+}
+
+impl ModelTarget<'_> {
+    /// Names it in messages.
+    pub(super) fn description(&self) -> String {
+        format!("model {:?}", self.request.model)
+    }
+
+    /// The servers of this node that the client may use. A reload may replace them while the request waits.
+    pub(super) fn providers(&self) -> Arc<Providers> {
+        self.models.providers_for(self.is_local)
+    }
+}
+
+impl Target for ModelTarget<'_> {
+    fn slot_target(&self) -> SlotTarget {
+        SlotTarget::Model(reservations::describe(&self.request, self.worst_name))
+    }
+
+    /// A model has no side effects. If a node dies before it answers, another one gets the request.
+    fn may_run_twice(&self, _has_key: bool) -> bool {
+        !self.request.has_acting_tools
+    }
+}
+
+impl ErrorResponses for ModelTarget<'_> {
+    fn error(&self, status: StatusCode, detail: String) -> Response {
+        let mut response = ApiFormat::of(self.request.api).error(status, &detail);
+        if self.request.has_acting_tools && status == StatusCode::BAD_GATEWAY {
+            forbid_retry(&mut response);
+        }
+        response
+    }
+
+    fn not_found(&self) -> Response {
+        self.request
+            .not_found(&self.models.names(&self.providers()))
+    }
+
+    fn unavailable(&self) -> Vec<String> {
+        self.models.unavailable_nodes(&self.wanted)
+    }
+}

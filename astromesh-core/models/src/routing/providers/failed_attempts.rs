@@ -1,0 +1,294 @@
+//! The attempts of a request at the providers of this node that have not answered, and what its client gets if none does.
+
+use crate::endpoint::error_words::ErrorWords;
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};
+use crate::health::verdict::Retry;
+use crate::names::NameMatch;
+use crate::provider::Provider;
+use crate::request::Wanted;
+use crate::routing::providers::echo::ECHO;
+use crate::{ApiFormat, ModelRequest};
+use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
+use astromesh_core::http::full;
+use astromesh_core::http::response::{Response, forbid_retry, header_text};
+use astromesh_core::model_api::ModelApi;
+use astromesh_core::text::excerpt;
+use astromesh_router::Rejection;
+use hyper::StatusCode;
+use hyper::header::{HeaderMap, HeaderValue};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// When clients may retry if all providers of a model fail.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// How many servers one request may break, before it counts as the reason.
+const MAX_BROKEN: u32 = 2;
+
+/// Why the earlier attempts at other providers have failed. It is an extension of the response.
+#[derive(Clone, Debug)]
+pub(crate) struct RetryCauses(pub(crate) Vec<String>);
+
+/// The failed attempts of one request, in their order.
+pub(crate) struct FailedAttempts {
+    all: Vec<FailedAttempt>,
+    /// How many servers have broken off before, on other nodes.
+    broken_elsewhere: u32,
+}
+
+/// A provider that has not answered.
+pub(crate) struct FailedAttempt {
+    pub(crate) provider: Arc<Provider>,
+    /// With [`Retry::Deliver`], the provider keeps refusing such requests, and a second one is to show which of them is at fault.
+    pub(crate) retry: Retry,
+    pub(crate) no_answer: NoAnswer,
+}
+
+impl FailedAttempts {
+    /// Those of a request with these headers.
+    pub(crate) fn new(headers: &HeaderMap) -> Self {
+        let broken = headers.get(BROKEN_HEADER);
+        let broken = broken.and_then(|broken| broken.to_str().ok()?.parse().ok());
+        Self {
+            all: Vec::new(),
+            broken_elsewhere: broken.unwrap_or(0),
+        }
+    }
+
+    /// Adds an attempt. Returns the response if no other provider should get the request.
+    pub(crate) fn add(
+        &mut self,
+        request: &ModelRequest,
+        attempt: FailedAttempt,
+    ) -> Option<Response> {
+        let (name, reason) = (attempt.provider.name(), &attempt.no_answer.reason);
+        let is_broken = attempt.retry == Retry::OneMore;
+        let broken = self.broken().saturating_add(u32::from(is_broken));
+        let error = |status, more: &str| {
+            let message = format!("provider {name} {reason}{more}");
+            Some(with_provider(name, final_error(request, status, &message)))
+        };
+        let response = match attempt.retry {
+            Retry::OneMore if broken >= MAX_BROKEN => {
+                let message = format!(
+                    "{broken} model servers broke off when they got this request, which may be the reason: {name} {reason}"
+                );
+                Some(final_error(request, StatusCode::BAD_GATEWAY, &message))
+            }
+            Retry::Late => error(StatusCode::GATEWAY_TIMEOUT, ""),
+            Retry::Acted => error(
+                StatusCode::BAD_GATEWAY,
+                "; tools of the request may have acted",
+            ),
+            _ => None,
+        };
+        self.all.push(attempt);
+        response
+    }
+
+    fn with(&self, retry: Retry) -> impl Iterator<Item = &FailedAttempt> {
+        self.all
+            .iter()
+            .filter(move |attempt| attempt.retry == retry)
+    }
+
+    /// How many servers broke off when they got the request, on all nodes.
+    fn broken(&self) -> u32 {
+        self.broken_elsewhere
+            .saturating_add(self.with(Retry::OneMore).count() as u32)
+    }
+
+    /// Whether a server has answered 500, or has broken off for other requests as well.
+    pub(crate) fn has_server_error(&self) -> bool {
+        let mut attempts = self.with(Retry::NextOrError).chain(self.with(Retry::Next));
+        attempts.any(|attempt| attempt.no_answer.may_be_caused_by_request())
+    }
+
+    /// The refusal that a second provider is to confirm, and the provider that has sent it.
+    pub(crate) fn doubted_refusal(&self) -> Option<(&Provider, &ServerReply)> {
+        let attempt = self.with(Retry::Deliver).next()?;
+        Some((&attempt.provider, attempt.no_answer.reply()?))
+    }
+
+    /// Records that the provider `name` has answered. Providers that refused the same request are paused for requests of its kind.
+    pub(crate) fn answered_by(&self, name: &str, request: &ModelRequest, wanted: &Wanted) {
+        for attempt in self.with(Retry::NextOrDeliver) {
+            if may_lack_ability(request, attempt.status()) {
+                attempt.provider.health.lacks_ability(wanted);
+            }
+        }
+        if let Some((provider, refusal)) = self.doubted_refusal() {
+            provider.health.eject(request, refusal.status, name);
+        }
+    }
+
+    /// Each provider that has failed, with its reason.
+    fn failures(&self) -> Vec<String> {
+        let failed = self
+            .all
+            .iter()
+            .filter(|it| matches!(it.retry, Retry::Next | Retry::NextOrError | Retry::OneMore));
+        failed
+            .map(|it| format!("{} {}", it.provider.name(), it.no_answer.reason))
+            .collect()
+    }
+
+    /// Adds to the response of a provider why the earlier ones did not answer.
+    pub(crate) fn add_causes(&self, response: &mut Response) {
+        let refused = self
+            .all
+            .iter()
+            .filter(|it| matches!(it.retry, Retry::Deliver | Retry::NextOrDeliver));
+        // The words of a refusal may quote the request.
+        let refusals = refused.map(|it| format!("{} answered {}", it.provider.name(), it.status()));
+        let causes = self.failures().into_iter().chain(refusals);
+        let causes: Vec<_> = causes
+            .map(|cause| format!("provider {}", excerpt(&cause)))
+            .collect();
+        if !causes.is_empty() {
+            response.extensions_mut().insert(RetryCauses(causes));
+        }
+    }
+
+    /// Why this node has not run the request. `is_echo` says whether that is for the built-in model, which lacks its API.
+    pub(crate) fn rejection(&self, request: &ModelRequest, is_echo: bool) -> Rejection {
+        let mut refusals = self.with(Retry::NextOrDeliver);
+        if let Some(limited) = refusals.find(|it| it.status() == StatusCode::TOO_MANY_REQUESTS) {
+            return limited.rejection();
+        }
+        let failures = self.failures();
+        if !failures.is_empty() {
+            return self.rejection_for_failures(request, &failures.join("; "));
+        }
+        let refusal = self.with(Retry::NextOrDeliver).next();
+        if let Some(refusal) = refusal.filter(|it| it.status() == StatusCode::NOT_IMPLEMENTED) {
+            return refusal.rejection();
+        }
+        if let Some(message) = self.missing_api(request, is_echo) {
+            return Rejection::new(StatusCode::BAD_REQUEST, message);
+        }
+        match refusal {
+            Some(refusal) => refusal.rejection(),
+            None => Rejection::new(
+                StatusCode::NOT_FOUND,
+                format!("no provider has a model {:?}", request.model),
+            ),
+        }
+    }
+
+    fn rejection_for_failures(&self, request: &ModelRequest, reasons: &str) -> Rejection {
+        let mut rejection = match self.with(Retry::NextOrError).next() {
+            Some(server_error) => server_error.rejection(),
+            None => {
+                let missing = match request.model.as_str() {
+                    "" => format!("answers {}", request.api.path()),
+                    model => format!("has model {model:?}"),
+                };
+                let message = format!("No available provider {missing} ({reasons})");
+                Rejection::new(StatusCode::SERVICE_UNAVAILABLE, message)
+                    .with_retry_after(RETRY_AFTER)
+            }
+        };
+        if self.broken() > 0 {
+            rejection
+                .headers
+                .insert(BROKEN_HEADER, self.broken().into());
+        }
+        if self.has_server_error() {
+            rejection
+                .headers
+                .insert(SERVER_ERROR_HEADER, HeaderValue::from_static("true"));
+        }
+        rejection
+    }
+
+    /// The message if providers have the model, and do not speak the API of the request.
+    fn missing_api(&self, request: &ModelRequest, is_echo: bool) -> Option<String> {
+        let (wanted, now) = (request.wanted(), Instant::now());
+        // llama.cpp, for example, takes any name, and has no such model.
+        let has_model = |provider: &&Arc<Provider>| {
+            provider
+                .fit(&wanted, now)
+                .is_some_and(|fit| fit.name != NameMatch::Unlisted)
+        };
+        let providers: Vec<_> = self
+            .with(Retry::NextWithApi)
+            .map(|it| &it.provider)
+            .filter(has_model)
+            .collect();
+        let names: Vec<_> = providers
+            .iter()
+            .map(|it| it.name())
+            .chain(is_echo.then_some(ECHO))
+            .collect();
+        if names.is_empty() {
+            return None;
+        }
+        let way_out = if request.api.is_ollama()
+            && providers.iter().any(|it| it.catalog.is_unnamed_ollama())
+        {
+            "; an Ollama server needs \"type: ollama\" in its settings for it"
+        } else if request.api == ModelApi::Tokenize {
+            " in this form: llama.cpp reads the field \"content\", and vLLM \"prompt\" or \"messages\""
+        } else {
+            ""
+        };
+        Some(format!(
+            "model {:?} is not available by {}: its providers ({}) do not offer that API{way_out}",
+            request.model,
+            request.api.path(),
+            names.join(", ")
+        ))
+    }
+}
+
+impl FailedAttempt {
+    /// The status of a refusal. Without a reply of the server, this node has held the request back.
+    fn status(&self) -> StatusCode {
+        self.no_answer
+            .reply()
+            .map_or(StatusCode::TOO_MANY_REQUESTS, |reply| reply.status)
+    }
+
+    /// The refusal or the error of this provider, as the client would get it.
+    fn rejection(&self) -> Rejection {
+        let mut rejection = match self.no_answer.reply() {
+            Some(reply) => {
+                let message = ErrorWords::read(&reply.body).message;
+                Rejection::new(reply.status, message)
+                    .with_content(reply.headers.clone(), full(reply.body.clone()))
+            }
+            None => Rejection::new(self.status(), self.no_answer.reason.clone()),
+        };
+        if let NoAnswerKind::TooManyRequests(wait) = self.no_answer.kind {
+            rejection = rejection.with_retry_after(wait);
+        }
+        rejection
+            .headers
+            .insert(PROVIDER_HEADER, header_text(self.provider.name()));
+        rejection
+    }
+}
+
+/// An error after which nobody should send the request again. It says nothing about the health of this node.
+fn final_error(request: &ModelRequest, status: StatusCode, message: &str) -> Response {
+    let mut response = ApiFormat::of(request.api).error(status, message);
+    forbid_retry(&mut response);
+    let headers = response.headers_mut();
+    headers.insert(BROKEN_HEADER, HeaderValue::from(MAX_BROKEN));
+    response
+}
+
+/// Whether a refusal with this status can mean that the model lacks an ability.
+pub(crate) fn may_lack_ability(request: &ModelRequest, status: StatusCode) -> bool {
+    !request.needs.is_empty() && matches!(status.as_u16(), 400 | 415 | 422 | 500 | 501)
+}
+
+/// `response` with the name of the provider that gave it.
+pub(crate) fn with_provider(provider: &str, mut response: Response) -> Response {
+    response
+        .headers_mut()
+        .insert(PROVIDER_HEADER, header_text(provider));
+    response
+}

@@ -1,0 +1,413 @@
+//! Chooses where the next attempt of a request goes. After a node has declined it, the request waits here for a slot.
+
+use crate::Router;
+use crate::affinity::Session;
+use crate::attempt_end::{AttemptEnd, UnreachableNode};
+use crate::attempts::{Attempts, Choice, RemoteChoice};
+use crate::failures::Failures;
+use crate::late_binding::{Grant, ReservedSlot, Waited};
+use crate::outcome::Outcome;
+use crate::routed::Routed;
+use crate::slots::SlotRequest;
+use crate::target::{Job, Target};
+use astromesh_mesh::QUEUES_CLOSED;
+use hyper::StatusCode;
+use maia::NodeId;
+use maia::selector::{
+    Candidate, Candidates, Health, RequestInfo, Selection, Selector, Trust, Turn,
+};
+use maia::view::{Capability, Status};
+use std::mem::take;
+use std::sync::Arc;
+
+/// The choices for one request.
+pub(crate) struct Chooser<'a, S> {
+    router: &'a Arc<Router>,
+    selection: Selection<S>,
+    next: Next,
+    /// Those of the last choice.
+    candidates: Option<Candidates>,
+    /// The slot that a node holds for the present attempt.
+    reserved: Option<ReservedSlot>,
+    /// Without room in the queue of this node, only a free slot helps.
+    has_room: bool,
+    /// The last node that had no free slot, and the candidates of that time.
+    declined_by: Option<(NodeId, Candidates)>,
+    /// The nodes that were only late. They get the request again if no other node runs it.
+    late: Vec<NodeId>,
+    is_first_round: bool,
+}
+
+/// How the next choice begins.
+#[derive(Default)]
+enum Next {
+    #[default]
+    AnyNode,
+    /// With a wait for a slot, because this node had none.
+    Slot(NodeId),
+    /// No further node may be tried, so it takes a connection that is opening.
+    Opening,
+}
+
+impl<'a, S: Selector> Chooser<'a, S> {
+    pub(crate) fn new(router: &'a Arc<Router>, selector: S) -> Self {
+        Self {
+            router,
+            selection: Selection::new(selector, router.rng()).expecting_members(),
+            next: Next::AnyNode,
+            candidates: None,
+            reserved: None,
+            has_room: true,
+            declined_by: None,
+            late: Vec::new(),
+            is_first_round: true,
+        }
+    }
+
+    /// Where the next attempt goes. `None` if no node is left, or the request cannot wait any longer.
+    pub(crate) async fn choose<T: Target>(
+        &mut self,
+        attempts: &mut Attempts<'_, T>,
+        failures: &mut Failures,
+    ) -> Option<Choice> {
+        let (router, job, target) = (self.router, attempts.job, attempts.target);
+        let request = request_info(job);
+        let suits = |node: &mut Candidate<'_>| {
+            let is_other = job
+                .session
+                .as_ref()
+                .is_some_and(|session| !continues(session, node));
+            node.preference += u8::from(is_other);
+            target.suits(node)
+        };
+        let mut grant = None;
+        match take(&mut self.next) {
+            Next::Opening => return Some(Choice::Opening),
+            Next::Slot(node) if self.has_room => {
+                // Few requests wait, and the others need no memory for this.
+                let waiting =
+                    router.wait_for_slot(&node, &mut self.selection, &request, suits, attempts);
+                match Box::pin(waiting).await {
+                    Waited::Granted(node, granted) => grant = Some((node, granted)),
+                    Waited::Unreserved => {}
+                    Waited::NoRoom => {
+                        self.has_room = false;
+                        failures.add_rejection(router.no_slot(attempts));
+                    }
+                    Waited::TooLong => {
+                        failures.add_rejection(router.no_slot(attempts));
+                        return None;
+                    }
+                    Waited::Closed => {
+                        return Some(Choice::Known(AttemptEnd::Responded(
+                            attempts.unavailable(QUEUES_CLOSED),
+                        )));
+                    }
+                }
+            }
+            Next::Slot(_) | Next::AnyNode => {}
+        }
+        loop {
+            // An attempt can take minutes, and other nodes may have joined when the next one is chosen.
+            let candidates = router.candidates(job);
+            let next = self.selection.next(&candidates, &request, suits);
+            let grant = grant
+                .take()
+                .filter(|(id, _)| next.is_some_and(|node| node.id() == id));
+            let choice = match next {
+                Some(node) => Some(
+                    self.choose_node(&candidates, &node, grant.map(|(_, grant)| grant), attempts)
+                        .await,
+                ),
+                None if let Some(choice) = self.choose_draining_node(attempts) => Some(choice),
+                None if take(&mut self.is_first_round) => self.begin_second_round(),
+                None if attempts.openings.is_empty() => return None,
+                None => self.choose_opening(attempts, failures),
+            };
+            if choice.is_some() {
+                self.candidates = Some(candidates);
+                return choice;
+            }
+        }
+    }
+
+    /// Records how the attempt has ended. Without a retry, the request only waits for a connection that is opening.
+    pub(crate) fn record(&mut self, end: &AttemptEnd, may_retry: bool) {
+        if may_retry {
+            self.reserved = None;
+        } else {
+            self.next = Next::Opening;
+        }
+        match end {
+            AttemptEnd::Declined(node) => {
+                self.next = Next::Slot(node.clone());
+                self.declined_by = self
+                    .candidates
+                    .take()
+                    .map(|earlier| (node.clone(), earlier));
+            }
+            AttemptEnd::NotSent(UnreachableNode {
+                id: node,
+                has_moved: true,
+                ..
+            })
+            | AttemptEnd::Skipped(Some(UnreachableNode {
+                id: node,
+                has_moved: true,
+                ..
+            }))
+            | AttemptEnd::Lost {
+                node,
+                has_moved: true,
+                ..
+            } => self.selection.allow_again(node),
+            AttemptEnd::Rejected(node, rejection, _)
+                if rejection.status == StatusCode::REQUEST_TIMEOUT =>
+            {
+                self.late.push(node.clone());
+            }
+            AttemptEnd::Silent(node, _) => self.late.push(node.clone()),
+            _ => {}
+        }
+    }
+
+    /// The request has ended. A slot that it has not used is given back.
+    pub(crate) fn finish(self, routed: &Routed) {
+        if let Some(reserved) = self.reserved {
+            reserved.end(routed.node.as_ref());
+        }
+    }
+
+    /// The attempt at the `node` that the selector has chosen. `grant` is set if the request has waited for that node.
+    async fn choose_node<T: Target>(
+        &mut self,
+        candidates: &Candidates,
+        node: &Candidate<'_>,
+        grant: Option<Grant>,
+        attempts: &mut Attempts<'_, T>,
+    ) -> Choice {
+        let (router, request) = (self.router, request_info(attempts.job));
+        self.explain(candidates, node, grant.is_some(), attempts);
+        let mut window_slot = None;
+        let slot = match grant {
+            Some(Grant::Reserved(reserved)) => {
+                SlotRequest::Reserved(self.reserved.insert(reserved).slot)
+            }
+            Some(Grant::Ahead(ahead)) => {
+                window_slot = Some(ahead);
+                SlotRequest::Queue
+            }
+            None if self.can_wait(attempts) && (self.selection.may_decline() || !self.has_room) => {
+                SlotRequest::IfFree
+            }
+            None => SlotRequest::Queue,
+        };
+        if node.is_local {
+            return Choice::Here(slot, Some(self.selection.begin(candidates, &request, node)));
+        }
+        if let Some(mesh) = &router.context.mesh
+            && !node.verified
+            && !mesh.node.verify(node.id()).await
+        {
+            return Choice::Known(AttemptEnd::Skipped(Some(unverified(node, attempts))));
+        }
+        if slot == SlotRequest::IfFree
+            && self.has_room
+            && let Some(head_start) = router.reserves_first(node, attempts)
+        {
+            // The node would decline it.
+            self.selection.set_head_start(head_start);
+            attempts.note(node.name(), Outcome::Declined);
+            return Choice::Known(AttemptEnd::Declined(node.id().clone()));
+        }
+        Choice::Remote(RemoteChoice {
+            candidates: candidates.clone(),
+            id: node.id().clone(),
+            slot,
+            replica: self.selection.begin(candidates, &request, node),
+            window_slot: window_slot
+                .or_else(|| router.enter_window(node, attempts.job, attempts.target)),
+        })
+    }
+
+    /// Whether the request can wait at this node after another one has declined it.
+    fn can_wait<T>(&self, attempts: &Attempts<'_, T>) -> bool {
+        let context = &self.router.context;
+        let can_replay = attempts
+            .request
+            .length
+            .is_some_and(|length| length <= attempts.job.replay_bytes as u64);
+        context.mesh.is_some() && can_replay && context.settings.limits.queued_requests > 0
+    }
+
+    /// The node that has declined the request, if it has begun to drain since and is still alive. It would still run the request if that had
+    /// waited in its queue instead of here.
+    fn choose_draining_node<T: Target>(&mut self, attempts: &Attempts<'_, T>) -> Option<Choice> {
+        let (id, earlier) = self.declined_by.take()?;
+        let member = self.router.member(&id)?;
+        if member.is_local || member.status != Status::Alive || !member.is_draining() {
+            return None;
+        }
+        let node = earlier.iter().find(|node| *node.id() == id)?;
+        Some(Choice::Remote(RemoteChoice {
+            replica: self
+                .selection
+                .begin(&earlier, &request_info(attempts.job), &node),
+            window_slot: self
+                .router
+                .enter_window(&node, attempts.job, attempts.target),
+            candidates: earlier.clone(),
+            id,
+            slot: SlotRequest::Queue,
+        }))
+    }
+
+    /// Lets the late nodes be chosen again. Returns this node if it is leaving: it no longer advertises what it has, but still runs what no
+    /// other node can.
+    fn begin_second_round(&mut self) -> Option<Choice> {
+        for node in take(&mut self.late) {
+            self.selection.allow_again(&node);
+        }
+        let context = &self.router.context;
+        let is_untried = context.mesh.is_some() && !self.selection.has_tried(&context.node.id);
+        is_untried.then_some(Choice::Here(SlotRequest::Queue, None))
+    }
+
+    /// Gives up the connections to nodes that have moved or died. Returns `None` if the nodes are to be looked at again.
+    fn choose_opening<T: Target>(
+        &mut self,
+        attempts: &mut Attempts<'_, T>,
+        failures: &mut Failures,
+    ) -> Option<Choice> {
+        let router = self.router;
+        let moved = attempts.openings.give_up(|node| router.has_moved(node));
+        for (id, _) in &moved {
+            self.selection.allow_again(id);
+        }
+        if !moved.is_empty() {
+            return None;
+        }
+        for (_, name) in attempts.openings.give_up(|node| router.is_dead(node.id())) {
+            attempts.debug(format_args!(
+                "gives up the connection to {name}, which counts as dead"
+            ));
+            failures.add_unreachable(format!("{name}: {}", Outcome::SlowConnection));
+        }
+        (!attempts.openings.is_empty()).then_some(Choice::LastOpening)
+    }
+
+    /// Tells a client that asks for it, and the log, why `node` was chosen.
+    fn explain<T: Target>(
+        &self,
+        candidates: &Candidates,
+        node: &Candidate<'_>,
+        is_granted: bool,
+        attempts: &mut Attempts<'_, T>,
+    ) {
+        let (job, mesh) = (attempts.job, self.router.context.mesh.as_ref());
+        if let Some(explanation) = &mut attempts.explanation {
+            let view = mesh.map(|mesh| mesh.view()).unwrap_or_default();
+            let others = view.with(job.capability);
+            let others = others.filter(|node| candidates.iter().all(|it| it.id() != node.id()));
+            let reason = match is_granted {
+                true => "it had the first free slot",
+                false => reason(node, attempts.target, job.session.as_ref(), mesh.is_some()),
+            };
+            explanation.add(node, reason, candidates.iter(), others);
+        }
+        if log::log_enabled!(log::Level::Debug) {
+            log_choice(node, candidates, attempts);
+        }
+    }
+}
+
+impl Router {
+    /// The nodes that may run a request as of now, with their health for its kind.
+    pub fn candidates(&self, job: &Job<'_>) -> Candidates {
+        if let (Some(mesh), Capability::Agent(_)) = (&self.context.mesh, job.capability) {
+            return mesh.routing.candidates(job.capability).with_unreachable();
+        }
+        let of_service = self.nodes_with(job.service);
+        of_service.with_replicas(self.context.loads.replicas(&job.kind))
+    }
+}
+
+fn request_info<'a>(job: &'a Job<'_>) -> RequestInfo<'a> {
+    RequestInfo {
+        affinity_key: job.session.as_ref().map(|session| &*session.key),
+    }
+}
+
+/// Records that a member does not answer as a node at its address. It gets no requests.
+fn unverified<T: Target>(node: &Candidate<'_>, attempts: &Attempts<'_, T>) -> UnreachableNode {
+    let (name, url) = (node.name(), node.url());
+    let failure = format!("no such node answers at {url}");
+    attempts.debug(format_args!("skips {name}: {failure}"));
+    node.load.failed(&failure);
+    node.load.connection_failed();
+    UnreachableNode {
+        id: node.id().clone(),
+        reason: format!("{name}: {failure}"),
+        has_moved: false,
+    }
+}
+
+/// Whether `node` has the history of the session, and is alive, reachable and not full. An ejected node keeps its sessions: another one
+/// would have to begin the conversation anew.
+fn continues(session: &Session, node: &Candidate<'_>) -> bool {
+    session.node.as_ref() == Some(node.id())
+        && node.trust == Trust::Alive
+        && node.load.health() != Health::Unreachable
+        && !node.load.is_full()
+}
+
+/// Logs which node was `chosen`, and which ones are passed over for their health.
+fn log_choice<T: Target>(
+    chosen: &Candidate<'_>,
+    candidates: &Candidates,
+    attempts: &Attempts<'_, T>,
+) {
+    for node in candidates.iter().filter(|node| node.id() != chosen.id()) {
+        let name = node.name();
+        if node.health() != Health::Healthy {
+            attempts.debug(format_args!(
+                "skips {name}: its health is {:?}",
+                node.health()
+            ));
+        } else if node.trust != Trust::Alive {
+            attempts.debug(format_args!("skips {name}: it is {:?}", node.trust));
+        } else if node.load.is_delayed() {
+            attempts.debug(format_args!(
+                "skips {name}: its connections are slow to open"
+            ));
+        } else if node.turn() == Turn::Waiting {
+            attempts.debug(format_args!("skips {name}: it has missed a request"));
+        }
+    }
+    attempts.debug(format_args!(
+        "goes to {}, which has {} in flight",
+        chosen.name(),
+        chosen.load.in_flight()
+    ));
+}
+
+/// Says why `node` was chosen.
+fn reason(
+    node: &Candidate<'_>,
+    target: &impl Target,
+    session: Option<&Session>,
+    is_member: bool,
+) -> &'static str {
+    match session {
+        _ if !is_member => "its turn among the peers with the fewest requests in flight",
+        Some(session) if continues(session, node) => "it has the history of the session",
+        _ if node.health() == Health::HalfOpen => "it is tested after failures",
+        None if node.turn() == Turn::Due => "it is tested after it refused a request",
+        _ if let Some(reason) = target.reason() => reason,
+        Some(_) => "the conversation belongs to it, and it is not much busier than others",
+        None if node.slots.is_some() => {
+            "it has the fewest requests in flight per slot of the nodes that are available"
+        }
+        None => "it has the fewest requests in flight of the nodes that are available",
+    }
+}
