@@ -16,7 +16,7 @@ async fn each_path_reaches_a_server_that_answers() {
     for name in ["a", "b"] {
         let fails_next = Arc::clone(&fails_next);
         let server = MockServer::with_list(move |request, _| {
-            let (status, body) = match request.path.as_str() {
+            let (status, body) = match request.path.split('?').next().unwrap() {
                 "/v1/models" => (200, json!({"data": [{"id": "m", "owned_by": "llamacpp"}]})),
                 "/props" => (200, json!({"path": "props"})),
                 path if ModelApi::at(path).is_none() => (404, Value::Null),
