@@ -12,7 +12,9 @@ use hyper::{Method, Request};
 use lab::servers::scripted::{MockServer, text_response};
 use serde_json::{Value, json};
 use std::fs;
+use std::time::Duration;
 use tempfile::TempDir;
+use tokio::time::sleep;
 
 async fn answering_mesh() -> Mesh {
     let mut mesh = Mesh::new(MockServer::new(|_, _| text_response("yes")).await);
@@ -288,6 +290,8 @@ async fn a_machine_with_a_copied_disk_is_a_replica_and_a_client_of_its_own() {
     for name in ["machine.key", "client.json"] {
         fs::copy(file(&homes[0], name), file(&homes[1], name)).unwrap();
     }
+    // The node that has started earlier keeps the key, and the paused clock may not have moved since.
+    sleep(Duration::from_secs(1)).await;
     let copy = mesh.start("pi", &homes[1], &[&original]).await;
     wait_for_tags(&[&original, &copy], 1).await;
     assert_eq!(local_batches(&original).await, [before]);
