@@ -18,6 +18,7 @@ mod models;
 mod node_status;
 mod problem;
 mod removal;
+mod requests;
 mod responses;
 mod run_answer;
 mod servers;
@@ -59,6 +60,10 @@ pub use node_status::{
 };
 pub use problem::{Problem, Severity, Topic};
 pub use removal::{KeyChange, RemainingMachine, Removal, RemovalRequest};
+pub use requests::{
+    CandidateCost, MissingNode, RecordedChoice, RequestAttempt, RequestFilter, RequestList,
+    RequestOutcome, RequestRecord, RequestTokens,
+};
 pub use responses::{CommonError, Deleted, Done, ErrorMessage, Trouble};
 pub use run_answer::{RunAnswer, incomplete_reason};
 pub use servers::{

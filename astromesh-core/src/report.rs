@@ -2,3 +2,4 @@
 
 pub mod health;
 pub mod mesh_summary;
+pub mod request_steps;

@@ -21,6 +21,7 @@ mod models;
 mod peers;
 mod providers;
 mod pull;
+mod requests;
 mod run;
 mod service;
 mod services;
@@ -90,6 +91,7 @@ pub(crate) enum Command {
     Agents(agents::Options),
     Models(models::Options),
     Pull(pull::Options),
+    Requests(requests::Options),
     Usage(usage::Options),
     Forget(forget::Options),
     Run(run::Options),
@@ -115,6 +117,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> CommandResult {
         Command::Agents(options) => agents::run(options, context).await,
         Command::Models(options) => models::run(options, context).await,
         Command::Pull(options) => pull::run(options, context).await,
+        Command::Requests(options) => requests::run(options, context).await,
         Command::Usage(options) => usage::run(options, context).await,
         Command::Forget(options) => forget::run(options, context).await,
         Command::Run(options) => run::run(options, context).await,

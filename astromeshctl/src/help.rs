@@ -20,6 +20,7 @@ const GROUPS: [(&str, &[(&str, &str)]); 6] = [
             ("mesh top", "Follow the load of the nodes"),
             ("mesh watch", "Follow the events of the mesh"),
             ("mesh events", "Print past events"),
+            ("requests", "Show recent requests, and why one was slow"),
             ("usage", "Show the requests and tokens of each client"),
         ],
     ),

@@ -14,6 +14,7 @@ mod output;
 mod processes;
 mod pull;
 mod reference;
+mod requests;
 mod stage;
 #[cfg(unix)]
 mod terminal;

@@ -76,6 +76,7 @@ mod released_folders;
 mod reload;
 mod removal;
 mod replica_health;
+mod request_records;
 mod rolling;
 mod running;
 mod scheduling;

@@ -52,6 +52,11 @@ async fn a_name_in_the_query_stays_text_and_one_that_nobody_has_is_not_found() {
         ("node=", 404),
         ("agent=%3Cimg", 404),
         ("model=%3Cimg", 404),
+        (
+            "view=requests&for=%3Cimg&on=%3Cimg&filter=%22%3E%3Cimg",
+            200,
+        ),
+        ("request=%3Cimg", 404),
     ] {
         let page = get(&node, &format!("/?{query}")).await;
         assert_eq!(page.status, status, "{query}");
@@ -421,4 +426,32 @@ async fn the_page_says_that_its_token_is_revoked() {
     browser
         .eventually(&format!("{connection}.startsWith('Access denied since')"))
         .await;
+}
+
+#[tokio::test]
+#[ignore = "needs chromium"]
+async fn the_list_of_requests_updates_itself_and_leads_to_one_request_on_a_phone() {
+    let mut browser = Browser::start().await;
+    let node = start_node(NAME, "mesh: {enabled: true}").await;
+    set_size(&mut browser, 360, 740).await;
+    browser
+        .open(&format!("{}/?view=requests", node.url()))
+        .await;
+    browser
+        .eventually(&format!("{} === 'None'", texts(".empty")))
+        .await;
+
+    assert_eq!(run(&node, "echo", "hi").await.status, 200);
+    browser
+        .eventually(&format!("{} === '200'", texts(".requests .state")))
+        .await;
+    assert_eq!(browser.evaluate(FITS).await, true);
+    browser
+        .evaluate("document.querySelector('.requests tbody a').click()")
+        .await;
+    browser
+        .eventually(&format!("{}.startsWith('{NAME}')", texts(".steps p")))
+        .await;
+    assert_eq!(browser.evaluate(FITS).await, true);
+    assert_eq!(browser.evaluate("document.images.length").await, 0);
 }

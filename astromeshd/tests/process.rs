@@ -641,6 +641,11 @@ fn the_json_log_names_the_node_and_the_trace() {
     assert!(message.ends_with(", run by ana"), "{line}");
     assert_eq!(line["trace_id"], TRACE);
     assert_eq!(line["span_id"], "b7ad6b7169203331");
+    assert_eq!(line["gen_ai.agent.name"], "echo");
+    assert_eq!(line["user.name"], "machine:ana");
+    assert_eq!(line["http.response.status_code"], 200);
+    let id = line["http.request.header.x-request-id"].as_str().unwrap();
+    assert!(answer.contains(id) && message.contains(id), "{line}");
     signal(&child, "-TERM");
     lines.for_each(drop);
     assert_eq!(child.wait().unwrap().code(), Some(0));

@@ -1,5 +1,6 @@
 //! Slots, late binding and cache-aware selection, as a program that embeds the library gets them.
 
+use maia::selector::llm::CostEstimate;
 use maia::selector::{
     Candidate, ConcurrencyLimit, LowestCost, Permit, Prompt, PromptCache, Quote, RequestInfo,
     Reservation, SLOTS_KEY, Selector, WaitingList,
@@ -7,8 +8,8 @@ use maia::selector::{
 use maia::tokio::SystemClock;
 use maia::{Balancer, Choice, Identity, Metadata, NodeId, Rng, StaticMembership};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -468,4 +469,45 @@ async fn a_request_does_not_wait_for_a_healthier_member_that_its_selector_has_pa
     sleep(Duration::from_secs(2)).await;
     drop(cid);
     assert_eq!(request.await.expect("it runs"), ("cid".to_owned(), 2));
+}
+
+/// Chooses by a cost, and keeps the estimates of its last choice in the order of the members' ids.
+struct Explained(LowestCost, Arc<Mutex<BTreeMap<NodeId, CostEstimate>>>);
+
+impl Selector for Explained {
+    fn select<'a>(
+        &self,
+        request: &RequestInfo<'_>,
+        available: &[Candidate<'a>],
+        rng: &mut Rng,
+    ) -> Option<Candidate<'a>> {
+        let ids = available.iter().map(|member| member.id().clone());
+        *self.1.lock().expect("no panic") = ids.zip(self.0.estimates(available)).collect();
+        self.0.select(request, available, rng)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_estimates_are_the_figures_by_which_the_cost_decides() {
+    let mut rule = cost(&[("b", 12, 0, 12)]);
+    rule.set_speed(id("a"), 1_024);
+    rule.set_speed(id("b"), 1_024);
+    rule.set_backlog(id("b"), 2 * KIB);
+    assert_eq!(rule.estimates(&[]), []);
+
+    let (mut service, estimates) = (Service::new(&[("a", 8), ("b", 8)]), Arc::default());
+    service.members = service
+        .members
+        .with_selector(Explained(rule, Arc::clone(&estimates)));
+    assert_eq!(service.choose(1).await.0, "b");
+    let estimates = estimates.lock().expect("no panic");
+    let figures = estimates.values().map(|it| {
+        (
+            it.cached_bytes / KIB,
+            it.backlog_bytes / KIB,
+            it.seconds.round() as u32,
+        )
+    });
+    // The answer counts as 1 KiB of text.
+    assert_eq!(figures.collect::<Vec<_>>(), [(0, 0, 17), (12, 2, 7)]);
 }

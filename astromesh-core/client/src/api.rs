@@ -5,8 +5,8 @@ use crate::error::ClientError;
 use astromesh_core::api::{
     AgentList, DataToDelete, DeletionReceipt, DeletionRequest, ForgetRequest, Forgotten,
     HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, MeshHealth, ModelList, Readiness,
-    Removal, RemovalRequest, RunRequest, ServerList, SleepAnswer, SleepRequest, UsageList,
-    WakeRequest,
+    Removal, RemovalRequest, RequestFilter, RequestList, RunRequest, ServerList, SleepAnswer,
+    SleepRequest, UsageList, WakeRequest,
 };
 use maia::wire::Endpoint;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -140,6 +140,15 @@ impl DaemonClient {
     /// Requests what each client has used in the last `days`, today included.
     pub async fn usage(&self, days: u32) -> Result<Json<'_, UsageList>, ClientError> {
         self.get_json(&format!("/v1/mesh/usage?days={days}")).await
+    }
+
+    /// Lists the waiting, running and recent requests of all nodes.
+    pub async fn requests(
+        &self,
+        filter: &RequestFilter,
+    ) -> Result<Json<'_, RequestList>, ClientError> {
+        self.get_json(&format!("/v1/mesh/requests?{}", filter.query()))
+            .await
     }
 
     /// Deletes the sessions, logs of runs and usage of a client on all nodes.

@@ -6,7 +6,7 @@ use crate::call::implied::KnownServers;
 use crate::request::model_field::with_model;
 use crate::request::multipart_form::Form;
 use crate::{ApiFormat, InvalidRequest, ModelRequest, Models, names};
-use astromesh_core::api::{HOPS_HEADER, Model, ModelList, PROVIDER_HEADER};
+use astromesh_core::api::{HOPS_HEADER, Model, ModelList, PROVIDER_HEADER, ServiceKind};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::Body;
 use astromesh_core::http::body_limit::{UploadTimeout, Uploader};
@@ -17,6 +17,7 @@ use astromesh_core::model_api::row::Stream;
 use astromesh_core::model_api::{ModelApi, SentText};
 use astromesh_core::text::text_file::plain_json;
 use astromesh_router::{RequestOrigin, assign_request_id};
+use astromesh_telemetry::requests::Recorder;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_LENGTH, HeaderValue, UPGRADE};
 use hyper::http::request::Parts;
@@ -189,6 +190,9 @@ impl Models {
             request.read_node_headers(&head.headers);
         }
         assign_request_id(&mut head.headers);
+        if let Some(recorder) = head.extensions.get::<Recorder>() {
+            recorder.set_target(ServiceKind::Model, &request.model);
+        }
         // The body may have come in chunks.
         head.headers.remove(CONTENT_LENGTH);
         let keep_alive = match api.row().stream {
@@ -250,6 +254,13 @@ impl Models {
             }
             _ => Ok(request),
         }
+    }
+}
+
+impl ModelCall {
+    /// Its record. Requests of agents and of batches have none.
+    pub(crate) fn recorder(&self) -> Option<&Recorder> {
+        self.head.extensions.get()
     }
 }
 

@@ -394,6 +394,16 @@ impl ContinuedAnswer {
             self.of_server.outcome(),
             AnswerOutcome::CutOff(_) | AnswerOutcome::Abandoned
         );
+        if let Some(recorder) = call.recorder() {
+            recorder.begin_failover(
+                tokens,
+                if is_cut_off {
+                    "broke_off"
+                } else {
+                    "error_event"
+                },
+            );
+        }
         let lost = self.watch.lost_node().filter(|_| is_cut_off);
         let mut asking = pin!(call.ask_for_rest(&request, lost, &mut self.exemption));
         // While the broken body is kept, its server counts as busy, so the request for the rest goes elsewhere first.

@@ -26,7 +26,7 @@ use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{Job, Need, Routed, Session, can_take_over, is_server_error, log_decision};
 use hyper::Request;
-use hyper::header::{HeaderMap, HeaderValue};
+use hyper::header::{HeaderMap, HeaderValue, TE};
 use maia::NodeId;
 use maia::view::Capability;
 use parking_lot::Mutex;
@@ -64,6 +64,7 @@ impl ModelCall {
             description: target.description(),
             kind: request.kind(),
             text_answer: request.text_answer(),
+            wants_tokens: request.is_stream && self.recorder().is_some(),
             capability: Capability::Service(&service),
             service: Service::Inference,
             session: match request.speaker(&client) {
@@ -87,9 +88,10 @@ impl ModelCall {
         if job.may_forward
             && models.context.mesh.is_some()
             && target.needs_quotes()
-            && let Some(cost) = Box::pin(target.lowest_cost(&job, &head.headers)).await
+            && let Some(cost) = Box::pin(target.compare_costs(&job, &head.headers)).await
         {
             target.cost.get_or_init(|| cost);
+            request.record_prompt(self.recorder());
         }
         let (client, body) = (self.sender.address.as_ref(), full(request.body.clone()));
         let forwarded = Request::from_parts(head, body);
@@ -102,6 +104,10 @@ impl ModelCall {
                 models.context.outcomes.count("continued");
             }
             target.avoid_after_fault(&node, &routed.response);
+            if let Some(recorder) = self.recorder().filter(|_| node != models.context.node.id) {
+                routed.response =
+                    recorder.receive_tokens(routed.response, request.api.row().tokens);
+            }
             let last = &models.conversations;
             routed.response = response_id::remember(last, request, node, routed.response);
         }
@@ -189,6 +195,8 @@ impl ModelCall {
             open: Mutex::default(),
             unable: Mutex::default(),
             first_error: OnceLock::new(),
+            recorder: self.recorder(),
+            sends_tokens: origin.is_node() && self.head.headers.contains_key(TE),
         })
     }
 }

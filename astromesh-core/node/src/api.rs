@@ -7,6 +7,7 @@ mod gossip;
 mod handler;
 mod models;
 mod openapi;
+mod recorded_request;
 mod request_count;
 mod request_span;
 pub(crate) mod routes;

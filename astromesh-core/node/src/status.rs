@@ -6,6 +6,7 @@ pub(crate) mod health_events;
 pub(crate) mod metrics;
 pub(crate) mod page;
 pub(crate) mod recent_load;
+pub(crate) mod requests;
 pub(crate) mod servers;
 pub(crate) mod services;
 pub(crate) mod usage;

@@ -141,6 +141,15 @@ fn is_ejected(node: &Candidate<'_>) -> bool {
     matches!(node.health(), Health::Ejected | Health::Probing)
 }
 
+/// Whether `node` has the history of the session, and is alive, reachable and not full. An ejected node keeps its sessions: another one
+/// would have to begin the conversation anew.
+pub(crate) fn continues(session: &Session, node: &Candidate<'_>) -> bool {
+    session.node.as_ref() == Some(node.id())
+        && node.trust == Trust::Alive
+        && node.load.health() != Health::Unreachable
+        && !node.load.is_full()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,11 +1,12 @@
-//! Records the [`Outcome`] of each attempt exactly once: for the health of its replica, in its span, and in the metrics.
+//! Records the [`Outcome`] of each attempt exactly once: for the health of its replica, in the record of its request, in its span, and in the
+//! metrics.
 
 use crate::forward::CutOff;
 use crate::outcome::Outcome;
 use crate::retry_log::id_text;
 use crate::send_ahead::WindowSlot;
 use crate::{Router, headers};
-use astromesh_core::api::{BROKEN_HEADER, REQUEST_ID_HEADER};
+use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, REQUEST_ID_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
@@ -13,6 +14,7 @@ use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_mesh::Phase;
 use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
+use astromesh_telemetry::requests::AttemptRecorder;
 use astromesh_telemetry::traces::Span;
 use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::header::{HeaderMap, HeaderValue};
@@ -35,6 +37,8 @@ pub(crate) struct AttemptRecord {
     run: Option<ReplicaRun>,
     /// Only an attempt at another node has one that records anything.
     pub(crate) span: Span,
+    /// Its place in the record of the request, if that has one.
+    pub(crate) recorder: Option<AttemptRecorder>,
     /// Only an attempt at a distant node has one.
     pub(crate) window_slot: Option<WindowSlot>,
     /// The time until the response began, without the time in queues.
@@ -60,6 +64,7 @@ impl AttemptRecord {
             replica,
             run: None,
             span: Span::default(),
+            recorder: None,
             window_slot: None,
             latency: None,
             since: Instant::now(),
@@ -76,10 +81,18 @@ impl AttemptRecord {
         }
     }
 
+    /// Records which model server a response with these headers comes from.
+    pub(crate) fn set_server(&self, headers: &HeaderMap) {
+        if let (Some(recorder), Some(server)) = (&self.recorder, headers.get(PROVIDER_HEADER)) {
+            recorder.set_server(server.to_str().unwrap_or_default());
+        }
+    }
+
     /// The node has run the request, and its response began after the time `waited`.
     pub(crate) fn responded(&mut self, response: &Response, waited: Duration) {
         self.latency = Some(waited.saturating_sub(headers::queue_time(response.headers())));
         self.since = Instant::now();
+        self.set_server(response.headers());
         if response.headers().contains_key(BROKEN_HEADER) {
             // The request itself may be the reason.
             self.exempt_replica();
@@ -112,6 +125,9 @@ impl AttemptRecord {
             (self.window_slot.take(), outcome, self.latency)
         {
             slot.finish(latency + self.since.elapsed());
+        }
+        if let Some(recorder) = &self.recorder {
+            recorder.end(outcome.name(), || outcome.to_string());
         }
         self.update_health(outcome);
         self.update_span(outcome);

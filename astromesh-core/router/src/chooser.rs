@@ -1,7 +1,7 @@
 //! Chooses where the next attempt of a request goes. After a node has declined it, the request waits here for a slot.
 
 use crate::Router;
-use crate::affinity::Session;
+use crate::affinity::continues;
 use crate::attempt_end::{AttemptEnd, UnreachableNode};
 use crate::attempts::{Attempts, Choice, RemoteChoice};
 use crate::failures::Failures;
@@ -13,9 +13,7 @@ use crate::target::{Job, Target};
 use astromesh_mesh::QUEUES_CLOSED;
 use hyper::StatusCode;
 use maia::NodeId;
-use maia::selector::{
-    Candidate, Candidates, Health, RequestInfo, Selection, Selector, Trust, Turn,
-};
+use maia::selector::{Candidate, Candidates, RequestInfo, Selection, Selector};
 use maia::view::{Capability, Status};
 use std::mem::take;
 use std::sync::Arc;
@@ -187,7 +185,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
         attempts: &mut Attempts<'_, T>,
     ) -> Choice {
         let (router, request) = (self.router, request_info(attempts.job));
-        self.explain(candidates, node, grant.is_some(), attempts);
+        attempts.record_choice(candidates, node, grant.is_some());
         let mut window_slot = None;
         let slot = match grant {
             Some(Grant::Reserved(reserved)) => {
@@ -217,7 +215,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
         {
             // The node would decline it.
             self.selection.set_head_start(head_start);
-            attempts.note(node.name(), Outcome::Declined);
+            attempts.skip(node, &Outcome::Declined);
             return Choice::Known(AttemptEnd::Declined(node.id().clone()));
         }
         Choice::Remote(RemoteChoice {
@@ -249,6 +247,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
             return None;
         }
         let node = earlier.iter().find(|node| *node.id() == id)?;
+        attempts.record_without_choice(&id, node.name());
         Some(Choice::Remote(RemoteChoice {
             replica: self
                 .selection
@@ -295,30 +294,6 @@ impl<'a, S: Selector> Chooser<'a, S> {
         }
         (!attempts.openings.is_empty()).then_some(Choice::LastOpening)
     }
-
-    /// Tells a client that asks for it, and the log, why `node` was chosen.
-    fn explain<T: Target>(
-        &self,
-        candidates: &Candidates,
-        node: &Candidate<'_>,
-        is_granted: bool,
-        attempts: &mut Attempts<'_, T>,
-    ) {
-        let (job, mesh) = (attempts.job, self.router.context.mesh.as_ref());
-        if let Some(explanation) = &mut attempts.explanation {
-            let view = mesh.map(|mesh| mesh.view()).unwrap_or_default();
-            let others = view.with(job.capability);
-            let others = others.filter(|node| candidates.iter().all(|it| it.id() != node.id()));
-            let reason = match is_granted {
-                true => "it had the first free slot",
-                false => reason(node, attempts.target, job.session.as_ref(), mesh.is_some()),
-            };
-            explanation.add(node, reason, candidates.iter(), others);
-        }
-        if log::log_enabled!(log::Level::Debug) {
-            log_choice(node, candidates, attempts);
-        }
-    }
 }
 
 impl Router {
@@ -342,72 +317,12 @@ fn request_info<'a>(job: &'a Job<'_>) -> RequestInfo<'a> {
 fn unverified<T: Target>(node: &Candidate<'_>, attempts: &Attempts<'_, T>) -> UnreachableNode {
     let (name, url) = (node.name(), node.url());
     let failure = format!("no such node answers at {url}");
-    attempts.debug(format_args!("skips {name}: {failure}"));
+    attempts.skip(node, &Outcome::NotSent(failure.clone()));
     node.load.failed(&failure);
     node.load.connection_failed();
     UnreachableNode {
         id: node.id().clone(),
         reason: format!("{name}: {failure}"),
         has_moved: false,
-    }
-}
-
-/// Whether `node` has the history of the session, and is alive, reachable and not full. An ejected node keeps its sessions: another one
-/// would have to begin the conversation anew.
-fn continues(session: &Session, node: &Candidate<'_>) -> bool {
-    session.node.as_ref() == Some(node.id())
-        && node.trust == Trust::Alive
-        && node.load.health() != Health::Unreachable
-        && !node.load.is_full()
-}
-
-/// Logs which node was `chosen`, and which ones are passed over for their health.
-fn log_choice<T: Target>(
-    chosen: &Candidate<'_>,
-    candidates: &Candidates,
-    attempts: &Attempts<'_, T>,
-) {
-    for node in candidates.iter().filter(|node| node.id() != chosen.id()) {
-        let name = node.name();
-        if node.health() != Health::Healthy {
-            attempts.debug(format_args!(
-                "skips {name}: its health is {:?}",
-                node.health()
-            ));
-        } else if node.trust != Trust::Alive {
-            attempts.debug(format_args!("skips {name}: it is {:?}", node.trust));
-        } else if node.load.is_delayed() {
-            attempts.debug(format_args!(
-                "skips {name}: its connections are slow to open"
-            ));
-        } else if node.turn() == Turn::Waiting {
-            attempts.debug(format_args!("skips {name}: it has missed a request"));
-        }
-    }
-    attempts.debug(format_args!(
-        "goes to {}, which has {} in flight",
-        chosen.name(),
-        chosen.load.in_flight()
-    ));
-}
-
-/// Says why `node` was chosen.
-fn reason(
-    node: &Candidate<'_>,
-    target: &impl Target,
-    session: Option<&Session>,
-    is_member: bool,
-) -> &'static str {
-    match session {
-        _ if !is_member => "its turn among the peers with the fewest requests in flight",
-        Some(session) if continues(session, node) => "it has the history of the session",
-        _ if node.health() == Health::HalfOpen => "it is tested after failures",
-        None if node.turn() == Turn::Due => "it is tested after it refused a request",
-        _ if let Some(reason) = target.reason() => reason,
-        Some(_) => "the conversation belongs to it, and it is not much busier than others",
-        None if node.slots.is_some() => {
-            "it has the fewest requests in flight per slot of the nodes that are available"
-        }
-        None => "it has the fewest requests in flight of the nodes that are available",
     }
 }

@@ -1,37 +1,98 @@
-//! Tells a client that asks for it which nodes could run its request, and why one of them was chosen.
+//! Says why a node was chosen: to the record of the request, to the log, and to a client that asks for it.
 
-use crate::outcome::Outcome;
-use astromesh_core::api::{CandidateStatus, ChoiceReason};
+use crate::affinity::continues;
+use crate::attempts::Attempts;
+use crate::target::{Reason, Target};
+use astromesh_core::api::{CandidateCost, CandidateStatus, ChoiceReason, RecordedChoice};
 use astromesh_core::http::response::header_text;
+use astromesh_telemetry::requests::AttemptChoice;
 use hyper::header::HeaderValue;
-use maia::selector::{Candidate, Health, Trust, Turn};
-use maia::view::{Member, Status};
+use maia::selector::{Candidate, Candidates, Health, LowestCost, Trust, Turn};
+use maia::view::Status;
 
-/// The most candidates that are named, and the most attempts that are explained: they must fit into a header.
+/// The most candidates that a client is told of: they must fit into a header.
 const MAX_CANDIDATES: usize = 16;
-const MAX_CHOICES: usize = 3;
 
-/// The choices for one request, in order.
-#[derive(Debug, Default)]
-pub(crate) struct Explanation(Vec<ChoiceReason>);
+/// The most candidates whose costs are recorded.
+const MAX_COSTS: usize = 4;
 
-impl Explanation {
-    /// Records that `chosen` was chosen among `candidates` for this reason. `others` cannot run the request now.
-    pub(crate) fn add<'a>(
-        &mut self,
-        chosen: &Candidate<'_>,
-        reason: &str,
-        candidates: impl Iterator<Item = Candidate<'a>>,
-        others: impl Iterator<Item = &'a Member>,
+impl<T: Target> Attempts<'_, T> {
+    /// Records that the next attempt goes to `node`. `is_granted` says whether the request has waited for its slot.
+    pub(crate) fn record_choice(
+        &self,
+        candidates: &Candidates,
+        node: &Candidate<'_>,
+        is_granted: bool,
     ) {
-        if self.0.len() >= MAX_CHOICES {
+        let Some(recorder) = &self.recorder else {
             return;
+        };
+        let reason = self.reason(node, is_granted);
+        let mut costs = Vec::new();
+        if let Some(cost) = self.target.lowest_cost() {
+            costs = candidate_costs(
+                cost,
+                &candidates.suitable(|node| self.target.suits(node)),
+                node,
+            );
         }
-        let candidates = candidates.map(|member| CandidateStatus {
-            name: member.name().to_string(),
-            state: state(&member).to_owned(),
-            requests: member.load.in_flight(),
+        let recorded = RecordedChoice {
+            reason: reason.for_operators.to_owned(),
+            costs,
+        };
+        if log::log_enabled!(log::Level::Debug) {
+            let states = self.states(candidates, node).into_iter();
+            let states: Vec<_> = states
+                .map(|it| format!("{} is {} with {} in flight", it.name, it.state, it.requests))
+                .collect();
+            self.debug(format_args!(
+                "goes to {} because {}: {}",
+                node.name(),
+                recorded.reason,
+                states.join(", ")
+            ));
+        }
+        let for_client = self
+            .explains
+            .then(|| (reason.for_clients, self.states(candidates, node)));
+        recorder.begin_attempt(
+            node.id(),
+            node.name().as_str(),
+            Some(AttemptChoice {
+                recorded,
+                for_client,
+            }),
+        );
+    }
+
+    fn reason(&self, node: &Candidate<'_>, is_granted: bool) -> Reason {
+        let session = self.job.session.as_ref();
+        Reason::public(match session {
+            _ if is_granted => "it had the first free slot",
+            _ if self.router.context.mesh.is_none() => {
+                "its turn among the peers with the fewest requests in flight"
+            }
+            Some(session) if continues(session, node) => "it has the history of the session",
+            _ if node.health() == Health::HalfOpen => "it is tested after failures",
+            None if node.turn() == Turn::Due => "it is tested after it refused a request",
+            _ if let Some(reason) = self.target.reason(node.id()) => return reason,
+            Some(_) => "the conversation belongs to it, and it is not much busier than others",
+            None => return Reason::least_connections(node.slots.is_some()),
+        })
+    }
+
+    /// The nodes that have what the request needs, the chosen one first.
+    fn states(&self, candidates: &Candidates, chosen: &Candidate<'_>) -> Vec<CandidateStatus> {
+        let mut states: Vec<_> = candidates.iter().collect();
+        states.sort_by_key(|node| node.id() != chosen.id());
+        let states = states.into_iter().map(|node| CandidateStatus {
+            name: node.name().to_string(),
+            state: state(&node).to_owned(),
+            requests: node.load.in_flight(),
         });
+        let view = self.router.context.view().unwrap_or_default();
+        let others = view.with(self.job.capability);
+        let others = others.filter(|member| candidates.iter().all(|node| node.id() != member.id()));
         let others = others.map(|member| CandidateStatus {
             name: member.name().to_string(),
             state: match member.status {
@@ -40,41 +101,43 @@ impl Explanation {
             },
             requests: 0,
         });
-        let mut candidates: Vec<CandidateStatus> = candidates.chain(others).collect();
-        let is_chosen = |candidate: &CandidateStatus| *candidate.name == *chosen.name().as_str();
-        candidates.sort_by_key(|candidate| !is_chosen(candidate));
-        candidates.truncate(MAX_CANDIDATES);
-        self.0.push(ChoiceReason {
-            node: chosen.name().to_string(),
-            reason: reason.to_owned(),
-            candidates,
-            outcome: None,
-            detail: None,
+        states.chain(others).take(MAX_CANDIDATES).collect()
+    }
+}
+
+/// The costs of the `chosen` node or server, and of the best others that are `available`.
+pub fn candidate_costs(
+    cost: &LowestCost,
+    available: &[Candidate<'_>],
+    chosen: &Candidate<'_>,
+) -> Vec<CandidateCost> {
+    let mut all = vec![*chosen];
+    all.extend(available.iter().filter(|other| other.id() != chosen.id()));
+    let estimates = all.iter().zip(cost.estimates(&all));
+    let mut estimates: Vec<_> = estimates.collect();
+    estimates[1..].sort_by(|(_, one), (_, other)| one.seconds.total_cmp(&other.seconds));
+    let costs = estimates
+        .into_iter()
+        .take(MAX_COSTS)
+        .map(|(candidate, estimate)| CandidateCost {
+            name: candidate.name().to_string(),
+            cached_bytes: estimate.cached_bytes as u64,
+            backlog_bytes: estimate.backlog_bytes as u64,
+            load: estimate.load,
+            bytes_per_second: estimate.bytes_per_second as u64,
+            seconds: estimate.seconds,
         });
-    }
+    costs.collect()
+}
 
-    /// Records how the last attempt at the node with this name has ended.
-    pub(crate) fn ended(&mut self, node: &str, outcome: &Outcome) {
-        let mut choices = self.0.iter_mut().rev();
-        let Some(choice) = choices.find(|choice| choice.node == node) else {
-            return;
-        };
-        // Later attempts at the node may not fit into the header.
-        if choice.outcome.as_deref() == Some(Outcome::Declined.name()) {
-            return;
+/// Returns the choices as a header value: JSON, percent-encoded outside visible ASCII.
+pub(crate) fn header(mut choices: Vec<ChoiceReason>) -> HeaderValue {
+    for choice in &mut choices {
+        if let (Some("declined"), Some(detail)) = (choice.outcome.as_deref(), &choice.detail) {
+            choice.reason += &format!("; but {detail}");
         }
-        if *outcome == Outcome::Declined {
-            choice.reason += &format!("; but {outcome}");
-        }
-        choice.outcome = Some(outcome.name().to_owned());
-        choice.detail = Some(outcome.to_string());
     }
-
-    /// Returns the choices as a header value: JSON, percent-encoded outside visible ASCII.
-    pub(crate) fn into_header(self) -> HeaderValue {
-        let json = serde_json::to_string(&self.0).expect("text keys always make JSON");
-        header_text(&json)
-    }
+    header_text(&serde_json::to_string(&choices).expect("text keys always make JSON"))
 }
 
 fn state(member: &Candidate<'_>) -> &'static str {

@@ -11,6 +11,7 @@ use crate::target::{FindQueues, Target};
 use astromesh_core::api::{QueuedRequests, ServiceKind, SlotGrant, SlotReservation, SlotTarget};
 use astromesh_core::config::settings::{HttpLimits, Service};
 use astromesh_core::http::local_address::LocalAddress;
+use astromesh_telemetry::requests::Recorder;
 use maia::NodeId;
 use maia::selector::{
     Candidate, Changes, MAX_GRANT, QueueKey, RequestInfo, Reservation, Selection, Selector,
@@ -197,6 +198,7 @@ impl Router {
         let keep = |reservation| drop(tokio::spawn(Arc::clone(&reserver).keep(reservation)));
         let (list, start) = (self.gateway_queue.list(job.service), Instant::now());
         selection.declined(declined);
+        let _waiting = attempts.recorder.as_ref().map(Recorder::wait);
         let waited = tokio::select! {
             biased;
             () = self.context.lifecycle.queues_closed() => Waited::Closed,

@@ -45,6 +45,8 @@ pub const DIGEST_HEADER: HeaderName = HeaderName::from_static("x-astromesh-diges
 pub const CONTINUES_HEADER: HeaderName = HeaderName::from_static("x-astromesh-continues");
 /// Response header between nodes: how many tokens of the answer the client has, as the server of the rest counts them.
 pub const TOKENS_BEFORE_HEADER: HeaderName = HeaderName::from_static("x-astromesh-tokens-before");
+/// Trailer of a stream between nodes: its prompt, cached and answer tokens, as a JSON object. The stream itself may not have them.
+pub const TOKENS_TRAILER: HeaderName = HeaderName::from_static("x-astromesh-tokens");
 /// Request and response header between nodes: how many model servers have broken off when they got this request.
 pub const BROKEN_HEADER: HeaderName = HeaderName::from_static("x-astromesh-broken");
 /// Response header of a 500 or 503: a model server has answered this request with 500 or broken off, so the request may be the reason.

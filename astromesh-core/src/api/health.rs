@@ -121,6 +121,9 @@ pub struct ReplicaHealth {
     /// Why it is not healthy, such as the error of its requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Why the responding node has ejected it, and sends it only a few requests as tests. Its figures may then be those of easy requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub avoided: Option<String>,
     /// How many requests it runs at once. The models of one server share its slots. Absent without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots: Option<u64>,
@@ -207,6 +210,15 @@ pub struct Traffic {
     /// The durations of those that succeeded. Absent if none did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Latency>,
+    /// The times until the first output of its streams, without the time in queues. Absent without streams.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_token: Option<Latency>,
+    /// The tokens that these streams had after their first one.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub streamed_tokens: u64,
+    /// How long these tokens took, in milliseconds.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub streamed_ms: u64,
     /// The tokens of the prompts whose server has reported how many it had in its cache.
     #[serde(skip_serializing_if = "is_zero")]
     pub prompt_tokens: u64,
@@ -236,7 +248,7 @@ pub struct ClientRequests {
     pub last_error: Option<String>,
 }
 
-/// How long requests took until the end of their response, without the time in queues. Each duration is rounded up by at most a quarter.
+/// How long requests took, without the time in queues. Each duration is rounded up by at most a quarter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Latency {
@@ -427,7 +439,8 @@ impl Traffic {
 
     /// Adds up the requests of several replicas.
     pub fn sum<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
-        let (mut sum, mut histogram) = (Self::default(), BTreeMap::<u32, u32>::new());
+        let (mut sum, mut latencies, mut first_tokens) =
+            (Self::default(), BTreeMap::new(), BTreeMap::new());
         for part in parts {
             sum.requests = sum.requests.saturating_add(part.requests);
             sum.errors = sum.errors.saturating_add(part.errors);
@@ -435,19 +448,34 @@ impl Traffic {
             sum.cached_tokens = sum.cached_tokens.saturating_add(part.cached_tokens);
             add_periods(&mut sum.recent_requests, &part.recent_requests);
             add_periods(&mut sum.recent_errors, &part.recent_errors);
-            for [duration, count] in part.latency.iter().flat_map(|it| &it.histogram) {
-                let total = histogram.entry(*duration).or_default();
-                *total = total.saturating_add(*count);
-            }
+            sum.streamed_tokens = sum.streamed_tokens.saturating_add(part.streamed_tokens);
+            sum.streamed_ms = sum.streamed_ms.saturating_add(part.streamed_ms);
+            add_durations(&mut latencies, part.latency.as_ref());
+            add_durations(&mut first_tokens, part.first_token.as_ref());
         }
-        sum.latency = Latency::of(&histogram);
+        sum.latency = Latency::of(&latencies);
+        sum.first_token = Latency::of(&first_tokens);
         sum
+    }
+
+    /// How many tokens one stream has had in a second. `None` without streams.
+    pub fn tokens_per_second(&self) -> Option<u64> {
+        self.streamed_tokens
+            .saturating_mul(1_000)
+            .checked_div(self.streamed_ms)
     }
 
     /// The share of the prompt tokens that were in a cache, from 0 to 1. `None` if no server has reported it.
     pub fn cached_share(&self) -> Option<f64> {
         let share = || (self.cached_tokens as f64 / self.prompt_tokens as f64).min(1.0);
         (self.prompt_tokens > 0).then(share)
+    }
+}
+
+fn add_durations(histogram: &mut BTreeMap<u32, u32>, durations: Option<&Latency>) {
+    for [duration, count] in durations.iter().flat_map(|it| &it.histogram) {
+        let total = histogram.entry(*duration).or_default();
+        *total = total.saturating_add(*count);
     }
 }
 

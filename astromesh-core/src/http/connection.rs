@@ -7,6 +7,7 @@
 use super::body::{Body, BoxError};
 use super::connect::ConnectError;
 use super::node_link::NodeLink;
+use crate::api::TOKENS_TRAILER;
 use httparse::{ParserConfig, Status};
 use hyper::body::{Body as _, Bytes};
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, TRANSFER_ENCODING};
@@ -75,6 +76,8 @@ pub struct ClientConnection<S> {
     /// What was read and is not used yet.
     received: Bytes,
     rest: BodyRest,
+    /// The trailer with which a node has ended its response.
+    tokens_trailer: Option<Box<HeaderValue>>,
     /// Whether the request was `HEAD`, whose response has no body.
     is_head: bool,
     keeps_open: bool,
@@ -107,7 +110,7 @@ enum BodyRest {
     Chunk(u64),
     /// The line break after a chunk.
     ChunkEnd,
-    /// The fields after the last chunk, which are ignored.
+    /// The fields after the last chunk, which are ignored except for the one that nodes send.
     Trailers,
 }
 
@@ -122,6 +125,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
             upload: UnsentRequest::default(),
             received: Bytes::new(),
             rest: BodyRest::Length(0),
+            tokens_trailer: None,
             is_head: false,
             keeps_open: true,
         }
@@ -163,6 +167,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
     /// [`ClientConnection::poll_data`] are polled.
     pub fn begin(&mut self, head: &Parts, body: Body, host: &str) {
         self.awaits_header = true;
+        self.tokens_trailer = None;
         self.is_head = head.method == Method::HEAD;
         self.upload = UnsentRequest::new(head, body, host);
     }
@@ -212,6 +217,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
             }
         }
         Poll::Ready(None)
+    }
+
+    /// Takes the trailer of a response that has ended. Those of other servers than nodes are not passed on.
+    pub(super) fn take_trailers(&mut self) -> Option<HeaderMap> {
+        let tokens = self.tokens_trailer.take()?;
+        Some(HeaderMap::from_iter([(TOKENS_TRAILER, *tokens)]))
     }
 
     /// Whether the response body is complete.
@@ -353,7 +364,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
                 BodyRest::Trailers => {
                     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
                     match httparse::parse_headers(received, &mut fields) {
-                        Ok(Status::Complete((used, _))) => (used, BodyRest::Length(0)),
+                        Ok(Status::Complete((used, fields))) => {
+                            if self.link.is_some() {
+                                self.tokens_trailer = find_tokens(fields).map(Box::new);
+                            }
+                            (used, BodyRest::Length(0))
+                        }
                         Ok(Status::Partial) => return self.need_more(),
                         Err(error) => return Err(HttpError::invalid(error)),
                     }
@@ -555,6 +571,11 @@ fn parse_chunk_size(received: &[u8]) -> Result<Option<(usize, u64)>, HttpError> 
 }
 
 /// Removes the beginning. `Buf::advance` would keep the memory of all, also when nothing is left.
+fn find_tokens(trailers: &[httparse::Header<'_>]) -> Option<HeaderValue> {
+    let field = trailers.iter().find(|field| TOKENS_TRAILER == field.name)?;
+    HeaderValue::from_bytes(field.value).ok()
+}
+
 fn skip(bytes: &mut Bytes, length: usize) {
     drop(bytes.split_to(length));
 }

@@ -590,7 +590,8 @@ impl hyper::body::Body for ResponseBody {
             return Poll::Ready(None);
         };
         match ready!(connection.poll_data(context)).transpose() {
-            Ok(data) => Poll::Ready(data.map(|data| Ok(Frame::data(data)))),
+            Ok(Some(data)) => Poll::Ready(Some(Ok(Frame::data(data)))),
+            Ok(None) => Poll::Ready(connection.take_trailers().map(Frame::trailers).map(Ok)),
             Err(error) => {
                 // If a body fails, hyper's server discards the data that it has not sent yet. With a pause it sends that first.
                 self.connection.connection = None;

@@ -8,7 +8,7 @@ pub mod text;
 
 use crate::api::{
     HealthSummary, MemberStatus, MeshHealth, MeshStatus, NodeServers, ReplicaHealth, ReplicaReport,
-    ReplicaState, ServiceHealth, ServiceKind, ServiceState, Traffic, is_same_model,
+    ReplicaState, RoutingStatus, ServiceHealth, ServiceKind, ServiceState, Traffic, is_same_model,
 };
 use crate::report::mesh_summary::{by_number, shown_status};
 use std::collections::BTreeMap;
@@ -51,7 +51,10 @@ pub fn assess(
             None if mesh.is_some() => continue,
             None => None,
         };
-        add_replicas(&mut services, node, of_node.as_ref());
+        let routing = members
+            .get(node.node_id.as_str())
+            .map(|member| &member.routing);
+        add_replicas(&mut services, node, of_node.as_ref(), routing);
     }
     // An agent does not vanish with its last node. But a node that others have replaced does not keep it degraded.
     let mut lost = Replicas::new();
@@ -59,7 +62,7 @@ pub fn assess(
     for dead in departed.filter(|node| node.status == "dead") {
         let of_node = (ReplicaState::Unreachable, "its node is dead".to_owned());
         for node in removed.iter().filter(|node| node.node == dead.name) {
-            add_replicas(&mut lost, node, Some(&of_node));
+            add_replicas(&mut lost, node, Some(&of_node), None);
         }
     }
     for (key, replicas) in lost {
@@ -147,10 +150,27 @@ fn state_of_member(member: &MemberStatus) -> Option<(ReplicaState, String)> {
     Some((state, format!("its node {verb} {status}")))
 }
 
+/// Why a replica is ejected, by the `routing` to its node.
+fn ejection(routing: &RoutingStatus, replica: &ListedReplica<'_>) -> Option<String> {
+    // A kind of request begins like `model "qwen3"`.
+    let is_its_kind = |kind: &String| {
+        let mut parts = kind.split('"');
+        parts.next().map(str::trim_end) == Some(replica.kind.name())
+            && parts
+                .next()
+                .is_some_and(|name| is_same_model(name, replica.name))
+    };
+    let kinds = &routing.ejected_for;
+    let is_ejected =
+        routing.state == "ejected" && (kinds.is_empty() || kinds.iter().any(is_its_kind));
+    is_ejected.then(|| routing.reason.clone().unwrap_or_default())
+}
+
 fn add_replicas<'a>(
     services: &mut Replicas<'a>,
     node: &'a NodeServers,
     of_node: Option<&(ReplicaState, String)>,
+    routing: Option<&RoutingStatus>,
 ) {
     for listed in replicas_of(node) {
         let mut report = listed.report.cloned().unwrap_or_default();
@@ -171,6 +191,7 @@ fn add_replicas<'a>(
             provider: listed.provider.to_owned(),
             state,
             reason: reason.filter(|_| state != ReplicaState::Healthy),
+            avoided: routing.and_then(|routing| ejection(routing, &listed)),
             slots: listed.slots.map(|slots| slots as u64),
             slots_used: if is_stale { 0 } else { listed.running },
             traffic: report.traffic,

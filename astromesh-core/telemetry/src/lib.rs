@@ -6,5 +6,6 @@ pub mod log_throttle;
 pub mod logging;
 pub mod metrics;
 pub mod replica_log;
+pub mod requests;
 pub mod traces;
 pub mod usage;

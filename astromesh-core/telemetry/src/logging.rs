@@ -10,6 +10,8 @@ use fern::{Dispatch, Output};
 use log::{Level, LevelFilter, Metadata, Record};
 use maia::Invalid;
 use parking_lot::RwLock;
+use serde_json::{Map, Value};
+use std::cell::RefCell;
 use std::fmt::Arguments;
 use std::io::{self, Write};
 use std::sync::{Arc, OnceLock};
@@ -23,6 +25,18 @@ pub const REQUESTS: &str = "astromeshd::requests";
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 static QUEUE: LogQueue = LogQueue::new();
+
+thread_local! {
+    /// The further keys of the JSON line that this thread is logging.
+    static FIELDS: RefCell<Map<String, Value>> = RefCell::default();
+}
+
+/// Calls `log`, whose line gets these further keys if it is JSON.
+pub(crate) fn with_fields(fields: Map<String, Value>, log: impl FnOnce()) {
+    FIELDS.set(fields);
+    log();
+    FIELDS.take();
+}
 
 /// The log levels of this process. They can change while it runs.
 #[derive(Clone, Debug)]
@@ -199,6 +213,9 @@ fn json(
         "node": node,
         "message": message.to_string(),
     });
+    for (name, value) in FIELDS.take() {
+        line[name] = value;
+    }
     if let Some((trace_id, span_id)) = span {
         line["trace_id"] = trace_id.to_string().into();
         line["span_id"] = span_id.to_string().into();
@@ -220,7 +237,7 @@ mod tests {
         let message = format_args!("a \"b\"\nc\u{9b}\u{202e}");
         let line = json("now", "bob", Some(span), &message, &record);
         assert!(line.contains(r"\nc\u009b\u202e"), "{line}");
-        let read: serde_json::Value = serde_json::from_str(&line).expect("JSON");
+        let read: Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!(read["message"], "a \"b\"\nc\u{9b}\u{202e}");
         assert_eq!(read["level"], "warn");
         assert_eq!(read["node"], "bob");

@@ -7,10 +7,10 @@ mod estimated_tokens;
 mod labels;
 mod models;
 mod reading;
-mod reported_tokens;
+pub(crate) mod reported_tokens;
 
 pub use labels::RouteLabel;
-pub use models::ModelMetrics;
+pub use models::{ModelMetrics, ObservedRequest};
 pub use reading::Reading;
 
 use bounded::BoundedFamily;

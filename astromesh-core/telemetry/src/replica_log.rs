@@ -95,6 +95,14 @@ impl ReplicaLog {
         self.0.lock().traffic.add_prompt(tokens, cached_tokens);
     }
 
+    /// Counts a stream whose first output took so long, and whose `tokens` then took the time `writing`.
+    pub(crate) fn add_stream(&self, first_token: Duration, tokens: u64, writing: Duration) {
+        self.0
+            .lock()
+            .traffic
+            .add_stream(first_token, tokens, writing);
+    }
+
     /// Returns the state and the traffic. `None` before the first request.
     pub fn report(&self) -> Option<ReplicaReport> {
         let mut record = self.0.lock();

@@ -196,7 +196,7 @@ async fn a_stop_is_no_crash() {
     let (mesh, [home]) = (Mesh::new(model.await), homes());
     let start = async || {
         let mut settings = mesh.settings("solo", &home, &[]);
-        settings.limits.stop_timeout = std::time::Duration::from_millis(500);
+        settings.limits.stop_timeout = Duration::from_millis(500);
         Daemon::start(settings).await.unwrap()
     };
     let mut node = start().await;

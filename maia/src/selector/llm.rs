@@ -5,6 +5,6 @@
 //! The [guide](crate::guide#cache-aware-routing) says where each one runs.
 
 pub use super::conversation::Conversation;
-pub use super::lowest_cost::LowestCost;
+pub use super::lowest_cost::{CostEstimate, LowestCost};
 pub use super::prompt::Prompt;
 pub use super::prompt_cache::{PromptCache, Quote};

@@ -56,6 +56,22 @@ pub struct LowestCost {
     is_conversation: bool,
 }
 
+/// What a request is expected to cost on one member, and what that is made of. See [`LowestCost::estimates`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct CostEstimate {
+    /// The part of the prompt that counts as cached there.
+    pub cached_bytes: usize,
+    /// The text of other prompts that the member has to read first.
+    pub backlog_bytes: usize,
+    /// The requests in flight that count.
+    pub load: u32,
+    /// The speed with which the member counts. It is an assumption unless the member [has one](LowestCost::set_speed).
+    pub bytes_per_second: f64,
+    /// The cost.
+    pub seconds: f64,
+}
+
 /// What is known of one member. Speeds are in bytes a second.
 #[derive(Clone, Copy, Debug, Default)]
 struct MemberQuote {
@@ -148,6 +164,35 @@ impl LowestCost {
         }
     }
 
+    /// The figures by which the `available` members are compared now, in their order. Use them to log or to explain a choice.
+    pub fn estimates(&self, available: &[Candidate<'_>]) -> Vec<CostEstimate> {
+        let cost = self.cost_among(available);
+        let estimate = |member: &Candidate<'_>| CostEstimate {
+            cached_bytes: self.cached(member),
+            backlog_bytes: self.quote(member).backlog_bytes,
+            load: self.load(member),
+            bytes_per_second: self.speed(member),
+            seconds: cost(member),
+        };
+        available.iter().map(estimate).collect()
+    }
+
+    /// The cost in seconds of one of the `available` members.
+    fn cost_among(&self, available: &[Candidate<'_>]) -> impl Fn(&Candidate<'_>) -> f64 + '_ {
+        let capacity = Capacity::common_to(available);
+        let slots = available.iter().map(|member| capacity.of(member));
+        // More slots do not load a model sooner.
+        let fewest_slots = f64::from(slots.clone().min().unwrap_or(1));
+        // A member with more has several servers, and the request delays only those on one of them.
+        let server_slots = f64::from(slots.max().unwrap_or(1).min(MAX_SLOTS));
+        let is_any_busy = available.iter().any(|member| self.load(member) > 0);
+        move |member| {
+            let load = f64::from(self.load(member)) / f64::from(capacity.of(member));
+            let others = server_slots * (load + f64::from(member.warm_up) / fewest_slots);
+            self.seconds(member, others, is_any_busy)
+        }
+    }
+
     fn quote(&self, member: &Candidate<'_>) -> MemberQuote {
         self.members.get(member.id()).copied().unwrap_or_default()
     }
@@ -223,12 +268,7 @@ impl Selector for LowestCost {
         rng: &mut Rng,
     ) -> Option<Candidate<'a>> {
         let capacity = Capacity::common_to(available);
-        let slots = available.iter().map(|member| capacity.of(member));
-        // More slots do not load a model sooner.
-        let fewest_slots = f64::from(slots.clone().min()?);
-        // A member with more has several servers, and the request delays only those on one of them.
-        let server_slots = f64::from(slots.max()?.min(MAX_SLOTS));
-        let is_any_busy = available.iter().any(|member| self.load(member) > 0);
+        let seconds = self.cost_among(available);
         let has_turns = !self.follows_key() || is_any_half_open(available);
         // A conversation tests no other member, and does not move to one that has missed a request.
         let turn = |member: &Candidate<'_>| match member.turn() {
@@ -236,11 +276,12 @@ impl Selector for LowestCost {
             Turn::Waiting if self.cached(member) == 0 => Turn::Waiting,
             _ => Turn::Free,
         };
+        if available.is_empty() {
+            return None;
+        }
         let rank = |member: &Candidate<'_>| {
-            let load = f64::from(self.load(member)) / f64::from(capacity.of(member));
-            let others = server_slots * (load + f64::from(member.warm_up) / fewest_slots);
             // Whole nanoseconds have an order, and equal costs stay equal.
-            let cost = (1e9 * self.seconds(member, others, is_any_busy)).round() as u64;
+            let cost = (1e9 * seconds(member)).round() as u64;
             (
                 turn(member),
                 member.load.is_full(),

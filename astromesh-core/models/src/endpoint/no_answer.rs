@@ -64,6 +64,20 @@ impl NoAnswer {
         }
     }
 
+    /// The outcome of the attempt, by the names that attempts at nodes have.
+    pub(crate) fn outcome_name(&self) -> &'static str {
+        match &self.kind {
+            NoAnswerKind::Error(reply) if reply.status.is_client_error() => "refused",
+            NoAnswerKind::Error(_) => "server_error",
+            NoAnswerKind::Incomplete(_) | NoAnswerKind::Aborted => "broke_off",
+            NoAnswerKind::Broken => "broken",
+            NoAnswerKind::Late => "timeout",
+            NoAnswerKind::NotSent => "not_sent",
+            NoAnswerKind::LacksApi | NoAnswerKind::TooManyRequests(_) => "rejected",
+            NoAnswerKind::Unavailable => "unavailable",
+        }
+    }
+
     /// Whether it is a 500 or an incomplete answer. Neither says whether the server or the request is at fault.
     pub(crate) fn is_server_error(&self) -> bool {
         match &self.kind {

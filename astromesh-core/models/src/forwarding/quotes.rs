@@ -30,7 +30,7 @@ impl ModelTarget<'_> {
     }
 
     /// The cache-aware rule, if there is a choice. Nobody is asked if all slots are guessed: session affinity does as well then.
-    pub(super) async fn lowest_cost(
+    pub(super) async fn compare_costs(
         &self,
         job: &Job<'_>,
         headers: &HeaderMap,

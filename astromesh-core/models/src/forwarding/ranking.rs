@@ -10,10 +10,10 @@ use astromesh_core::api::{PROVIDER_HEADER, PauseScope, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::session_id;
 use astromesh_core::model_api::answer_status::AnswerStatus;
-use astromesh_router::{Ranking, Rejection, Session};
+use astromesh_router::{Ranking, Reason, Rejection, Session};
 use hyper::StatusCode;
 use maia::NodeId;
-use maia::selector::{Candidate, Selector};
+use maia::selector::{Candidate, LowestCost, Selector};
 use std::cmp::Reverse;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -29,10 +29,16 @@ impl Ranking for ModelTarget<'_> {
         (self.request).selector(self.cost.get().cloned(), &self.models.conversations)
     }
 
-    /// The text does not depend on the quotes: they show what other clients have sent.
-    fn reason(&self) -> Option<&'static str> {
-        (self.cost.get())
-            .map(|_| "it has the lowest cost, by its load, its speed and the prompts in its cache")
+    fn reason(&self, member: &NodeId) -> Option<Reason> {
+        self.request.reason(
+            member,
+            self.cost.get().is_some(),
+            &self.models.conversations,
+        )
+    }
+
+    fn lowest_cost(&self) -> Option<&LowestCost> {
+        self.cost.get()
     }
 
     fn suits(&self, member: &mut Candidate<'_>) -> bool {

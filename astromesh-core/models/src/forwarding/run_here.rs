@@ -9,7 +9,9 @@ use astromesh_core::api::{INFERENCE_NODE_HEADER, PROVIDER_HEADER, SERVER_ERROR_H
 use astromesh_core::http::Body;
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
-use astromesh_router::{Admission, FindQueues, LocalRunner, NotRun, Rejection};
+use astromesh_router::{Admission, FindQueues, LocalRunner, NotRun, Rejection, queue_time};
+use astromesh_telemetry::metrics::ObservedRequest;
+use astromesh_telemetry::requests::Recorder;
 use astromesh_telemetry::traces::{Span, SpanKind};
 use astromesh_telemetry::usage::ModelUse;
 use hyper::header::HeaderMap;
@@ -68,12 +70,25 @@ impl LocalRunner for ModelTarget<'_> {
             (models.router).log_retry(request.headers(), &target, &causes, false);
         }
         self.describe_end(&mut span, response.status(), response.headers());
-        let (metrics, tokens) = (
-            &models.context.metrics.models,
-            self.request.api.row().tokens,
-        );
-        let response = metrics.observe(response, model, start, model_use, span, tokens);
-        let mut response = without_unwanted_usage(response);
+        let for_gateway = self.sends_tokens.then(|| {
+            self.recorder
+                .cloned()
+                .unwrap_or_else(|| Recorder::new("", "", start))
+        });
+        let observed = ObservedRequest {
+            model,
+            tokens: self.request.api.row().tokens,
+            start,
+            queued: queue_time(response.headers()),
+            model_use,
+            span,
+            recorder: for_gateway.as_ref().or(self.recorder).cloned(),
+        };
+        let mut response =
+            without_unwanted_usage(models.context.metrics.models.observe(response, observed));
+        if let Some(recorder) = for_gateway.filter(|_| response.status().is_success()) {
+            response = recorder.send_tokens(response);
+        }
         let node = models.context.node.name_value.clone();
         response.headers_mut().insert(INFERENCE_NODE_HEADER, node);
         Ok(response)
@@ -99,6 +114,7 @@ impl ModelTarget<'_> {
                 worst: self.worst_name,
                 admission,
                 queued,
+                recorder: self.recorder,
                 lifecycle: &models.context.lifecycle,
                 is_in_mesh: models.context.mesh.is_some(),
                 has_other_server: Arc::new(move |name, wanted| {

@@ -8,6 +8,7 @@ use crate::{ApiFormat, ModelRequest, Models, Providers};
 use astromesh_core::api::SlotTarget;
 use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_router::{ErrorResponses, Target};
+use astromesh_telemetry::requests::Recorder;
 use hyper::StatusCode;
 use maia::NodeId;
 use maia::selector::LowestCost;
@@ -35,6 +36,9 @@ pub(super) struct ModelTarget<'a> {
     pub(super) unable: Mutex<Vec<NodeId>>,
     /// The first node whose server has failed the request in a way for which the request may be the reason.
     pub(super) first_error: OnceLock<NodeId>,
+    pub(super) recorder: Option<&'a Recorder>,
+    /// Whether the node that has forwarded the request wants its tokens in a trailer.
+    pub(super) sends_tokens: bool,
 }
 
 impl ModelTarget<'_> {

@@ -102,6 +102,7 @@ impl Simulation {
                 worst,
                 admission,
                 queued: Duration::ZERO,
+                recorder: None,
                 lifecycle,
                 is_in_mesh: false,
                 has_other_server: Arc::new(move |name, wanted| all.has_other_server(name, wanted)),

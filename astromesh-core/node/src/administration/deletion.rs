@@ -241,6 +241,7 @@ async fn delete_here(app: &App, wanted: DeletionRequest) -> NodeDeletion {
     let is_for_session = matches!(wanted.data, Some(DataToDelete::Session { .. }));
     let mut deletion = app.agents.delete(wanted).await;
     let tombstones = app.agents.tombstones().of_clients();
+    app.requests.delete(tombstones.clone());
     let requests = app.models.usage.delete(tombstones.clone());
     let usage = Arc::clone(&app.models.usage);
     let saved = spawn_blocking(move || usage.save_deletions()).await;

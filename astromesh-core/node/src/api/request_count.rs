@@ -1,11 +1,12 @@
 //! Counts each request once, from its arrival to its end. It counts with 499 if its client has left before the response, as in nginx, and
 //! with 502 if its answer has failed after the status 200.
 
+use crate::api::recorded_request::RecordedRequest;
 use crate::api::routes::Route;
 use crate::app::App;
-use astromesh_core::api::ROUTED_TO_HEADER;
+use astromesh_core::api::{ROUTED_TO_HEADER, RequestOutcome};
 use astromesh_core::http::Body;
-use astromesh_core::http::response::Response;
+use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::error_reason::error_reason;
@@ -33,6 +34,9 @@ pub(crate) struct RequestCount {
     latency: Option<Duration>,
     ran_by: Option<HeaderValue>,
     stage: Stage,
+    recorded: Option<RecordedRequest>,
+    /// Whether it has a record, and is a stream without output so far.
+    awaits_first_token: bool,
 }
 
 enum Stage {
@@ -52,6 +56,7 @@ impl RequestCount {
         app: &Arc<App>,
         route: Option<&'static Route>,
         client_uri: Option<Uri>,
+        recorded: Option<RecordedRequest>,
         arrival: Instant,
     ) -> Self {
         Self {
@@ -62,6 +67,8 @@ impl RequestCount {
             latency: None,
             ran_by: None,
             stage: Stage::Waiting,
+            recorded,
+            awaits_first_token: false,
         }
     }
 
@@ -70,6 +77,10 @@ impl RequestCount {
         let status = response.status();
         self.latency = Some(self.arrival.elapsed());
         self.ran_by = response.headers().get(ROUTED_TO_HEADER).cloned();
+        if let Some(recorded) = &self.recorded {
+            recorded.recorder.set_status(status);
+            self.awaits_first_token = is_stream(response.headers());
+        }
         self.stage = if is_declined(&response) {
             Stage::Declined
         } else if self.client_uri.is_some() && matches!(status.as_u16(), 404 | 429 | 500..) {
@@ -82,15 +93,43 @@ impl RequestCount {
         if matches!(self.stage, Stage::Declined | Stage::Responded(_)) {
             return response;
         }
-        response.map(|body| Body::new(body.inspect_frame(move |frame| self.keep_message(frame))))
+        response.map(|body| Body::new(body.inspect_frame(move |frame| self.read(frame))))
     }
 
-    fn keep_message(&mut self, frame: &Frame<Bytes>) {
+    fn read(&mut self, frame: &Frame<Bytes>) {
+        if self.awaits_first_token
+            && let (Stage::Answering(_, answer), Some(recorded)) = (&self.stage, &self.recorded)
+            && answer.has_output()
+        {
+            self.awaits_first_token = false;
+            recorded.recorder.set_first_token();
+        }
         if let Stage::Error(_, body) = &mut self.stage
             && let Some(data) = frame.data_ref()
         {
             body.extend(data.iter().take(MAX_ERROR_BYTES - body.len()));
         }
+    }
+
+    /// The outcome in its record.
+    fn outcome(&self) -> Option<RequestOutcome> {
+        Some(match &self.stage {
+            Stage::Declined => return None,
+            Stage::Waiting => RequestOutcome::Abandoned,
+            Stage::Responded(status) | Stage::Error(status, _) => match status.as_u16() {
+                ..400 => RequestOutcome::Success,
+                429 | 500.. => RequestOutcome::Failed,
+                _ => RequestOutcome::Refused,
+            },
+            Stage::Answering(_, answer) => match answer.outcome() {
+                AnswerOutcome::Complete => RequestOutcome::Success,
+                AnswerOutcome::Abandoned => RequestOutcome::Abandoned,
+                AnswerOutcome::Refused(_) => RequestOutcome::Refused,
+                AnswerOutcome::Failed(_) | AnswerOutcome::Aborted(_) | AnswerOutcome::CutOff(_) => {
+                    RequestOutcome::Failed
+                }
+            },
+        })
     }
 
     /// The status for the metrics, and what the client has got.
@@ -131,6 +170,9 @@ impl RequestCount {
 
 impl Drop for RequestCount {
     fn drop(&mut self) {
+        if let Some(recorded) = self.recorded.take() {
+            recorded.end(&self.app, self.outcome());
+        }
         let Some((status, ending)) = self.ending() else {
             return;
         };

@@ -1,27 +1,18 @@
-//! The span and the log line of a request that runs an agent or a model.
+//! The span of a request that runs an agent or a model.
 
 use crate::api::routes::Route;
 use crate::app::App;
 use astromesh_core::api::{ATTEMPTS_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_server::ClientAddr;
-use astromesh_telemetry::logging::REQUESTS;
 use astromesh_telemetry::traces::Span;
 use hyper::Request;
 use hyper::header::HeaderMap;
-use log::Level;
 use percent_encoding::percent_decode;
 use std::borrow::Cow;
-use tokio::time::Instant;
 
 /// The span of one request, if it has one.
-pub(crate) struct RequestSpan(Option<Work>);
-
-struct Work {
-    /// Client, method and path, if requests are logged.
-    logged: Option<String>,
-    span: Span,
-}
+pub(crate) struct RequestSpan(pub(crate) Option<Span>);
 
 impl RequestSpan {
     /// Starts the span of a request. Its headers name the span from now on.
@@ -36,9 +27,6 @@ impl RequestSpan {
         };
         let route = route.path;
         let method = request.method().clone();
-        let is_logged = log::log_enabled!(target: REQUESTS, Level::Debug);
-        let logged = || format!("{} {method} {}", client.ip(), request.uri().path());
-        let logged = is_logged.then(logged);
         let name = || format!("{method} {route}");
         let traces = app.context.traces.as_ref();
         let mut span = Span::start_server(traces, request, name);
@@ -46,29 +34,19 @@ impl RequestSpan {
         span.set_text("http.route", route);
         span.set_text("url.path", request.uri().path());
         span.set_text("url.scheme", if client.is_tls { "https" } else { "http" });
-        Self(Some(Work { logged, span }))
+        Self(Some(span))
     }
 
     /// Returns `work`, whose log lines belong to the span.
     pub(crate) fn around<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        astromesh_telemetry::traces::instrument(self.0.as_ref().map(|work| &work.span), work)
+        astromesh_telemetry::traces::instrument(self.0.as_ref(), work)
     }
 
     /// Ends the span with the response.
-    pub(crate) fn end(self, answer: Response, began: Instant) -> Response {
-        let Some(mut work) = self.0 else {
+    pub(crate) fn end(self, answer: Response) -> Response {
+        let Some(mut span) = self.0 else {
             return answer;
         };
-        let status = answer.status();
-        if let Some(request) = &work.logged {
-            let by = ran_by(answer.headers());
-            let by = by.map_or_else(String::new, |name| format!(", run by {name}"));
-            work.span.in_scope(|| {
-                let took = began.elapsed();
-                log::debug!(target: REQUESTS, "{request}: {status} after {took:.1?}{by}");
-            });
-        }
-        let span = &mut work.span;
         if span.is_recording() {
             let headers = answer.headers();
             if let Some(name) = ran_by(headers) {
@@ -77,9 +55,9 @@ impl RequestSpan {
             let attempts = headers.get(ATTEMPTS_HEADER);
             let attempts = attempts.and_then(|count| count.to_str().ok()?.parse().ok());
             span.set_number("astromesh.attempts", attempts.unwrap_or(0));
-            span.set_status(status);
+            span.set_status(answer.status());
         }
-        work.span.end_with(answer)
+        span.end_with(answer)
     }
 }
 

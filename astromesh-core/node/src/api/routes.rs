@@ -6,7 +6,7 @@ use crate::api::{agents, batches, gossip, models, openapi, slots};
 use crate::app::App;
 use crate::joining::{begin_mesh, invitation, leave_and_join};
 use crate::power::sleep;
-use crate::status::{events, health, metrics, page, servers, services, usage};
+use crate::status::{events, health, metrics, page, requests, servers, services, usage};
 use astromesh_agents::SESSION_PATH;
 use astromesh_agents::channels::is_signed;
 use astromesh_copies::LAYERS_PATH;
@@ -109,7 +109,7 @@ static MODEL_ROUTES: LazyLock<[Route; ModelApi::ALL.len()]> =
     LazyLock::new(|| ModelApi::ALL.map(|api| model(api.path(), api.row().method.as_str())));
 
 /// All other routes. The first one that matches counts. Each route needs a description in `tests/reference/operations.rs`.
-static ROUTES: [Route; 58] = {
+static ROUTES: [Route; 59] = {
     const READ: &str = "GET, HEAD";
     const FILES: &str = "GET, HEAD, DELETE, POST";
     const RUN: Access = Access::Client(Scope::Run);
@@ -169,6 +169,7 @@ static ROUTES: [Route; 58] = {
         keyed(RELEASE_PATH, to!(slots::release)),
         keyed(QUOTE_PATH, to!(slots::quote)),
         keyed(CONFIRM_DRAIN_PATH, to!(leave_and_join::confirm_drain)),
+        state("/v1/mesh/requests", to!(requests::list)),
         state("/v1/mesh/usage", to!(usage::report)),
         keyed("/v1/mesh/drain", to!(maintenance::drain)),
         keyed("/v1/mesh/sleep", to!(sleep::set_sleep)),

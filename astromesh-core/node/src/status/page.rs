@@ -4,7 +4,7 @@
 //! each event, filters while the user types, and can run agents. The templates escape all texts. If they did not, the browser would still
 //! run none of them: the policy names its one script by the hash.
 //!
-//! `snapshot` reads the state once. `overview`, `lists` and `details` arrange it from the parts in the other files, each of which has the
+//! `snapshot` reads the state once. `overview`, `lists`, `details` and `requests` arrange it from the parts in the other files, each of which has the
 //! template of the same name.
 
 mod address;
@@ -16,11 +16,13 @@ mod mesh_map;
 mod node_table;
 mod overview;
 mod problem_list;
+mod requests;
 mod service_table;
 mod snapshot;
 mod state_label;
 
 use crate::api::call::{Call, HandlerResult};
+use crate::status::requests::may_read;
 use address::{Address, View};
 use askama::Template;
 use askama::filters::{Escaper, Html};
@@ -101,6 +103,9 @@ pub(crate) async fn show(call: Call<'_>) -> HandlerResult {
         View::Nodes => Some(lists::nodes(&snapshot, filter)),
         View::Services(kind) => Some(lists::services(&snapshot, *kind, filter)),
         View::Events => Some(lists::events(app, filter)),
+        View::Requests | View::Request(_) if !may_read(&call) => Some(requests::closed()),
+        View::Requests => Some(requests::list(app, &address).await),
+        View::Request(id) => requests::one(app, id).await,
         View::Node(who) => details::node(app, &snapshot, who),
         View::Service(kind, name) => details::service(app, &snapshot, *kind, name),
     };
@@ -150,6 +155,7 @@ fn tabs(snapshot: &Snapshot, current: &View) -> Vec<Tab> {
         tab("Nodes", View::Nodes, nodes.collect()),
         services("Agents", ServiceKind::Agent),
         services("Models", ServiceKind::Model),
+        tab("Requests", View::Requests, Vec::new()),
     ];
     if snapshot.status.mesh.is_some() {
         tabs.push(tab("Events", View::Events, Vec::new()));

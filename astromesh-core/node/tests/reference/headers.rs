@@ -157,6 +157,8 @@ pub(super) static HEADERS: &[Header] = &[
     internal("X-Astromesh-Tokens-Before")
         .response("In mid-stream failover: how many tokens of the answer the client has, as the second server counts them.")
         .of("integer"),
+    internal("X-Astromesh-Tokens")
+        .response("A trailer of a stream, if the request has `TE: trailers`: its tokens as JSON, for the record of the request."),
     internal("X-Astromesh-Broken")
         .request("How many model servers have closed the connection when they got this request.")
         .response("The same number, after the attempts of the responding node.")

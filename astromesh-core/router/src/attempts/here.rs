@@ -12,6 +12,7 @@ use crate::slots::{HeldSlot, SlotRequest};
 use crate::target::Target;
 use astromesh_core::http::response::Response;
 use astromesh_mesh::QUEUES_CLOSED;
+use astromesh_telemetry::requests::Recorder;
 use hyper::{Request, StatusCode};
 use maia::selector::{Permit, ReplicaRequest};
 use tokio::time::Instant;
@@ -32,7 +33,10 @@ impl<T: Target> Attempts<'_, T> {
                 return *end;
             }
         };
-        let mut record = AttemptRecord::new(router, &node.id, replica, request.headers());
+        if replica.is_none() {
+            self.record_without_choice(&node.id, &node.name);
+        }
+        let mut record = self.begin_record(&node.id, replica);
         // An attempt at another node has named that one.
         request.headers_mut().remove(headers::RECIPIENT);
         SlotRequest::Queue.write(request.headers_mut());
@@ -99,6 +103,7 @@ impl<T: Target> Attempts<'_, T> {
             }
             // The reservation was for other limits, as before a reload. Its slots must not wait in a queue.
             *held = HeldSlot::default();
+            let _waiting = self.recorder.as_ref().map(Recorder::wait);
             let acquired = tokio::select! {
                 biased;
                 () = context.lifecycle.queues_closed() => {

@@ -17,7 +17,7 @@ use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, ConnectError, PooledConnection};
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
 use hyper::StatusCode;
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderValue, TE};
 use hyper::http::request::Parts;
 use maia::Url;
 use maia::selector::Candidate;
@@ -42,8 +42,7 @@ impl<T: Target> Attempts<'_, T> {
         };
         self.target.sent(&id);
         let node = find(&candidates, &id);
-        let mut record =
-            AttemptRecord::new(self.router, &id, Some(replica), &self.request.head.headers);
+        let mut record = self.begin_record(&id, Some(replica));
         record.span = self.span(node.url());
         record.window_slot = window_slot;
         let traces = self.router.context.traces.as_ref();
@@ -123,6 +122,9 @@ impl<T: Target> Attempts<'_, T> {
         } = attempt;
         let headers = &mut self.request.head.headers;
         slot.write(headers);
+        if self.job.wants_tokens {
+            headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
         if let Some(trace_headers) = trace_headers {
             trace_headers.write(headers);
         }

@@ -64,9 +64,9 @@ limits! {
     headers: usize = 64;
     /// Gossip requests in progress. Further ones get 503.
     concurrent_gossip: usize = 64;
-    /// Runs of agents in progress on this node. The same number of requests for models has places of its own.
+    /// Runs of agents in progress on this node. Requests for models have a separate limit of the same size.
     concurrent_requests: usize = 1_024;
-    /// Requests that wait for one of these places: half as many by default. As many more may wait at this node for the first free slot of
+    /// Requests that wait because of that limit: half as many by default. As many more may wait at this node for the first free slot of
     /// any node. Further ones get 429.
     queued_requests: usize = 512;
     /// Bytes of a request for a model.

@@ -6,8 +6,10 @@ use super::histograms;
 use super::labels::{OTHER, SingleLabel};
 use super::reported_tokens::{ReportedTokens, texts};
 use crate::replica_log::{ReplicaLog, ReplicaRun};
+use crate::requests::Recorder;
 use crate::traces::Span;
 use crate::usage::ModelUse;
+use astromesh_core::api::RequestTokens;
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::row::Tokens;
@@ -19,6 +21,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Models with series of their own, at most. Some providers accept any model name.
@@ -71,18 +74,37 @@ impl Default for ModelMetrics {
     }
 }
 
+/// A request whose response is observed. Its usage, its span and its record get the tokens too, and the first two end with the response.
+#[derive(Debug)]
+pub struct ObservedRequest<'a> {
+    /// The name of its model.
+    pub model: &'a str,
+    /// Where its API has the numbers of tokens.
+    pub tokens: Tokens,
+    /// When this node began to run it.
+    pub start: Instant,
+    /// How long it has waited for a slot since.
+    pub queued: Duration,
+    /// Its share of the usage.
+    pub model_use: ModelUse,
+    /// Its span.
+    pub span: Span,
+    /// Its record.
+    pub recorder: Option<Recorder>,
+}
+
 impl ModelMetrics {
-    /// Counts the tokens of a response while it is forwarded, and measures the time from `start` to its first output. `model_use` and
-    /// `span` get the tokens too, and end with the response.
-    pub fn observe(
-        &self,
-        response: Response,
-        model: &str,
-        start: Instant,
-        model_use: ModelUse,
-        span: Span,
-        tokens: Tokens,
-    ) -> Response {
+    /// Counts the tokens of a response while it is forwarded, and measures the time to its first output.
+    pub fn observe(&self, response: Response, request: ObservedRequest<'_>) -> Response {
+        let ObservedRequest {
+            model,
+            tokens,
+            start,
+            queued,
+            model_use,
+            span,
+            recorder,
+        } = request;
         if !response.status().is_success() {
             return response;
         }
@@ -97,6 +119,9 @@ impl ModelMetrics {
             first: Vec::new(),
             last: Vec::new(),
             replica: ReplicaRun::log_of(&response),
+            queued,
+            first_output: None,
+            recorder,
             model_use,
             span,
         };
@@ -146,6 +171,10 @@ struct ObservedAnswer {
     first: Vec<u8>,
     last: Vec<u8>,
     replica: Option<Arc<ReplicaLog>>,
+    queued: Duration,
+    /// When the first output of a stream came, and how long the server took for it.
+    first_output: Option<(Instant, Duration)>,
+    recorder: Option<Recorder>,
     model_use: ModelUse,
     span: Span,
 }
@@ -156,6 +185,7 @@ impl ObservedAnswer {
             .start
             .take_if(|_| self.status.as_ref().is_none_or(AnswerStatus::has_output))
         {
+            self.first_output = Some((Instant::now(), start.elapsed().saturating_sub(self.queued)));
             let seconds = start.elapsed().as_secs_f64();
             let labels = [("model", self.model.clone())];
             let first_token = &self.families.first_token;
@@ -235,6 +265,16 @@ impl Drop for ObservedAnswer {
                 replica.add_prompt(input.unwrap_or_default(), tokens);
             }
         }
+        if let (Some(replica), Some((since, first_token))) = (&self.replica, self.first_output) {
+            replica.add_stream(first_token, output.unwrap_or_default(), since.elapsed());
+        }
+        if let Some(recorder) = &self.recorder {
+            recorder.set_tokens(RequestTokens {
+                prompt: input,
+                cached: reported.cached(),
+                answer: output,
+            });
+        }
         self.model_use
             .answered(input.unwrap_or_default(), output.unwrap_or_default());
     }
@@ -258,6 +298,9 @@ mod tests {
             first: Vec::new(),
             last: Vec::new(),
             replica: None,
+            queued: Duration::ZERO,
+            first_output: None,
+            recorder: None,
             model_use: usage.begin("webui/ana".into(), "m"),
             span: Span::default(),
         };

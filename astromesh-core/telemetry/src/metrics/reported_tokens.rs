@@ -41,7 +41,7 @@ const PIECE_BYTES: usize = 1_024;
 /// They can be anywhere: a stream of Messages has them in its first and its last events, and vLLM writes the probabilities of the prompt
 /// after them. What the model has written may look alike in the arguments of a tool, but comes before the server's report.
 #[derive(Debug)]
-pub(super) struct ReportedTokens {
+pub(crate) struct ReportedTokens {
     is_stream: bool,
     /// The end of what has arrived, from where a field may begin whose rest is missing.
     unread: Vec<u8>,
@@ -72,7 +72,7 @@ enum Field {
 }
 
 impl ReportedTokens {
-    pub(super) fn new(is_stream: bool, tokens: Tokens) -> Self {
+    pub(crate) fn new(is_stream: bool, tokens: Tokens) -> Self {
         Self {
             is_stream,
             unread: Vec::new(),
@@ -83,7 +83,7 @@ impl ReportedTokens {
     }
 
     /// The counts that the server has reported so far.
-    pub(super) fn counts(&self) -> TokenCounts {
+    pub(crate) fn counts(&self) -> TokenCounts {
         match &self.prompts {
             Some(prompts) if !prompts.ended.is_empty() => prompts.ended,
             _ => self.counts,
@@ -91,7 +91,7 @@ impl ReportedTokens {
     }
 
     /// Searches the next part of the response.
-    pub(super) fn add(&mut self, mut part: &[u8]) {
+    pub(crate) fn add(&mut self, mut part: &[u8]) {
         let mut unread = std::mem::take(&mut self.unread);
         while !part.is_empty() {
             // Each key begins with a quotation mark, and the numbers of an embedding have none for many kilobytes.

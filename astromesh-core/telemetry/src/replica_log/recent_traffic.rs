@@ -23,6 +23,10 @@ struct Period {
     cached_tokens: u64,
     /// The number of successful requests for each rounded duration in milliseconds.
     durations: BTreeMap<u32, u32>,
+    /// The same for the first output of streams.
+    first_tokens: BTreeMap<u32, u32>,
+    streamed_tokens: u64,
+    streamed_time: Duration,
 }
 
 impl Default for RecentTraffic {
@@ -58,6 +62,18 @@ impl RecentTraffic {
         period.cached_tokens = period.cached_tokens.saturating_add(cached_tokens);
     }
 
+    pub(super) fn add_stream(&mut self, first_token: Duration, tokens: u64, writing: Duration) {
+        let period = self.present();
+        *period
+            .first_tokens
+            .entry(rounded_ms(first_token))
+            .or_default() += 1;
+        if tokens > 1 {
+            period.streamed_tokens = period.streamed_tokens.saturating_add(tokens - 1);
+            period.streamed_time += writing;
+        }
+    }
+
     /// Returns the requests and the errors of the periods that reach into this time.
     pub(super) fn within(&self, time: Duration) -> (u64, u64) {
         let oldest = (self.number()).saturating_sub(time.as_secs() / Traffic::PERIOD_SECONDS);
@@ -71,7 +87,7 @@ impl RecentTraffic {
     pub(crate) fn read(&self) -> Traffic {
         let (mut traffic, mut durations) = (Traffic::default(), BTreeMap::new());
         let (mut requests, mut errors) = ([0; Traffic::PERIODS], [0; Traffic::PERIODS]);
-        let now = self.number();
+        let (now, mut first_tokens) = (self.number(), BTreeMap::new());
         for period in &self.periods {
             let Some(place) = (Traffic::PERIODS - 1).checked_sub((now - period.number) as usize)
             else {
@@ -82,6 +98,13 @@ impl RecentTraffic {
             traffic.errors += u64::from(period.errors);
             traffic.prompt_tokens = traffic.prompt_tokens.saturating_add(period.prompt_tokens);
             traffic.cached_tokens = traffic.cached_tokens.saturating_add(period.cached_tokens);
+            traffic.streamed_tokens = traffic
+                .streamed_tokens
+                .saturating_add(period.streamed_tokens);
+            traffic.streamed_ms += period.streamed_time.as_millis() as u64;
+            for (duration, count) in &period.first_tokens {
+                *first_tokens.entry(*duration).or_default() += count;
+            }
             for (duration, count) in &period.durations {
                 *durations.entry(*duration).or_default() += count;
             }
@@ -90,6 +113,7 @@ impl RecentTraffic {
             |counts: &[u32]| counts.iter().copied().skip_while(|it| *it == 0).collect();
         Traffic {
             latency: Latency::of(&durations),
+            first_token: Latency::of(&first_tokens),
             recent_requests: from_first(&requests),
             recent_errors: from_first(&errors),
             ..traffic

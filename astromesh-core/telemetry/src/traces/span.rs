@@ -196,6 +196,15 @@ impl Span {
         work()
     }
 
+    /// The same as a function, which may outlive the span.
+    pub fn scope(&self) -> impl Fn(&dyn Fn()) + Send + Sync + use<> {
+        let context = self.context.clone();
+        move |work| {
+            let _guard = context.clone().attach();
+            work();
+        }
+    }
+
     /// Whether attributes are of any use.
     pub fn is_recording(&self) -> bool {
         self.recording.is_some()

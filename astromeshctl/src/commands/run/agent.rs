@@ -79,14 +79,9 @@ pub(super) async fn ask(
             false => errors,
         };
     }
-    let (answer, mut remarks) = match (result, explanation) {
-        (Ok(answer), explanation) => (answer, Vec::from_iter(explanation)),
-        (Err(failure), Some(explanation)) => {
-            let outcome = CommandOutput::from(failure);
-            let reason = outcome.remark.clone().unwrap_or_default();
-            return Ok(outcome.remarking(format!("{explanation}\n{reason}")));
-        }
-        (Err(failure), None) => return Err(failure),
+    let (answer, mut remarks) = match result {
+        Ok(answer) => (answer, Vec::from_iter(explanation)),
+        Err(failure) => return explanation::failed(explanation, failure),
     };
     let mut run = answer.run.unwrap_or_default();
     if let Some(node) = ran_by.filter(|_| run.node.is_empty()) {

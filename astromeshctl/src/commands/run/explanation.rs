@@ -1,5 +1,6 @@
 //! `run --explain`: the nodes that could run a request, and why one of them was chosen.
 
+use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use anstream::adapter::strip_str;
 use anstyle::Style;
@@ -25,6 +26,16 @@ pub(super) fn render(headers: &HeaderMap) -> Option<String> {
     }
     let choices: Vec<String> = choices.iter().map(choice).collect();
     Some(choices.join("\n"))
+}
+
+/// The result of a command whose request has failed, with the `explanation` before the error.
+pub(super) fn failed(explanation: Option<String>, failure: CommandError) -> CommandResult {
+    let Some(explanation) = explanation else {
+        return Err(failure);
+    };
+    let outcome = CommandOutput::from(failure);
+    let reason = outcome.remark.clone().unwrap_or_default();
+    Ok(outcome.remarking(format!("{explanation}\n{reason}")))
 }
 
 fn choice(choice: &ChoiceReason) -> String {

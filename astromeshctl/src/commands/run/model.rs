@@ -1,7 +1,7 @@
 //! The command `run` with the name of a model.
 
 use crate::commands::run::conversation::Conversation;
-use crate::commands::run::screen;
+use crate::commands::run::{explanation, screen};
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonClient, QueryResponse};
@@ -43,13 +43,22 @@ pub(super) async fn ask(
             ),
         });
     }
-    let (headers, answer) = match answer {
-        QueryResponse::Events(headers, events) => (headers, screen::read(*events, false).await?),
+    let (headers, result) = match answer {
+        QueryResponse::Events(headers, events) => (headers, screen::read(*events, false).await),
         QueryResponse::Whole(answer) => {
             let headers = answer.headers.clone();
-            let body = daemon.success(answer)?;
-            (headers, read_whole(&body, daemon, as_json)?)
+            let body = daemon.success(answer).map_err(CommandError::from);
+            (
+                headers,
+                body.and_then(|body| read_whole(&body, daemon, as_json)),
+            )
         }
+    };
+    // The caller tells a missing model from other errors.
+    let explanation = explanation::render(&headers).filter(|_| is_model);
+    let answer = match result {
+        Ok(answer) => answer,
+        Err(failure) => return explanation::failed(explanation, failure),
     };
     messages.push(json!({"role": "assistant", "content": answer.original}));
     conversation.messages = messages;
@@ -64,7 +73,8 @@ pub(super) async fn ask(
         answer: answer.text,
         ..CommandOutput::silent()
     };
-    Ok(output.remarking(summary))
+    let remarks: Vec<_> = explanation.into_iter().chain([summary]).collect();
+    Ok(output.remarking(remarks.join("\n")))
 }
 
 /// Reads the answer of a server that does not stream.

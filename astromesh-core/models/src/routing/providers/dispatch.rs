@@ -14,14 +14,15 @@ use crate::routing::providers::echo::{self, ECHO};
 use crate::routing::providers::failed_attempts::{FailedAttempt, FailedAttempts, with_provider};
 use crate::routing::providers::slot_wait::{Offer, SlotWait};
 use crate::slots::{Places, Slot};
-use astromesh_core::api::SERVER_ERROR_HEADER;
+use astromesh_core::api::{RecordedChoice, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
-use astromesh_router::{Admission, Rejection, add_queue_time, log_decision};
+use astromesh_router::{Admission, Rejection, add_queue_time, candidate_costs, log_decision};
+use astromesh_telemetry::requests::Recorder;
 use astromesh_telemetry::usage::ModelUse;
 use hyper::StatusCode;
 use hyper::header::HeaderMap;
-use maia::selector::{Candidate, Selector};
+use maia::selector::{Candidate, LowestCost, Selector};
 use maia::{NodeId, Rng};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub(crate) struct DispatchOptions<'a> {
     pub(crate) admission: Admission,
     /// How long it has waited for providers that were replaced since.
     pub(crate) queued: Duration,
+    /// The record of the request, if it has one on this node.
+    pub(crate) recorder: Option<&'a Recorder>,
     /// Says when no request may wait any longer.
     pub(crate) lifecycle: &'a Lifecycle,
     /// Whether other nodes may ask for quotes.
@@ -62,6 +65,8 @@ struct Choices<'a> {
 struct Dispatch<'a> {
     choices: Choices<'a>,
     selector: Arc<dyn Selector>,
+    /// The same rule if it compares costs, and the request has a record.
+    cost: Option<LowestCost>,
     headers: &'a HeaderMap,
     model_use: &'a mut ModelUse,
     options: DispatchOptions<'a>,
@@ -135,6 +140,7 @@ impl Providers {
         }
         let mut dispatch = Dispatch {
             choices,
+            cost: options.recorder.and_then(|_| cost.clone()),
             selector: request.selector(cost, &self.servers.conversations),
             headers,
             model_use,
@@ -187,10 +193,15 @@ impl<'a> Dispatch<'a> {
             };
             if request.continues.is_some() && provider.health.record.is_unreachable() {
                 // The server that broke off may accept the request and send no answer.
+                if let Some(recorder) = self.options.recorder {
+                    recorder.begin_server(provider.name(), None);
+                }
                 self.leave(provider, "no longer responds");
                 self.choices.tried.push(server.id().clone());
                 continue;
             }
+            // The costs are those of the choice, before the request waits or adds to a load.
+            let choice = self.explain(&available, &server);
             let chosen = match self
                 .take_slot(Chosen {
                     server,
@@ -204,10 +215,54 @@ impl<'a> Dispatch<'a> {
                 Err(NoSlot::TimedOut) => return Ok(None),
                 Err(NoSlot::Left(reason)) => return Err(reason),
             };
+            if let Some(recorder) = self.options.recorder {
+                let first_free = || RecordedChoice {
+                    reason: "it had the first free slot".to_owned(),
+                    costs: Vec::new(),
+                };
+                let choice = if chosen.server.id() == server.id() {
+                    choice
+                } else {
+                    Some(first_free())
+                };
+                recorder.begin_server(chosen.provider.name(), choice);
+            }
             if let Some(response) = self.call(chosen).await {
                 return Ok(Some(response));
             }
         }
+    }
+
+    /// Why this `server` was chosen. `None` if it was the only one, or the request has no record.
+    fn explain(
+        &self,
+        available: &[Candidate<'_>],
+        server: &Candidate<'_>,
+    ) -> Option<RecordedChoice> {
+        let Choices {
+            providers, request, ..
+        } = self.choices;
+        if self.options.recorder.is_none() || providers.providers.len() < 2 {
+            return None;
+        }
+        let reason = match request.reason(
+            server.id(),
+            self.cost.is_some(),
+            &providers.servers.conversations,
+        ) {
+            _ if available.len() < 2 => "no other server of the node is as ready for the request",
+            Some(reason) => reason.for_operators,
+            None => "it has the fewest requests in flight per slot",
+        };
+        let mut costs = Vec::new();
+        if let Some(cost) = &self.cost {
+            request.record_prompt(self.options.recorder);
+            costs = candidate_costs(cost, available, server);
+        }
+        Some(RecordedChoice {
+            reason: reason.to_owned(),
+            costs,
+        })
     }
 
     /// Gets a slot of the chosen server, or the first free one of another.
@@ -284,7 +339,7 @@ impl<'a> Dispatch<'a> {
             }
             self.choices.available()
         };
-        let start = Instant::now();
+        let (start, _waiting) = (Instant::now(), self.options.recorder.map(Recorder::wait));
         let _counted = (
             chosen.provider.slots.count_waiting(),
             chosen.server.load.begin(),
@@ -377,6 +432,7 @@ impl<'a> Dispatch<'a> {
         {
             return Some(self.deliver(server.id(), provider, reply.to_response()));
         }
+        self.record_failure(&no_answer);
         let provider = Arc::clone(provider);
         self.failed.add(
             request,
@@ -395,7 +451,15 @@ impl<'a> Dispatch<'a> {
             retry: Retry::Next,
             no_answer: NoAnswer::new(NoAnswerKind::Unavailable, reason),
         };
+        self.record_failure(&attempt.no_answer);
         self.failed.add(self.choices.request, attempt);
+    }
+
+    /// Adds to the record how the attempt at the present server has ended.
+    fn record_failure(&self, no_answer: &NoAnswer) {
+        if let Some(recorder) = self.options.recorder {
+            recorder.end_server(no_answer.outcome_name());
+        }
     }
 
     /// Counts a refusal with this status. Returns whether a second server should confirm it.

@@ -2,7 +2,7 @@
 //!
 //! Links have only a query, so they also work behind a proxy that adds a prefix to the path.
 
-use astromesh_core::api::ServiceKind;
+use astromesh_core::api::{RequestFilter, ServiceKind};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// The characters that are percent-encoded in a link.
@@ -20,6 +20,8 @@ const MAX_WORDS: usize = 16;
 pub(super) struct Address {
     pub(super) view: View,
     pub(super) filter: Filter,
+    /// Which requests the nodes are asked for.
+    pub(super) requests: RequestFilter,
 }
 
 /// A view of the dashboard.
@@ -29,7 +31,10 @@ pub(super) enum View {
     Overview,
     Nodes,
     Services(ServiceKind),
+    Requests,
     Events,
+    /// The request with this id.
+    Request(String),
     /// The node with this name or id.
     Node(String),
     Service(ServiceKind, String),
@@ -57,6 +62,12 @@ impl Address {
                 ("view", "agents") => address.view = View::Services(ServiceKind::Agent),
                 ("view", "models") => address.view = View::Services(ServiceKind::Model),
                 ("view", "events") => address.view = View::Events,
+                ("view", "requests") => address.view = View::Requests,
+                ("request", _) => address.view = View::Request(value),
+                ("for", _) => address.requests.name = Some(value),
+                ("on", _) => address.requests.node = Some(value),
+                ("failed", "true") => address.requests.is_failed = true,
+                ("min_ms", _) => address.requests.min_ms = value.parse().unwrap_or_default(),
                 ("node", _) => address.view = View::Node(value),
                 ("agent", _) => address.view = View::Service(ServiceKind::Agent, value),
                 ("model", _) => address.view = View::Service(ServiceKind::Model, value),
@@ -67,9 +78,39 @@ impl Address {
     }
 }
 
+/// The parameters by which the view of requests asks the nodes, without those that have their defaults.
+pub(super) fn request_parameters(filter: &RequestFilter) -> Vec<(&'static str, String)> {
+    let parameters = [
+        ("for", filter.name.clone()),
+        ("on", filter.node.clone()),
+        ("failed", filter.is_failed.then(|| "true".to_owned())),
+        (
+            "min_ms",
+            (filter.min_ms > 0).then(|| filter.min_ms.to_string()),
+        ),
+    ];
+    parameters
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
+        .collect()
+}
+
+/// The link to the requests that pass a filter.
+pub(super) fn requests_href(filter: &RequestFilter) -> String {
+    let parameters = request_parameters(filter).into_iter();
+    let parameters =
+        parameters.map(|(name, value)| format!("{name}={}", utf8_percent_encode(&value, ENCODED)));
+    [View::Requests.href()]
+        .into_iter()
+        .chain(parameters)
+        .collect::<Vec<_>>()
+        .join("&")
+}
+
 impl View {
     pub(super) fn href(&self) -> String {
         match self {
+            Self::Request(id) => format!("?request={}", utf8_percent_encode(id, ENCODED)),
             Self::Node(who) => format!("?node={}", utf8_percent_encode(who, ENCODED)),
             Self::Service(kind, name) => format!("?{kind}={}", utf8_percent_encode(name, ENCODED)),
             list => format!("?view={}", list.parameter()),
@@ -89,6 +130,7 @@ impl View {
             Self::Services(ServiceKind::Agent) => "agents",
             Self::Services(ServiceKind::Model) => "models",
             Self::Events => "events",
+            Self::Requests | Self::Request(_) => "requests",
             Self::Overview | Self::Node(_) | Self::Service(..) => "overview",
         }
     }
@@ -97,6 +139,7 @@ impl View {
     pub(super) fn list(&self) -> Self {
         match self {
             Self::Node(_) => Self::Nodes,
+            Self::Request(_) => Self::Requests,
             Self::Service(kind, _) => Self::Services(*kind),
             list => list.clone(),
         }
@@ -109,7 +152,8 @@ impl View {
             Self::Services(ServiceKind::Agent) => "Agents",
             Self::Services(ServiceKind::Model) => "Models",
             Self::Events => "Events",
-            Self::Node(name) | Self::Service(_, name) => name,
+            Self::Requests => "Requests",
+            Self::Node(name) | Self::Service(_, name) | Self::Request(name) => name,
         }
     }
 }

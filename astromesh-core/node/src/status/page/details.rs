@@ -1,14 +1,16 @@
 //! The views of one node, one agent or one model: its facts, its replicas, their last errors, and its events.
 
-use super::address::View;
+use super::address::{View, requests_href};
 use super::event_list::EventList;
 use super::problem_list::ProblemList;
+use super::requests::SLOW_MS;
 use super::service_table::{Row, ServiceTable};
 use super::snapshot::{Node, Snapshot};
 use crate::app::App;
 use askama::Template;
 use astromesh_core::api::{
-    MeshEvent, ReplicaHealth, ServiceHealth, ServiceKind, grouped, is_same_model, size,
+    MeshEvent, ReplicaHealth, RequestFilter, ServiceHealth, ServiceKind, grouped, is_same_model,
+    size,
 };
 use astromesh_core::report::mesh_summary::{Problem, age};
 use astromesh_mesh::events::unix_seconds;
@@ -32,6 +34,9 @@ struct ServiceView {
     list: View,
     service: Row,
     description: String,
+    /// The links to all its requests, and to the slow ones.
+    requests_href: String,
+    slow_href: String,
     history: History,
 }
 
@@ -52,6 +57,8 @@ struct ErrorRow {
     href: String,
     count: String,
     message: String,
+    /// The link to the failed requests of the replica.
+    failed_href: String,
 }
 
 #[derive(Template)]
@@ -68,7 +75,7 @@ pub(super) fn node(app: &App, snapshot: &Snapshot, who: &str) -> Option<String> 
     for service in &snapshot.health.services {
         let href = View::Service(service.kind, service.name.clone()).href();
         for replica in service.replicas.iter().filter(|it| node.has(it)) {
-            let mut row = Row::of_replica(replica, &service.name, href.clone());
+            let mut row = Row::of_replica(&service.name, replica, &service.name, href.clone());
             row.remark = match service.kind {
                 ServiceKind::Agent => "agent".to_owned(),
                 ServiceKind::Model => format!("model on {}", replica.provider),
@@ -102,7 +109,12 @@ pub(super) fn service(
     let service = snapshot.health.service(kind, name);
     let service = service.or_else(|| snapshot.health.of_kind(kind).find(is_variant))?;
     let replicas = service.replicas.iter().map(|replica| {
-        let row = Row::of_replica(replica, &replica.node, snapshot.href_of(replica));
+        let row = Row::of_replica(
+            &service.name,
+            replica,
+            &replica.node,
+            snapshot.href_of(replica),
+        );
         (replica, row)
     });
     let is_its_event = |event: &MeshEvent| {
@@ -118,7 +130,16 @@ pub(super) fn service(
         }
     };
     let has_cache = kind == ServiceKind::Model;
+    let its_requests = RequestFilter {
+        name: Some(service.name.clone()),
+        ..RequestFilter::default()
+    };
     let view = ServiceView {
+        requests_href: requests_href(&its_requests),
+        slow_href: requests_href(&RequestFilter {
+            min_ms: SLOW_MS,
+            ..its_requests
+        }),
         list: View::Services(kind),
         service: Row::of_service(service),
         description: description(snapshot, service),
@@ -154,6 +175,7 @@ impl History {
             href: row.href.clone(),
             count: grouped(error.count),
             message: error.message.clone(),
+            failed_href: row.failed_href.clone(),
         });
         let has_events = app.mesh.is_some();
         Self {

@@ -1,11 +1,13 @@
 //! The table of agents, of models, or of replicas: all have the same figures.
 
-use super::address::{Filter, View};
+use super::address::{Filter, View, requests_href};
 use super::chart::Chart;
 use super::snapshot::Snapshot;
 use super::state_label::StateLabel;
 use askama::Template;
-use astromesh_core::api::{ReplicaHealth, ServiceHealth, ServiceKind, Traffic, grouped};
+use astromesh_core::api::{
+    ReplicaHealth, RequestFilter, ServiceHealth, ServiceKind, Traffic, grouped,
+};
 use astromesh_core::report::health::text::{milliseconds, percent};
 
 #[derive(Template)]
@@ -28,6 +30,10 @@ pub(super) struct Row {
     pub(super) remark: String,
     pub(super) state: StateLabel,
     pub(super) reason: String,
+    /// Why this node sends the replica only a few requests.
+    pub(super) avoided: Option<String>,
+    /// The link to its failed requests.
+    pub(super) failed_href: String,
     pub(super) healthy_replicas: u32,
     pub(super) total_replicas: u32,
     pub(super) slots_used: u32,
@@ -44,6 +50,8 @@ pub(super) struct Figures {
     pub(super) error_share: String,
     pub(super) p50: String,
     pub(super) p95: String,
+    pub(super) first_token: String,
+    pub(super) tokens_per_second: String,
     pub(super) cached: String,
     pub(super) chart: Chart,
 }
@@ -76,6 +84,8 @@ impl Row {
             remark: String::new(),
             state: StateLabel::of_service(service.state),
             reason: service.reason.clone().unwrap_or_default(),
+            avoided: None,
+            failed_href: failed_href(&service.name, None),
             healthy_replicas: service.healthy_replicas,
             total_replicas: service.total_replicas,
             slots_used: service.slots_used,
@@ -85,14 +95,21 @@ impl Row {
         }
     }
 
-    /// A replica under the name of its node or of its service, which `href` leads to.
-    pub(super) fn of_replica(replica: &ReplicaHealth, name: &str, href: String) -> Self {
+    /// A replica of `service` under the name of its node or of its service, which `href` leads to.
+    pub(super) fn of_replica(
+        service: &str,
+        replica: &ReplicaHealth,
+        name: &str,
+        href: String,
+    ) -> Self {
         Self {
             name: name.to_owned(),
             href,
             remark: replica.provider.clone(),
             state: StateLabel::of_replica(replica.state),
             reason: replica.reason.clone().unwrap_or_default(),
+            avoided: replica.avoided.clone(),
+            failed_href: failed_href(service, Some(&replica.node)),
             healthy_replicas: 0,
             total_replicas: 0,
             slots_used: replica.slots_used,
@@ -101,6 +118,16 @@ impl Row {
             figures: Figures::of(&replica.traffic),
         }
     }
+}
+
+fn failed_href(service: &str, node: Option<&str>) -> String {
+    let (name, node) = (Some(service.to_owned()), node.map(str::to_owned));
+    requests_href(&RequestFilter {
+        name,
+        node,
+        is_failed: true,
+        ..RequestFilter::default()
+    })
 }
 
 fn slots(slots: Option<u64>) -> String {
@@ -118,6 +145,12 @@ impl Figures {
             error_share: (traffic.errors > 0).then(error_share).unwrap_or_default(),
             p50: (latency.map(|it| milliseconds(it.p50_ms))).unwrap_or_default(),
             p95: (latency.map(|it| milliseconds(it.p95_ms))).unwrap_or_default(),
+            first_token: (traffic
+                .first_token
+                .as_ref()
+                .map(|it| milliseconds(it.p50_ms)))
+            .unwrap_or_default(),
+            tokens_per_second: traffic.tokens_per_second().map(grouped).unwrap_or_default(),
             cached: traffic.cached_share().map(percent).unwrap_or_default(),
             chart: Chart::of_traffic(traffic),
         }

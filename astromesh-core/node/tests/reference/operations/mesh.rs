@@ -9,9 +9,9 @@ use astromesh_core::api::{
     BeginAnswer, BeginRequest, DeletionReceipt, Done, DrainConfirmation, DrainQuestion,
     DrainRequest, Drained, ForgetRequest, Forgotten, HealthReport, History, JoinAnswer, JoinCode,
     JoinCodeRequest, JoinRequest, KeyChange, LogLevel, MeshHealth, PromptQuote, QuoteRequest,
-    Readiness, Removal, RemovalRequest, ServerList, SleepAnswer, SleepRequest, SlotGrant,
-    SlotReservation, Spake2Answer, Spake2Request, SystemStatus, UsageList, WakeRequest,
-    WantedLists,
+    Readiness, Removal, RemovalRequest, RequestFilter, RequestList, ServerList, SleepAnswer,
+    SleepRequest, SlotGrant, SlotReservation, Spake2Answer, Spake2Request, SystemStatus, UsageList,
+    WakeRequest, WantedLists,
 };
 use astromesh_telemetry::usage::MAX_DAYS;
 use serde_json::json;
@@ -58,6 +58,17 @@ pub(super) fn status() -> Group {
             .see("guides/models.md#usage")
             .in_query("days", "The number of days, including today.", json!({"type": "integer", "minimum": 1, "maximum": MAX_DAYS, "default": 1}))
             .returns::<UsageList>("The usage on each node."),
+        operation("GET /v1/mesh/requests", "list_requests", "List the waiting, running and recent requests of all nodes")
+            .about("Without a key, or with `ASTROMESH_OPEN`, only programs on the machine of the node and other members may call it.")
+            .see("operations/requests.md")
+            .in_query("id", "Lists only the requests with this `X-Request-Id`.", json!({"type": "string"}))
+            .in_query("name", "Lists only the requests for this agent or model.", json!({"type": "string"}))
+            .in_query("client", "Lists only the requests of this client.", json!({"type": "string"}))
+            .in_query("node", "Lists only the requests that this node has received, or has had an attempt of.", json!({"type": "string"}))
+            .in_query("failed", "Lists only the requests that have failed.", json!({"type": "boolean"}))
+            .in_query("min_ms", "Lists only the requests that have taken at least so many milliseconds.", json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}))
+            .in_query("limit", "The most requests in the list.", json!({"type": "integer", "minimum": 1, "maximum": RequestFilter::MAX_LIMIT, "default": RequestFilter::default().limit}))
+            .returns::<RequestList>("The requests, and the nodes that have not listed theirs."),
         operation("GET /metrics", "get_metrics", "Get the metrics for Prometheus")
             .responds(200, "The metrics of this node.", &[("text/plain", TEXT)]),
         operation("GET /", "get_status_page", "Show the status page")
