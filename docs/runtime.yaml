@@ -224,9 +224,9 @@ spec:
     # During a shutdown, the node accepts requests for this time if a load balancer has asked for /readyz within the
     # last minute. Set it to twice the interval of these checks.
     stop_delay: 5s
-    # Runs of agents in progress on this node. The same number of requests for models has places of its own.
+    # Runs of agents in progress on this node. Requests for models have a separate limit of the same size.
     concurrent_requests: 1024
-    # Requests that wait for one of these places: half as many by default. As many more may wait at this node for the
+    # Requests that wait because of that limit: half as many by default. As many more may wait at this node for the
     # first free slot of any node. Further ones get 429.
     queued_requests: 512
     # Open connections. Above it, an idle one is closed.
