@@ -7,4 +7,4 @@
 pub use super::conversation::Conversation;
 pub use super::lowest_cost::{CostEstimate, LowestCost};
 pub use super::prompt::Prompt;
-pub use super::prompt_cache::{PromptCache, Quote};
+pub use super::prompt_cache::{PrefixAges, PromptCache, Quote};

@@ -23,6 +23,9 @@ const WARM_UP_BYTES: usize = 16 * 1_024;
 /// The measured speeds of equal machines differ by less than this factor.
 const SPEED_NOISE: u64 = 2;
 
+/// Text that a prompt removes from a cache counts twice: it is read again, and then removes the cache of a third conversation.
+const REPLACED_WEIGHT: f64 = 2.0;
+
 /// Chooses the member with the lowest cost in seconds: **(backlog + uncached text × (load + 1)) ÷ speed**. That is the time until the member
 /// has read the prompt, plus the time for which this delays each request beside it. The answer counts as 1 KiB of uncached text, and a
 /// request counts for more on a member with fewer [slots](Candidate::slots) than the others.
@@ -54,6 +57,7 @@ pub struct LowestCost {
     has_speeds: bool,
     shared_prefix_bytes: usize,
     is_conversation: bool,
+    prefers_known: bool,
 }
 
 /// What a request is expected to cost on one member, and what that is made of. See [`LowestCost::estimates`].
@@ -68,6 +72,10 @@ pub struct CostEstimate {
     pub load: u32,
     /// The speed with which the member counts. It is an assumption unless the member [has one](LowestCost::set_speed).
     pub bytes_per_second: f64,
+    /// The text of another conversation that the prompt would [replace](LowestCost::set_replaced) there.
+    pub replaced_bytes: usize,
+    /// Whether the member is [avoided](LowestCost::avoid), whatever its cost.
+    pub is_avoided: bool,
     /// The cost.
     pub seconds: f64,
 }
@@ -80,6 +88,15 @@ struct MemberQuote {
     speed: Option<u64>,
     min_speed: u64,
     other_load: u32,
+    replaced: Option<Replaced>,
+    is_avoided: bool,
+}
+
+/// The cached text that a prompt would remove.
+#[derive(Clone, Copy, Debug)]
+struct Replaced {
+    bytes: usize,
+    unused_for: Duration,
 }
 
 impl MemberQuote {
@@ -87,6 +104,17 @@ impl MemberQuote {
     fn least_speed(&self) -> u64 {
         self.speed
             .unwrap_or(self.min_speed.max(ASSUMED_BYTES_PER_SECOND))
+    }
+}
+
+impl Replaced {
+    /// As how many bytes it counts, if the other members would replace text that was unused for at most the time `longest`.
+    fn expected_loss(&self, longest: Duration) -> f64 {
+        if self.unused_for >= longest {
+            return 0.0;
+        }
+        let chance = 1.0 - self.unused_for.div_duration_f64(longest);
+        REPLACED_WEIGHT * chance * self.bytes as f64
     }
 }
 
@@ -110,6 +138,7 @@ impl LowestCost {
             has_speeds: false,
             shared_prefix_bytes: 0,
             is_conversation: false,
+            prefers_known: false,
         };
         for (id, quote) in quotes {
             cost.members.entry(id).or_default().cache = quote;
@@ -142,6 +171,30 @@ impl LowestCost {
         self.members.entry(member).or_default().other_load = requests;
     }
 
+    /// The prompt would remove so many `bytes` of another conversation from the member's cache, which have been `unused_for` this time.
+    /// Call this for servers that keep only their last prompts, as Ollama does. The bytes count twice as uncached text, and less with
+    /// their time: the conversation that was unused for the longest time has most probably ended, and costs nothing.
+    pub fn set_replaced(&mut self, member: NodeId, bytes: usize, unused_for: Duration) {
+        let replaced = (bytes > 0).then_some(Replaced { bytes, unused_for });
+        self.members.entry(member).or_default().replaced = replaced;
+    }
+
+    /// The member is chosen only if all others are avoided too, for example because it has no memory for the prompt now. A request that
+    /// waits may still take its free slot.
+    pub fn avoid(&mut self, member: NodeId) {
+        self.members.entry(member).or_default().is_avoided = true;
+    }
+
+    /// Members of which the rule [knows](Self::knows) nothing come after all others. Call this if you have asked only some for quotes.
+    pub fn prefer_known(&mut self) {
+        self.prefers_known = true;
+    }
+
+    /// Whether the rule has a quote or any other figure of this member.
+    pub fn knows(&self, member: &NodeId) -> bool {
+        self.members.contains_key(member)
+    }
+
     /// Most prompts begin with the first `bytes` of this one, as with a common system prompt. Unless all members are idle, that text costs
     /// nothing on a member that has never read it. Otherwise all conversations would begin on the few members that have.
     pub fn set_shared_prefix(&mut self, bytes: usize) {
@@ -172,6 +225,8 @@ impl LowestCost {
             backlog_bytes: self.quote(member).backlog_bytes,
             load: self.load(member),
             bytes_per_second: self.speed(member),
+            replaced_bytes: self.quote(member).replaced.map_or(0, |it| it.bytes),
+            is_avoided: self.quote(member).is_avoided,
             seconds: cost(member),
         };
         available.iter().map(estimate).collect()
@@ -186,15 +241,28 @@ impl LowestCost {
         // A member with more has several servers, and the request delays only those on one of them.
         let server_slots = f64::from(slots.max().unwrap_or(1).min(MAX_SLOTS));
         let is_any_busy = available.iter().any(|member| self.load(member) > 0);
+        let unused_for = |member| {
+            self.quote(member)
+                .replaced
+                .map_or(Duration::MAX, |it| it.unused_for)
+        };
+        let rivals = available.iter().filter(|it| !self.is_passed_over(it));
+        let longest_unused = rivals.map(unused_for).max().unwrap_or_default();
         move |member| {
             let load = f64::from(self.load(member)) / f64::from(capacity.of(member));
             let others = server_slots * (load + f64::from(member.warm_up) / fewest_slots);
-            self.seconds(member, others, is_any_busy)
+            let replaced = self.quote(member).replaced;
+            let lost = replaced.map_or(0.0, |it| it.expected_loss(longest_unused));
+            self.seconds(member, others, is_any_busy) + lost / self.speed(member)
         }
     }
 
     fn quote(&self, member: &Candidate<'_>) -> MemberQuote {
         self.members.get(member.id()).copied().unwrap_or_default()
+    }
+
+    fn is_passed_over(&self, member: &Candidate<'_>) -> bool {
+        self.prefers_known && !self.knows(member.id())
     }
 
     fn has_best_match(&self, member: &Candidate<'_>) -> bool {
@@ -285,6 +353,8 @@ impl Selector for LowestCost {
             (
                 turn(member),
                 member.load.is_full(),
+                self.is_passed_over(member),
+                self.quote(member).is_avoided,
                 cost,
                 Reverse(capacity.of(member)),
                 member.swap,

@@ -1,5 +1,6 @@
 //! What a server has probably cached: the prefixes of the prompts that were sent to it.
 
+use crate::selector::cache_size::CacheSize;
 use crate::selector::prompt::Prompt;
 use crate::selector::routing_table::MAX_SLOTS;
 use std::collections::BTreeMap;
@@ -7,11 +8,14 @@ use std::collections::BTreeMap;
 /// How much text is remembered: about 16 million tokens. GPUs that offload their cache keep some millions.
 const REMEMBERED_BYTES: usize = 64 * 1_024 * 1_024;
 
-/// A prefix is recent if the server has read at most so much new text for each slot since its last use.
+/// What a cache of unknown size surely keeps: the prefixes since whose last use the server has read at most so much new text for each slot.
 const RECENT_BYTES: u64 = 8 * 1_024;
 
+/// Servers count tokens, whose lengths vary. So a reported share of a prompt may be wrong by an eighth of its bytes.
+const REPORT_ERROR_DIVISOR: usize = 8;
+
 /// The prefixes of the prompts that a member has sent to one server: about 64 MiB of text. The least recently used ones are removed
-/// first. It stores hashes and no text, and grows to about 3 MB.
+/// first. It stores hashes and no text, and grows to about 3 MB. If the server reports its cache hits, pass them to [`learn`](Self::learn).
 ///
 /// ```
 /// use maia::selector::{Prompt, PromptCache};
@@ -29,6 +33,14 @@ pub struct PromptCache {
     /// How much new text the server has got.
     read_bytes: u64,
     last_serial: u64,
+    size: CacheSize,
+}
+
+/// How old the known prefixes of a prompt were when a server got it. See [`PromptCache::learn`].
+#[derive(Clone, Debug, Default)]
+pub struct PrefixAges {
+    /// The number of blocks and the age of the longest prefix of each age, the shortest first.
+    steps: Vec<(usize, u64)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -39,26 +51,35 @@ struct LastUse {
     serial: u64,
 }
 
-/// What a member says about a prompt, for [`LowestCost`](crate::selector::LowestCost). The size of a server's cache is not known, so a
-/// quote also says how old its match is.
+/// What a member says about a prompt, for [`LowestCost`](crate::selector::LowestCost). The size of a server's cache is seldom known
+/// exactly, so a quote also says how old its match is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quote {
-    /// The length of the longest prefix that the server has got before.
+    /// The length of the longest prefix that the server has got before, and is not known to have lost.
     pub cached_bytes: usize,
     /// How much new text the server has got for each slot since the last use of that prefix.
     pub age_bytes: u64,
-    /// The length of the longest prefix whose age is at most 8 KiB.
+    /// The length of the longest prefix whose age is at most 8 KiB, or is an age that the server has shown to keep.
     pub recent_bytes: usize,
+}
+
+impl PrefixAges {
+    /// The length of the longest prefix that the server had got before, at any age.
+    pub fn known_bytes(&self) -> usize {
+        self.steps
+            .last()
+            .map_or(0, |(blocks, _)| blocks * Prompt::BLOCK_BYTES)
+    }
 }
 
 impl PromptCache {
     /// Compares the [prefixes](Prompt::prefixes) of a prompt with those of a server that has so many `slots`.
     pub fn quote(&self, prefixes: &[u64], slots: u32) -> Quote {
         let mut quote = Quote::default();
-        for used in prefixes.iter().map_while(|hash| self.prefixes.get(hash)) {
+        for age in prefixes.iter().map_while(|hash| self.cached_age(*hash)) {
             quote.cached_bytes += Prompt::BLOCK_BYTES;
-            quote.age_bytes = (self.read_bytes - used.read_bytes) / weight(slots) as u64;
-            if quote.age_bytes <= RECENT_BYTES {
+            quote.age_bytes = age / weight(slots) as u64;
+            if quote.age_bytes <= RECENT_BYTES || self.size.keeps(age) {
                 quote.recent_bytes = quote.cached_bytes;
             }
         }
@@ -69,7 +90,7 @@ impl PromptCache {
     /// servers are remembered alike, whatever their `slots` are.
     pub fn insert<'a>(&mut self, prefixes: &'a [u64], slots: u32) -> &'a [u64] {
         let _ = slots;
-        let known = prefixes.partition_point(|hash| self.prefixes.contains_key(hash));
+        let known = prefixes.partition_point(|hash| self.cached_age(*hash).is_some());
         let new = &prefixes[known..];
         self.read_bytes += (new.len() * Prompt::BLOCK_BYTES) as u64;
         // The end of a prompt is removed before its beginning.
@@ -85,6 +106,43 @@ impl PromptCache {
         new
     }
 
+    /// The ages of a prompt's prefixes, for [`learn`](Self::learn). Call this before you [insert](Self::insert) the prompt.
+    pub fn ages(&self, prefixes: &[u64]) -> PrefixAges {
+        let (mut ages, mut blocks) = (PrefixAges::default(), 0);
+        while let Some(age) = prefixes.get(blocks).and_then(|hash| self.age(*hash)) {
+            // A longer prefix is never younger.
+            let rest = &prefixes[blocks + 1..];
+            blocks += 1 + rest.partition_point(|hash| self.age(*hash) == Some(age));
+            ages.steps.push((blocks, age));
+        }
+        ages
+    }
+
+    /// The server reports that it had cached so much of a prompt whose prefixes had these `ages`. A hit shows that it keeps prefixes of
+    /// that age, and a miss that it does not. Later quotes count only what fits, until 128 further reports have come.
+    ///
+    /// ```
+    /// use maia::selector::{Prompt, PromptCache};
+    ///
+    /// fn send(cache: &mut PromptCache, prompt: &Prompt, ask_server: impl FnOnce() -> (usize, usize)) {
+    ///     let ages = cache.ages(prompt.prefixes());
+    ///     cache.insert(prompt.prefixes(), 4);
+    ///     let (tokens, cached_tokens) = ask_server();
+    ///     cache.learn(&ages, prompt.bytes(), prompt.bytes() * cached_tokens / tokens);
+    /// }
+    /// ```
+    pub fn learn(&mut self, ages: &PrefixAges, prompt_bytes: usize, cached_bytes: usize) {
+        let Some(&(_, oldest)) = ages.steps.last() else {
+            return;
+        };
+        let error = prompt_bytes / REPORT_ERROR_DIVISOR;
+        let hit_blocks = cached_bytes.saturating_sub(error) / Prompt::BLOCK_BYTES;
+        let hit_step = ages.steps.iter().find(|(blocks, _)| *blocks >= hit_blocks);
+        let hit = (hit_blocks > 0).then(|| hit_step.map_or(oldest, |(_, age)| *age));
+        let is_miss = cached_bytes.saturating_add(error) < ages.known_bytes();
+        self.size.add(hit, is_miss.then_some(oldest));
+    }
+
     /// The server has not cached these prefixes.
     pub fn remove(&mut self, prefixes: &[u64]) {
         for hash in prefixes {
@@ -95,6 +153,17 @@ impl PromptCache {
     /// The server has lost its cache, for example by a restart.
     pub fn clear(&mut self) {
         self.prefixes.clear();
+        self.size = CacheSize::default();
+    }
+
+    /// How much new text the server has got since the last use of a prefix.
+    fn age(&self, hash: u64) -> Option<u64> {
+        Some(self.read_bytes - self.prefixes.get(&hash)?.read_bytes)
+    }
+
+    /// The same, unless the cache is too small for that.
+    fn cached_age(&self, hash: u64) -> Option<u64> {
+        self.age(hash).filter(|age| !self.size.has_lost(*age))
     }
 
     /// Removes the oldest prefixes beyond `room`. That reads all of them, so it waits until an eighth more have come.
