@@ -1,6 +1,8 @@
 //! Slots, late binding and cache-aware routing in whole meshes, on a paused clock.
 
 mod cost;
+mod engines;
+mod large_mesh;
 mod mesh;
 mod overload;
 

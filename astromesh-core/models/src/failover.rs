@@ -53,6 +53,9 @@ const MAX_ERROR_BYTES: usize = 64 * 1_024;
 /// A server that breaks off sooner after it has taken over ends the answer: the request may be the reason.
 const MIN_PROGRESS: usize = 20;
 
+/// How often an answer goes on after the context of its server was full. Each server teaches its node that once.
+const MAX_OVERFLOWS: usize = 8;
+
 /// Lets another server finish a streamed answer if this one breaks off.
 pub(crate) fn continued(response: Response, call: Arc<ModelCall>) -> Response {
     if !is_stream(response.headers()) {
@@ -181,17 +184,21 @@ struct ContinuedAnswer {
 
 /// The failovers of one answer so far: each server that has broken off, and how many tokens the client had then.
 #[derive(Default)]
-struct Failovers(Vec<(String, usize)>);
+struct Failovers {
+    breaks: Vec<(String, usize)>,
+    /// How often other requests have filled the context of its server. That is no fault of the request or of the server.
+    overflows: usize,
+}
 
 impl Failovers {
     /// Why there is no further one if `source` breaks off after so many `tokens`.
     fn obstacle(&self, source: &str, tokens: usize) -> Option<&'static str> {
-        let (_, before) = self.0.last()?;
+        let (_, before) = self.breaks.last()?;
         if tokens < before.saturating_add(MIN_PROGRESS) {
             return Some("the next server broke off as well");
         }
         // Ollama ends the stream of a model that repeats itself, and would do so each time.
-        if self.0.iter().any(|(earlier, _)| earlier == source) {
+        if self.breaks.iter().any(|(earlier, _)| earlier == source) {
             return Some("the same server broke it off twice");
         }
         None
@@ -369,11 +376,18 @@ impl ContinuedAnswer {
         frame.or_else(|| Some(Ok(Frame::data(self.sent.end_of_last_event()?))))
     }
 
+    /// Whether the present server has ended the answer only because its context is full.
+    fn has_overflowed(&self) -> bool {
+        self.failovers.overflows < MAX_OVERFLOWS && self.of_server.outcome().is_context_full()
+    }
+
     /// Asks another server for the rest, unless the answer cannot go on. An error says why there is none.
     async fn rest(&mut self) -> Result<Response, String> {
         self.sent.read();
         let (source, tokens) = (&self.source, self.sent.tokens);
-        if let Some(obstacle) = self.failovers.obstacle(source, tokens) {
+        if let Some(obstacle) = self.failovers.obstacle(source, tokens)
+            && !self.has_overflowed()
+        {
             return Err(obstacle.to_owned());
         }
         let call = self.call.as_ref().ok_or(NO_MEMORY)?;
@@ -457,7 +471,11 @@ impl ContinuedAnswer {
         self.models.continued.add(&self.source, &source);
         let before = std::mem::replace(&mut self.source, source);
         begin_rest(&mut self.sent, response.headers());
-        self.failovers.0.push((before, self.sent.tokens));
+        if self.has_overflowed() {
+            self.failovers.overflows += 1;
+        } else {
+            self.failovers.breaks.push((before, self.sent.tokens));
+        }
         self.of_server = AnswerStatus::follow(&mut response, self.text);
         self.is_at_seam = true;
         self.watch = StreamWatch::of(&response);

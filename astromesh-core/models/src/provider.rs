@@ -3,8 +3,10 @@
 mod answer_body;
 mod capacity;
 mod exchange;
+mod last_prompts;
 mod open_request;
 pub(crate) mod prefill;
+mod prompts;
 mod rest_of_answer;
 pub(crate) mod send;
 pub(crate) mod status;
@@ -17,13 +19,12 @@ use crate::fit::{REPLACING, ServerFit};
 use crate::health::Health;
 use crate::names::NameMatch;
 use crate::provider::prefill::Prefills;
+use crate::provider::prompts::Prompts;
 use crate::request::Wanted;
 use crate::slots::Slots;
 use crate::stall::watch::StallWatch;
 use astromesh_core::config::settings;
 use astromesh_core::counters::NamedCounters;
-use maia::selector::PromptCache;
-use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -35,8 +36,7 @@ pub(crate) struct Provider {
     pub(crate) health: Arc<Health>,
     pub(crate) slots: Arc<Slots>,
     pub(crate) stalls: StallWatch,
-    /// The prompts that it has got.
-    prompts: Mutex<PromptCache>,
+    prompts: Arc<Prompts>,
     prefills: Arc<Prefills>,
     counters: NamedCounters,
 }
@@ -63,7 +63,7 @@ impl Provider {
             health,
             slots,
             stalls,
-            prompts: Mutex::default(),
+            prompts: Arc::default(),
             prefills: Arc::default(),
             counters: NamedCounters::default(),
         }
@@ -104,7 +104,7 @@ impl Provider {
         let forget = || {
             self.slots.forget();
             self.stalls.detector.forget();
-            self.prompts.lock().clear();
+            self.prompts.clear();
             self.prefills.forget_speeds();
         };
         let ((), has_changed) = tokio::join!(memory, self.health.check(client, is_busy, forget));

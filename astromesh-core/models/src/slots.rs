@@ -10,14 +10,16 @@
 //! - An unknown server has no limit while it has one client. With several clients, the `search` finds the limit with the best throughput.
 //!
 //! Some servers have slots for each model. Batches of texts for vectors have a few of their own on each server, so that a search does not
-//! wait for all batches of an index.
+//! wait for all batches of an index. A `shared_context` is a second limit, for the requests that have a slot.
 
 pub(crate) mod buffered;
 pub(crate) mod report;
 mod search;
+pub(crate) mod shared_context;
 pub(crate) mod stream_counts;
 
 use crate::names;
+use crate::slots::shared_context::{ContextReport, ContextShare, SharedContext};
 use crate::slots::stream_counts::StreamCounts;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::model_servers::Queue;
@@ -69,11 +71,16 @@ pub(crate) enum Report {
     Models(BTreeMap<String, usize>),
 }
 
+/// The contexts of a server by the keys of its models. `None` stands for all its models.
+pub(crate) type Contexts = BTreeMap<Option<String>, ContextReport>;
+
 #[derive(Debug, Default)]
 struct Known {
     /// How many requests it runs at once, by the settings.
     parallel: Option<usize>,
     report: Report,
+    /// What it reports of its contexts, by the model of a [`Key`].
+    contexts: Contexts,
     /// When the server is to be asked again, unless it has other models in memory than these.
     next_question: Option<(Instant, Vec<String>)>,
 
@@ -94,6 +101,7 @@ struct Key {
 #[derive(Debug)]
 pub(crate) struct Places {
     pub(crate) limit: Arc<ConcurrencyLimit>,
+    pub(crate) context: Arc<SharedContext>,
     estimate: Mutex<Estimate>,
     clients: Mutex<Clients>,
 }
@@ -112,6 +120,8 @@ struct Clients {
 pub(crate) struct Slot {
     pub(crate) places: Arc<Places>,
     pub(crate) permit: Permit,
+    /// Its share of the context, if that may be a limit too.
+    pub(crate) context: Option<ContextShare>,
 }
 
 /// What the node has found out about slots that nobody has named.
@@ -124,6 +134,16 @@ struct Estimate {
     search: Search,
     /// Whether the search decides the limit now.
     is_searching: bool,
+}
+
+impl Slot {
+    pub(crate) fn new(places: Arc<Places>, permit: Permit) -> Self {
+        Self {
+            places,
+            permit,
+            context: None,
+        }
+    }
 }
 
 impl Slots {
@@ -200,6 +220,17 @@ impl Slots {
                 places.try_one_more(streams.begun(model));
             }
         }
+    }
+
+    /// Whether a prompt of this length for `model` would probably overfill a context that the slots share.
+    pub(crate) fn would_overfill(&self, queue: Queue, model: &str, prompt_bytes: usize) -> bool {
+        let known = self.known.lock();
+        let key = Key {
+            model: known.has_slots_per_model(queue).then(|| names::key(model)),
+            is_batch: false,
+        };
+        let places = known.places.get(&key);
+        places.is_some_and(|it| it.context.would_overfill(prompt_bytes))
     }
 
     /// Whether the limits depend on the other servers that have a model.
@@ -285,14 +316,23 @@ impl Slots {
     pub(crate) fn begin_question(&self, loaded: &[String]) -> bool {
         let (mut known, now) = (self.known.lock(), Instant::now());
         let is_recent = |(due, before): &(Instant, Vec<String>)| now < *due && before == loaded;
-        if known.parallel.is_some() || known.next_question.as_ref().is_some_and(is_recent) {
+        if known.next_question.as_ref().is_some_and(is_recent) {
             return false;
         }
         known.next_question = Some((now + REPORT_TTL, loaded.to_vec()));
         true
     }
 
-    /// Stores the answer to that question.
+    /// Stores what the answer to that question says of the contexts. Models that it does not name keep theirs.
+    pub(crate) fn store_contexts(&self, contexts: Contexts) {
+        let mut known = self.known.lock();
+        if known.contexts.len() >= MAX_IDLE {
+            known.contexts.clear();
+        }
+        known.contexts.extend(contexts);
+    }
+
+    /// Stores what it says of the slots.
     pub(crate) fn store(&self, queue: Queue, mut report: Report) {
         let known = &mut *self.known.lock();
 
@@ -314,6 +354,7 @@ impl Slots {
         known.next_question = None;
         for places in known.places.values() {
             *places.estimate.lock() = Estimate::default();
+            places.context.forget();
         }
     }
 }
@@ -336,7 +377,9 @@ impl Clients {
 
 impl Known {
     fn has_slots_per_model(&self, queue: Queue) -> bool {
-        queue == Queue::ForEachModel || matches!(self.report, Report::Models(_))
+        // A number in the settings is for all models together.
+        queue == Queue::ForEachModel
+            || self.parallel.is_none() && matches!(self.report, Report::Models(_))
     }
 
     /// Whether the slots are what the node has counted.
@@ -377,6 +420,11 @@ impl Known {
             number = number.min(BATCHES);
         }
         places.limit.set_slots(number);
+        if !key.is_batch {
+            places
+                .context
+                .set_report(self.contexts.get(&key.model).copied());
+        }
     }
 }
 
@@ -385,6 +433,7 @@ impl Default for Places {
         Self {
             // The node has a limit for all requests, and a queue for the others.
             limit: ConcurrencyLimit::new(1, usize::MAX, SystemClock::start()),
+            context: Arc::default(),
             estimate: Mutex::default(),
             clients: Mutex::default(),
         }
@@ -450,9 +499,7 @@ mod tests {
             let slots = Slots::new(parallel);
             let numbers = ["ana", "bob"].map(|client| number(&slots, queue, client));
             assert_eq!(numbers, [alone, shared], "{parallel:?} {queue:?}");
-            if slots.begin_question(&[]) {
-                slots.store(queue, Report::Server(6));
-            }
+            slots.store(queue, Report::Server(6));
             assert_eq!(number(&slots, queue, "ana"), reported);
         }
     }

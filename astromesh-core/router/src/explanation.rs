@@ -112,7 +112,8 @@ pub fn candidate_costs(
     chosen: &Candidate<'_>,
 ) -> Vec<CandidateCost> {
     let mut all = vec![*chosen];
-    all.extend(available.iter().filter(|other| other.id() != chosen.id()));
+    let is_rival = |other: &&Candidate<'_>| other.id() != chosen.id() && cost.knows(other.id());
+    all.extend(available.iter().filter(is_rival));
     let estimates = all.iter().zip(cost.estimates(&all));
     let mut estimates: Vec<_> = estimates.collect();
     estimates[1..].sort_by(|(_, one), (_, other)| one.seconds.total_cmp(&other.seconds));
@@ -125,7 +126,9 @@ pub fn candidate_costs(
             backlog_bytes: estimate.backlog_bytes as u64,
             load: estimate.load,
             bytes_per_second: estimate.bytes_per_second as u64,
+            replaced_bytes: estimate.replaced_bytes as u64,
             seconds: estimate.seconds,
+            overfills_context: estimate.is_avoided,
         });
     costs.collect()
 }

@@ -156,8 +156,12 @@ pub struct CandidateCost {
     pub load: u32,
     /// The speed at which it was taken to read.
     pub bytes_per_second: u64,
+    /// The text of another conversation that the prompt would have removed from its cache.
+    pub replaced_bytes: u64,
     /// The cost that follows from these.
     pub seconds: f64,
+    /// Whether it came last whatever its cost, because the prompt would have overfilled the context that its slots share.
+    pub overfills_context: bool,
 }
 
 /// Which requests are listed. It is the query of `GET /v1/mesh/requests`.

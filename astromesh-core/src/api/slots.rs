@@ -87,11 +87,11 @@ pub struct QuoteRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PromptQuote {
-    /// The length of the longest prefix that the server has got before.
+    /// The length of the longest prefix that the server has got before, and is not known to have lost.
     pub cached_bytes: usize,
     /// How much new text the server has got for each slot since the last use of that prefix.
     pub age_bytes: u64,
-    /// The length of the longest prefix whose age is at most 8 KiB.
+    /// The length of the longest prefix whose age is at most 8 KiB, or is an age that the server has shown to keep.
     pub recent_bytes: usize,
     /// The requests in flight on the node, and the reservations that wait for the model.
     pub load: u32,
@@ -107,4 +107,16 @@ pub struct PromptQuote {
     /// The part of `load` that runs on model servers without the model. Absent in older releases.
     #[serde(default)]
     pub other_load: u32,
+    /// Whether the speed was measured so long ago that it may have changed. Absent in older releases.
+    #[serde(default)]
+    pub is_speed_old: bool,
+    /// The text of another conversation that the prompt would remove, if the server keeps only its last prompts. Absent in older releases.
+    #[serde(default)]
+    pub replaced_bytes: usize,
+    /// For how many milliseconds that text has been unused.
+    #[serde(default)]
+    pub replaced_unused_ms: u64,
+    /// Whether the prompt would overfill the context that the slots of the server share. Absent in older releases.
+    #[serde(default)]
+    pub overfills_context: bool,
 }

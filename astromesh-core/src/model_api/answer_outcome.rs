@@ -115,6 +115,11 @@ impl AnswerOutcome {
         Some((named_status(error).unwrap_or(usual), error))
     }
 
+    /// Whether the server has ended the answer because its requests together [need more context](size_refusal::is_context_full) than it has.
+    pub fn is_context_full(&self) -> bool {
+        matches!(self, Self::Refused(error) if size_refusal::is_context_full(error.to_string().as_bytes()))
+    }
+
     /// Whether the server will not complete the answer.
     pub fn is_failure(&self) -> bool {
         !matches!(self, Self::Complete | Self::Abandoned)

@@ -25,6 +25,8 @@ pub struct Product {
     pub slots: SlotSource,
     /// Who says which models it has in memory.
     pub memory: Memory,
+    /// Whether its cache has only the last prompt of each slot.
+    pub keeps_only_last_prompts: bool,
     /// The APIs by which it continues an answer, if it gets the text so far as the last message of the model.
     pub continues: &'static [ModelApi],
     /// What it does with that text.
@@ -102,6 +104,7 @@ const OTHER: Product = Product {
     queue: Queue::Unknown,
     slots: SlotSource::None,
     memory: Memory::Unknown,
+    keeps_only_last_prompts: false,
     continues: &[Completions],
     text_so_far: TextSoFar::Continued,
     marks_unfinished_choices: false,
@@ -110,7 +113,7 @@ const OTHER: Product = Product {
 
 /// All programs that are known.
 pub static PRODUCTS: [Product; 8] = [
-    // `envconfig/config.go`, `server/sched.go` and `server/routes.go` in ollama/ollama
+    // `envconfig/config.go`, `server/sched.go`, `server/routes.go` and `runner/ollamarunner/cache.go` in ollama/ollama
     Product {
         name: "Ollama",
         owner: Some("library"),
@@ -118,6 +121,7 @@ pub static PRODUCTS: [Product; 8] = [
         answers_while_busy: true,
         queue: Queue::ForEachModel,
         memory: Memory::OllamaApi,
+        keeps_only_last_prompts: true,
         continues: &[
             ChatCompletions,
             Messages,

@@ -3,6 +3,7 @@
 
 use crate::model_api::is_too_long;
 use hyper::StatusCode;
+use memchr::memmem;
 
 /// Words that are about a size by themselves.
 const TOO_LARGE: [&str; 3] = ["too large", "too big", "too_large"];
@@ -53,6 +54,11 @@ pub fn is_refused(status: StatusCode, text: &str) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether an error says that the running requests together have overfilled the context that they share. llama.cpp then ends all of them.
+pub fn is_context_full(error: &[u8]) -> bool {
+    memmem::find(error, b"Context size has been exceeded").is_some()
 }
 
 #[cfg(test)]

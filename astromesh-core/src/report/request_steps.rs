@@ -246,6 +246,15 @@ fn not_chosen(other: &CandidateCost, chosen: &CandidateCost) -> String {
     if other.bytes_per_second != chosen.bytes_per_second {
         facts.push(format!("reads {} a second", size(other.bytes_per_second)));
     }
+    if other.replaced_bytes > 0 {
+        facts.push(format!(
+            "would lose {} of another conversation",
+            size(other.replaced_bytes)
+        ));
+    }
+    if other.overfills_context {
+        facts.push("no room in its context".to_owned());
+    }
     let cost = |of: &CandidateCost| milliseconds((of.seconds * 1_000.0).round() as u32);
     format!(
         "{}: {}, cost {} against {}",

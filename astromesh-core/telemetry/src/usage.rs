@@ -86,12 +86,22 @@ pub struct ModelUse {
     key: Key,
     /// When a server got it.
     began: Option<Instant>,
-    /// The tokens of the prompt and of the answer.
-    answered: Option<[u64; 2]>,
+    answered: Option<AnswerTokens>,
     watcher: Option<Watcher>,
 }
 
-struct Watcher(Box<dyn FnOnce(Duration, u64) + Send>);
+/// What a server reports of an answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AnswerTokens {
+    /// The tokens of the prompt, or 0 if it does not report them.
+    pub prompt: u64,
+    /// The part of them that it had cached, if it reports that.
+    pub cached: Option<u64>,
+    /// The tokens of the answer.
+    pub completion: u64,
+}
+
+struct Watcher(Box<dyn FnOnce(Duration, AnswerTokens) + Send>);
 
 impl fmt::Debug for Watcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -345,9 +355,8 @@ impl Rows {
 }
 
 impl ModelUse {
-    /// A server gets the request now. Earlier ones have not answered. `answered` is called with the time and the tokens of the answer.
-    pub fn begin(&mut self, answered: impl FnOnce(Duration, u64) + Send + 'static) {
-        self.watcher = Some(Watcher(Box::new(answered)));
+    /// A server gets the request now. Earlier ones have not answered.
+    pub fn begin(&mut self) {
         if self.began.replace(Instant::now()).is_none()
             && let Some(row) = self.table.rows.lock().days.rows.get_mut(&self.key)
         {
@@ -356,16 +365,32 @@ impl ModelUse {
         }
     }
 
+    /// `answered` is called with the time and the tokens of the answer, when that has ended.
+    pub fn on_answer(&mut self, answered: impl FnOnce(Duration, AnswerTokens) + Send + 'static) {
+        self.watcher = Some(Watcher(Box::new(answered)));
+    }
+
     /// The server has answered, and has reported so many tokens.
-    pub fn answered(&mut self, prompt_tokens: u64, completion_tokens: u64) {
-        self.answered = Some([prompt_tokens, completion_tokens]);
+    pub fn answered(&mut self, prompt: u64, completion: u64) {
+        self.answered = Some(AnswerTokens {
+            prompt,
+            cached: None,
+            completion,
+        });
+    }
+
+    /// It has also reported how many tokens of the prompt it had cached.
+    pub(crate) fn set_cached(&mut self, cached: Option<u64>) {
+        if let Some(tokens) = &mut self.answered {
+            tokens.cached = cached;
+        }
     }
 }
 
 impl Drop for ModelUse {
     fn drop(&mut self) {
         let time = self.began.map_or(Duration::ZERO, |began| began.elapsed());
-        if let (Some([_, tokens]), Some(Watcher(answered))) = (self.answered, self.watcher.take()) {
+        if let (Some(tokens), Some(Watcher(answered))) = (self.answered, self.watcher.take()) {
             answered(time, tokens);
         }
         let days = &mut self.table.rows.lock().days;
@@ -376,11 +401,11 @@ impl Drop for ModelUse {
             None => &mut row.queued,
         };
         *active = active.saturating_sub(1);
-        if let Some([prompt_tokens, completion_tokens]) = self.answered {
+        if let Some(tokens) = self.answered {
             row.add(&Row {
                 requests: 1,
-                prompt_tokens,
-                completion_tokens,
+                prompt_tokens: tokens.prompt,
+                completion_tokens: tokens.completion,
                 time,
                 ..Row::default()
             });
@@ -400,7 +425,7 @@ mod tests {
 
     fn ask(table: &Arc<UsageTable>, client: &str, model: &str, tokens: u64) {
         let mut request = table.begin(client.into(), model);
-        request.begin(|_, _| {});
+        request.begin();
         request.answered(tokens, 1);
     }
 
@@ -464,8 +489,8 @@ mod tests {
         };
         let [mut one, two] = [(); 2].map(|()| table.begin("ana".into(), "m"));
         assert_eq!(now(), [(0, 2)]);
-        one.begin(|_, _| {});
-        one.begin(|_, _| {});
+        one.begin();
+        one.begin();
         assert_eq!(now(), [(1, 1)]);
         drop((one, two));
         assert_eq!(now(), [], "neither was answered");
@@ -481,7 +506,7 @@ mod tests {
             (day("2026-12-01"), day("1970-01-01"), day("2035-12-20"));
         let use_on = |table: &Arc<UsageTable>, day| {
             let mut request = table.begin_on(day, "ana".into(), "m");
-            request.begin(|_, _| {});
+            request.begin();
             request.answered(1, 1);
         };
         for number in 0..3 * i64::from(SINGLE_DAYS) {
@@ -519,7 +544,7 @@ mod tests {
     fn a_request_counts_also_if_its_day_has_become_old() {
         let (table, first) = (table(None), Date::constant(2026, 1, 1));
         let mut slow = table.begin_on(first, "ana".into(), "m");
-        slow.begin(|_, _| {});
+        slow.begin();
         slow.answered(1, 1);
         let days = KEPT_DAYS as i64;
         for number in 1..=days {
@@ -544,7 +569,7 @@ mod tests {
         while today <= last {
             for model in ["m", "n"] {
                 let mut request = used.begin_on(today, "ana".into(), model);
-                request.begin(|_, _| {});
+                request.begin();
                 request.answered(2, 1);
             }
             today += 1.day();

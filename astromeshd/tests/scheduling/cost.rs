@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Sends a chat whose first token takes as long as any other, and returns its server.
-async fn ask(mesh: &Mesh, name: &str, messages: &[Value]) -> String {
+pub(super) async fn ask(mesh: &Mesh, name: &str, messages: &[Value]) -> String {
     let body = json!({"model": "m", "stream": true, "messages": messages, "test": {"name": name, "tokens": 2}});
     succeeded(send(
         mesh.gateways.first().unwrap_or(&mesh.nodes[0]),
@@ -21,14 +21,14 @@ async fn ask(mesh: &Mesh, name: &str, messages: &[Value]) -> String {
 }
 
 /// Begins a long answer, and returns its server.
-async fn begin(mesh: &Mesh, name: &str, messages: &[Value]) -> String {
+pub(super) async fn begin(mesh: &Mesh, name: &str, messages: &[Value]) -> String {
     let body = json!({"model": "m", "stream": true, "messages": messages, "test": {"name": name, "tokens": 5_000}});
     drop(send(&mesh.gateways[0], post(CHAT, &body)));
     super::pause(0.2).await;
     mesh.arrival(name).await.server
 }
 
-fn next_turn(messages: &[Value]) -> Vec<Value> {
+pub(super) fn next_turn(messages: &[Value]) -> Vec<Value> {
     [
         messages,
         &[message("assistant", "", 0), message("user", "next", 1)],
@@ -73,6 +73,27 @@ async fn a_slow_server_gets_no_prompt_while_a_fast_one_is_idle() {
                 "{number}"
             );
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_server_is_measured_again_when_requests_would_wait_for_the_others() {
+    let mesh = Mesh::with_slots(1, &[1, 1]).await;
+    let ask_new = async |name: &str| ask(&mesh, name, &[message("user", name, 8)]).await;
+    mesh.engine("a").set_token_gap(Duration::from_millis(600));
+    mesh.engine("b").set_token_gap(Duration::from_secs(8));
+    join_all(["one", "two"].map(async |name| ask_new(name).await)).await;
+    mesh.engine("b").set_token_gap(Duration::from_millis(600));
+    mesh.occupy("a", Model, 3.0).await;
+    assert_eq!(ask_new("too early").await, "a");
+    super::pause(80.0).await;
+    for number in 0..8 {
+        assert_eq!(ask_new(&format!("idle {number}")).await, "a");
+    }
+    for name in ["test", "after the test"] {
+        let busy = mesh.occupy("a", Model, 3.0).await;
+        assert_eq!(ask_new(name).await, "b");
+        succeeded(busy).await;
     }
 }
 

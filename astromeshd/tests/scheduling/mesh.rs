@@ -7,9 +7,11 @@ use astromeshd::Daemon;
 use hyper::Request;
 use lab::eventually;
 use lab::servers::engine::{self, Engine};
+use lab::servers::shared_context::SharedContext;
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -36,6 +38,8 @@ pub(super) enum Server {
     OtherModel(usize),
     /// Runs one request at a time, and has no settings. It may have the model in memory.
     Ollama { is_loaded: bool },
+    /// Has no settings, and four slots that share 8,192 tokens. It may have removed its model from the memory.
+    LlamaCpp { is_sleeping: bool },
 }
 
 /// A request that has reached a server.
@@ -126,7 +130,9 @@ impl Mesh {
                 Server::OtherModel(slots) => format!(
                     "{{name: {name}, base_url: '{url}/v1', parallel: {slots}, models: [other]}}"
                 ),
-                Server::Unknown(_) => format!("{{name: {name}, base_url: '{url}/v1'}}"),
+                Server::Unknown(_) | Server::LlamaCpp { .. } => {
+                    format!("{{name: {name}, base_url: '{url}/v1'}}")
+                }
                 Server::Ollama { .. } => {
                     format!("{{name: {name}, type: ollama, base_url: '{url}'}}")
                 }
@@ -327,6 +333,7 @@ impl Server {
         match self {
             Self::Slots(slots) | Self::Unknown(slots) | Self::OtherModel(slots) => slots,
             Self::Ollama { .. } => 1,
+            Self::LlamaCpp { .. } => 4,
         }
     }
 
@@ -334,10 +341,21 @@ impl Server {
         let kind = match self {
             Self::Slots(_) | Self::Unknown(_) | Self::OtherModel(_) => engine::Kind::Unknown,
             Self::Ollama { .. } => engine::Kind::Ollama,
+            Self::LlamaCpp { .. } => engine::Kind::LlamaCpp,
         };
         let server = engine::Server::start(kind, self.slots()).await;
         if self == (Self::Ollama { is_loaded: true }) {
             server.engine.preload();
+        }
+        if let Self::LlamaCpp { is_sleeping } = self {
+            server
+                .engine
+                .context
+                .get_or_init(|| SharedContext::new(8_192));
+            server
+                .engine
+                .is_sleeping
+                .store(is_sleeping, Ordering::Relaxed);
         }
         server
     }

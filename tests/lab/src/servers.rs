@@ -13,4 +13,5 @@
 pub mod engine;
 pub mod raw;
 pub mod scripted;
+pub mod shared_context;
 pub mod vendors;

@@ -114,6 +114,12 @@ impl ModelStates {
         (answers.loaded, answers.is_loading) = (Some(loaded.collect()), false);
     }
 
+    /// Stores whether a server has removed its only model from the memory. While it is awake, it is like a server that never does.
+    pub(crate) fn store_sleep(&self, is_sleeping: bool) {
+        let mut answers = self.0.lock();
+        (answers.loaded, answers.is_loading) = (is_sleeping.then(Entries::new), false);
+    }
+
     /// The server loads this model now, for a request with this window. Its next answer says the same.
     pub(crate) fn begin_loading(&self, model: &str, window: Option<u64>) {
         let mut answers = self.0.lock();

@@ -113,11 +113,22 @@ impl Catalog {
             endpoint: &self.endpoint,
             client,
         };
-        if product.slots != SlotSource::None
+        // llama.cpp says more than its slots, which the settings may name.
+        let has_news = match product.slots {
+            SlotSource::None => false,
+            SlotSource::Props => true,
+            SlotSource::LmStudioApi | SlotSource::ServerInfo => self.slots.parallel().is_none(),
+        };
+        if has_news
             && self.slots.begin_question(loaded.unwrap_or_default())
             && let Some(report) = query.report(product.slots, loaded).await
         {
-            self.slots.store(self.queue(), report);
+            self.slots.store_contexts(report.contexts);
+            self.slots.store(self.queue(), report.slots);
+            if let Some(is_sleeping) = report.is_sleeping {
+                self.states.store_sleep(is_sleeping);
+                self.update_description();
+            }
         }
     }
 

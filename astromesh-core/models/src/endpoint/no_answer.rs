@@ -2,6 +2,7 @@
 
 use astromesh_core::http::full;
 use astromesh_core::http::response::Response;
+use astromesh_core::model_api::size_refusal;
 use hyper::body::Bytes;
 use hyper::{HeaderMap, StatusCode};
 use std::time::Duration;
@@ -76,6 +77,12 @@ impl NoAnswer {
             NoAnswerKind::LacksApi | NoAnswerKind::TooManyRequests(_) => "rejected",
             NoAnswerKind::Unavailable => "unavailable",
         }
+    }
+
+    /// Whether the server says that its running requests together have overfilled its context.
+    pub(crate) fn is_context_full(&self) -> bool {
+        self.reply()
+            .is_some_and(|reply| size_refusal::is_context_full(&reply.body))
     }
 
     /// Whether it is a 500 or an incomplete answer. Neither says whether the server or the request is at fault.

@@ -65,6 +65,8 @@ pub(crate) enum Retry {
     Next,
     /// The next server gets the request. If none does better, the client gets this error of the server.
     NextOrError,
+    /// Any server gets the request when it has room in its context, also this one. Other requests had filled that.
+    WithRoom,
     /// The next server that offers the API gets the request.
     NextWithApi,
     /// One more server gets the request, which may itself be the reason.

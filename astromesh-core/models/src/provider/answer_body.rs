@@ -10,7 +10,7 @@ use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
-use maia::selector::{Permit, RequestGuard};
+use maia::selector::RequestGuard;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -26,6 +26,8 @@ pub(crate) struct AnswerBody {
     body: Body,
     reader: AnswerReader,
     status: AnswerStatus,
+    /// It is dropped before the slot, so the next request does not see this one in the load.
+    _in_flight: RequestGuard,
     /// `None` when this node has stopped to run models.
     open: Option<OpenRequest>,
     /// How long each pause may last.
@@ -40,8 +42,6 @@ pub(crate) struct AnswerBody {
     long_pause: Option<BoxFuture<'static, String>>,
     /// Ends with the reason when this node stops to run models.
     halted: BoxFuture<'static, String>,
-    _in_flight: RequestGuard,
-    _slot: Option<Permit>,
 }
 
 impl AnswerBody {
@@ -51,7 +51,6 @@ impl AnswerBody {
         client: &ProviderClient,
         mut open: OpenRequest,
         in_flight: RequestGuard,
-        slot: Option<Permit>,
     ) -> Response {
         let (local, halt) = (response.extensions().get().cloned(), client.halt.clone());
         let mut reader = AnswerReader::new(response.headers(), text);
@@ -76,7 +75,6 @@ impl AnswerBody {
                 long_pause: None,
                 halted: Box::pin(async move { halt.begun().await }),
                 _in_flight: in_flight,
-                _slot: slot,
             })
         })
     }

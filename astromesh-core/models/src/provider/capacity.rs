@@ -3,6 +3,7 @@
 use crate::fit::SlotWeight;
 use crate::names;
 use crate::provider::Provider;
+use crate::provider::prompts::CacheKind;
 use crate::request::Wanted;
 use crate::slots::Places;
 use astromesh_core::api::PromptQuote;
@@ -10,6 +11,7 @@ use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::Queue;
 use astromesh_core::model_api::row::Work;
+use maia::selector::Prompt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -73,20 +75,33 @@ impl Provider {
         has_hidden_queue && self.health.busy.busy_since().is_some()
     }
 
-    /// How much of a prompt for `model` with these prefixes the server has got before, and how soon it would read the rest.
+    /// How much of a prompt for `model` with these prefixes the server has cached, and how soon it would read the rest.
     pub(crate) fn quote(&self, model: &str, prefixes: &[u64]) -> PromptQuote {
-        let slots = self.slot_weight().count;
-        let cached = self.prompts.lock().quote(prefixes, slots);
-        let speed = self.prefills.speed(self.endpoint.own_name(model));
+        let model = self.endpoint.own_name(model);
+        let speed = self.prefills.speed(model);
+        let prompt_bytes = (prefixes.len() + 1) * Prompt::BLOCK_BYTES;
         PromptQuote {
-            cached_bytes: cached.cached_bytes,
-            age_bytes: cached.age_bytes,
-            recent_bytes: cached.recent_bytes,
-            load: 0,
             backlog_bytes: self.backlog(),
             prefill_bytes_per_second: speed.map(|it| it.bytes_per_second),
             is_speed_exact: speed.is_some_and(|it| it.is_exact),
-            other_load: 0,
+            is_speed_old: self.prefills.is_speed_old(model),
+            overfills_context: self.slots.would_overfill(
+                self.catalog.queue(),
+                &self.catalog.id_of(model),
+                prompt_bytes,
+            ),
+            ..self.prompts.quote(&self.cache_kind(model), prefixes)
+        }
+    }
+
+    /// What is known of the cache for a model, by the server's own name for that.
+    pub(super) fn cache_kind(&self, model: &str) -> CacheKind {
+        // A public service has many machines.
+        let keeps_only_last = self.endpoint.is_private.get() == Some(&true)
+            && self.catalog.product().keeps_only_last_prompts;
+        CacheKind {
+            slots: self.slot_weight().count,
+            last_prompts_of: keeps_only_last.then(|| names::key(model)),
         }
     }
 

@@ -1,4 +1,4 @@
-//! A request that a server has. It reports how the answer goes to the health record, to stall detection and to the prefills.
+//! A request that a server has. It holds its slot, and reports how the answer goes to the health record, to stall detection and to the prefills.
 
 use crate::health::give_up::HasOtherServer;
 use crate::health::record::{Cause, NewPause, PauseState, announce_pause};
@@ -7,6 +7,8 @@ use crate::provider::Provider;
 use crate::provider::prefill::Prefill;
 use crate::request::Wanted;
 use crate::request::continuation::has_tool_call;
+use crate::slots::Slot;
+use crate::slots::shared_context::ContextShare;
 use crate::stall::progress::ProgressReporter;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::model_servers::Product;
@@ -30,10 +32,21 @@ pub(crate) struct OpenRequest {
     pub(crate) try_id: u64,
     /// Keeps the server busy for its health checks.
     pub(crate) start: Arc<Instant>,
+    /// `None` if it needs none.
+    pub(crate) slot: Option<Slot>,
     pub(crate) is_over: bool,
 }
 
 impl OpenRequest {
+    fn context(&self) -> Option<&ContextShare> {
+        self.slot.as_ref()?.context.as_ref()
+    }
+
+    /// The server has ended the request because its context is full. Returns whether later requests will wait for room.
+    pub(crate) fn record_overflow(&self) -> bool {
+        self.context().inspect(|it| it.record_overflow()).is_some()
+    }
+
     /// The answer has begun.
     fn answered(&mut self) {
         if !std::mem::replace(&mut self.is_over, true) {
@@ -55,6 +68,9 @@ impl OpenRequest {
             progress.received(is_output);
         }
         if is_output {
+            if let Some(context) = self.context().filter(|_| !self.is_over) {
+                context.begin_answer();
+            }
             self.answered();
             if let Some(prefill) = self.prefill.take() {
                 // Ollama sends a tool call when it is complete.
@@ -77,6 +93,9 @@ impl OpenRequest {
                 }
             }
             AnswerOutcome::Refused(_) => {
+                if outcome.is_context_full() {
+                    self.record_overflow();
+                }
                 self.is_over = true;
                 self.progress = None;
             }

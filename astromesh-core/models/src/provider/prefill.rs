@@ -23,8 +23,10 @@ const MAX_SAMPLES: usize = 32;
 /// How many whole answers of one model give a speed.
 const MIN_SAMPLES: usize = 4;
 
-/// The first sample may include the warm-up of the server. It counts for so many times its own time, and then the server gets another chance.
-const FIRST_SAMPLE_FACTOR: u32 = 100;
+/// A speed is old after so many times the time of its last samples together. So a server that stays slow is tested less and less often,
+/// and spends at most a tenth of its time on tests.
+const AGE_FACTOR: u32 = 10;
+const AGE_SAMPLES: usize = 8;
 
 /// A request that is no stream may have been read long ago. So much of such text does not count: avoiding it loses more
 /// cached prompts than it saves time.
@@ -156,6 +158,11 @@ impl Prefills {
         self.0.lock().speed(model)
     }
 
+    /// Whether that was measured so long ago that it may have changed, for example because another program no longer uses the GPU.
+    pub(crate) fn is_speed_old(&self, model: &str) -> bool {
+        self.0.lock().is_old(model, Instant::now())
+    }
+
     /// The server was away, and may have other settings now.
     pub(crate) fn forget_speeds(&self) {
         self.0.lock().samples.clear();
@@ -177,6 +184,21 @@ impl State {
         Some((read as usize).min(oldest.bytes / 8 * 7))
     }
 
+    fn is_old(&self, model: &str, now: Instant) -> bool {
+        let last = self.samples.iter().rev().filter(|it| it.model == model);
+        let total: Duration = last.clone().take(AGE_SAMPLES).map(|it| it.time).sum();
+        let end = last.map(|it| it.start + it.time).next();
+        end.is_some_and(|end| now.saturating_duration_since(end) > AGE_FACTOR * total)
+    }
+
+    /// Removes the samples of a model if they are old, and a `new` one shows that the server is at least twice as fast now.
+    fn remove_outdated(&mut self, new: &Sample) {
+        let is_slower = |old: Speed| old.bytes_per_second <= new.speed().bytes_per_second / 2;
+        if self.is_old(&new.model, new.start) && self.speed(&new.model).is_some_and(is_slower) {
+            self.samples.retain(|it| it.model != new.model);
+        }
+    }
+
     /// The median of the samples that show only reading, of first turns if possible. Without any, the upper quartile of the others, which are
     /// all too slow.
     fn speed(&self, model: &str) -> Option<Speed> {
@@ -196,11 +218,8 @@ impl State {
     }
 }
 
-/// The speed by `samples` in the order of their speeds. `None` without any, or if the only one has expired.
+/// The speed by `samples` in the order of their speeds.
 fn median(samples: &[&Sample]) -> Option<Speed> {
-    if matches!(samples, [only] if only.start.elapsed() > only.time * FIRST_SAMPLE_FACTOR) {
-        return None;
-    }
     let mut speed = samples.get(samples.len() / 2)?.speed();
     speed.is_exact &= samples.iter().map(|it| it.time).sum::<Duration>() >= MIN_TOTAL_TIME;
     Some(speed)
@@ -214,7 +233,9 @@ impl Prefill {
         };
         sample.time = sample.start.elapsed();
         sample.is_only_reading &= !is_buffered;
-        let samples = &mut self.prefills.0.lock().samples;
+        let mut state = self.prefills.0.lock();
+        state.remove_outdated(&sample);
+        let samples = &mut state.samples;
         let is_alike = |other: &Sample| other.is_first_turn == sample.is_first_turn;
         if samples.iter().filter(|it| is_alike(it)).count() == MAX_SAMPLES
             && let Some(oldest) = samples.iter().position(is_alike)
@@ -325,7 +346,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whole_answers_give_only_a_minimum_and_a_single_stream_counts_for_a_while() {
+    async fn whole_answers_give_only_a_minimum_and_a_single_stream_gives_the_speed() {
         let prefills = Arc::default();
         for _ in 0..MIN_SAMPLES {
             read(&prefills, &chat("m", false, &["user"]), 8, 8).await;
@@ -336,12 +357,25 @@ mod tests {
                 .map(|it| (it.bytes_per_second, it.is_exact))
         };
         assert_eq!(speed(), Some((1_024, false)));
-        for later in [(1_024, false), (4_096, true)] {
-            read(&prefills, &chat("m", true, &["user"]), 8, 2).await;
-            assert_eq!(speed(), Some((4_096, true)));
-            sleep(Duration::from_secs(200)).await;
-            assert_eq!(speed(), Some(later));
+        read(&prefills, &chat("m", true, &["user"]), 8, 2).await;
+        assert_eq!(speed(), Some((4_096, true)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_speed_ages_more_slowly_with_each_sample_that_confirms_it() {
+        let (prefills, stream) = (Arc::<Prefills>::default(), chat("m", true, &["user"]));
+        for samples in [1, 2, 3, 4, 5, 6, 7, 8, 8] {
+            read(&prefills, &stream, 8, 4).await;
+            sleep(Duration::from_secs(40 * samples)).await;
+            assert!(!prefills.is_speed_old("m"));
+            sleep(Duration::from_secs(1)).await;
+            assert!(prefills.is_speed_old("m"));
         }
+        read(&prefills, &stream, 8, 1).await;
+        assert_eq!(
+            prefills.speed("m").map(|it| it.bytes_per_second),
+            Some(8 * 1_024)
+        );
     }
 
     #[tokio::test(start_paused = true)]

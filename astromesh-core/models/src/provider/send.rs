@@ -11,13 +11,15 @@ use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::answer_body::AnswerBody;
 use crate::provider::open_request::OpenRequest;
+use crate::provider::prompts::{ExpectedHit, SentPrompt};
 use crate::request::Wanted;
 use crate::slots::Slot;
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::model_api::row::Work;
 use astromesh_telemetry::usage::ModelUse;
 use hyper::header::HeaderMap;
-use maia::selector::{Permit, Prompt, RequestGuard};
+use maia::selector::RequestGuard;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,31 +27,6 @@ use tokio::time::Instant;
 
 /// After such a time in a queue, there is less time left for the answer.
 const LONG_WAIT: Duration = Duration::from_millis(100);
-
-/// What a request has added to the prompts of a server. Requests with the same beginning follow it at once, and not only after its answer.
-/// Without an answer it is removed again, so that a server that fails or hangs draws no further requests.
-struct NewPrefixes<'a> {
-    provider: &'a Provider,
-    prefixes: &'a [u64],
-}
-
-impl<'a> NewPrefixes<'a> {
-    fn insert(provider: &'a Provider, prompt: &'a Prompt) -> Self {
-        let slots = provider.slot_weight().count;
-        let prefixes = provider.prompts.lock().insert(prompt.prefixes(), slots);
-        Self { provider, prefixes }
-    }
-
-    fn keep(mut self) {
-        self.prefixes = &[];
-    }
-}
-
-impl Drop for NewPrefixes<'_> {
-    fn drop(&mut self) {
-        self.provider.prompts.lock().remove(self.prefixes);
-    }
-}
 
 /// A request that is to run on a server.
 pub(crate) struct Claim {
@@ -80,15 +57,30 @@ fn wanted_for_rest(request: &ModelRequest, client: &ClientName) -> Option<Wanted
     })
 }
 
-/// Tells `model_use` that a server gets its request, and returns the permit of the slot.
-fn begin_use(slot: Option<Slot>, model_use: &mut ModelUse) -> Option<Permit> {
-    let Some(Slot { places, permit }) = slot else {
-        model_use.begin(|_, _| ());
-        return None;
-    };
-    let running = permit.running();
-    model_use.begin(move |took, tokens| places.answered(running, took, tokens));
-    Some(permit)
+/// Lets the slots and the cache learn from the answer to `request`, when that has ended.
+fn learn_from_answer(
+    model_use: &mut ModelUse,
+    request: &ModelRequest,
+    slot: Option<&Slot>,
+    expected: Option<ExpectedHit>,
+) {
+    let places = slot.map(|slot| (Arc::clone(&slot.places), slot.permit.running()));
+    let prompt_bytes = slot
+        .and_then(|slot| slot.context.as_ref())
+        .map(|_| request.prompt_bytes());
+    model_use.on_answer(move |took, tokens| {
+        if let Some((places, running)) = places {
+            places.answered(running, took, tokens.completion);
+            if let Some(bytes) = prompt_bytes {
+                places
+                    .context
+                    .record_tokens(bytes, tokens.prompt, tokens.completion);
+            }
+        }
+        if let (Some(expected), Some(cached)) = (expected, tokens.cached) {
+            expected.compare(tokens.prompt, cached);
+        }
+    });
 }
 
 impl Provider {
@@ -104,7 +96,7 @@ impl Provider {
         model_use: &mut ModelUse,
         mut claim: Claim,
     ) -> Result<Response, (Retry, NoAnswer)> {
-        let slot = begin_use(claim.slot.take(), model_use);
+        model_use.begin();
         let now = Instant::now();
         let late = (claim.queued >= LONG_WAIT).then(|| client.after(claim.queued));
         let client = late.as_ref().unwrap_or(client);
@@ -146,9 +138,10 @@ impl Provider {
             changes: client.changes.clone(),
             try_id,
             start: self.health.busy.begin(now),
+            slot: claim.slot.take(),
             is_over: false,
         };
-        let prefixes = match claim.remembers_prompt {
+        let prompt = match claim.remembers_prompt {
             true => self.remember_prompt(request, may_wait, &mut open),
             false => None,
         };
@@ -163,7 +156,8 @@ impl Provider {
         match answer {
             Ok(mut response) => {
                 self.counters.count(CallOutcome::Answered.name());
-                prefixes.into_iter().for_each(NewPrefixes::keep);
+                let expected = prompt.and_then(SentPrompt::keep);
+                learn_from_answer(model_use, request, open.slot.as_ref(), expected);
                 self.record_loaded(client, &open.wanted, must_load);
                 if let Some(run) = run {
                     response = run.attach(response);
@@ -174,7 +168,6 @@ impl Provider {
                     client,
                     open,
                     claim.in_flight,
-                    slot,
                 ))
             }
             Err(no_answer) => {
@@ -182,8 +175,10 @@ impl Provider {
                 let verdict = self.sparing_server(verdict, &no_answer, &claim);
                 self.counters.count(verdict.outcome.name());
                 end_run(run, headers, &no_answer, &verdict);
+                let has_overflowed = no_answer.is_context_full() && open.record_overflow();
                 open.failed(&verdict, &no_answer.reason);
                 let retry = match (verdict.retry, &no_answer.kind) {
+                    (Retry::NextOrDeliver, _) if has_overflowed => Retry::WithRoom,
                     // Each attempt takes as long as an answer, and the model itself may end in this way.
                     (_, NoAnswerKind::Incomplete(_)) if claim.has_failed_elsewhere => {
                         Retry::Deliver
@@ -233,13 +228,27 @@ impl Provider {
         request: &'a ModelRequest,
         may_wait: bool,
         open: &mut OpenRequest,
-    ) -> Option<NewPrefixes<'a>> {
-        let prompt = request.any_prompt()?;
-        let new = NewPrefixes::insert(self, prompt);
-        let cached = (prompt.prefixes().len() - new.prefixes.len()) * Prompt::BLOCK_BYTES;
-        let uncached = prompt.bytes() - cached;
-        open.prefill = Some(self.prefills.begin(request, cached, uncached, may_wait));
-        Some(new)
+    ) -> Option<SentPrompt<'a>> {
+        let prompt = request.any_prompt();
+        let replaces = || {
+            request.api.row().work == Work::Generation
+                && self.catalog.product().keeps_only_last_prompts
+        };
+        if prompt.is_none() && !replaces() {
+            return None;
+        }
+        let sent = self
+            .prompts
+            .insert(self.cache_kind(&request.model), prompt, &open.start);
+        if let Some(prompt) = prompt {
+            let uncached = prompt.bytes() - sent.cached_bytes;
+            open.prefill =
+                Some(
+                    self.prefills
+                        .begin(request, sent.cached_bytes, uncached, may_wait),
+                );
+        }
+        Some(sent)
     }
 
     /// A bad request goes to each server, and must not pause them all.

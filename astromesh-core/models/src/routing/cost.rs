@@ -1,11 +1,12 @@
 //! Which requests go to the node or the server with the lowest cost, and what that is made of. Long prompts do. Short ones do if the
-//! requests in flight would mislead: a server has a long backlog, is slow, or shares its node with the server of another model.
+//! requests in flight would mislead: a server has a long backlog or a full context, is slow, or shares its node with the server of another model.
 
 use crate::ModelRequest;
 use astromesh_core::api::PromptQuote;
 use maia::selector::{Candidate, LowestCost, Prompt, Quote};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// A short prompt avoids a longer backlog. A GPU reads this one in about half a second.
 const LONG_BACKLOG: usize = 16 * 1_024;
@@ -57,13 +58,35 @@ impl RecentPrompts {
 }
 
 impl Quoted<'_> {
-    fn load(&self) -> u64 {
+    pub(crate) fn load(&self) -> u64 {
         self.candidate
             .load
             .in_flight()
             .saturating_sub(self.quote.other_load)
             .into()
     }
+
+    /// Whether a further request would wait there, for a slot or for the reading of other prompts.
+    fn is_occupied(&self) -> bool {
+        self.quote.backlog_bytes > 0
+            || self
+                .candidate
+                .slots
+                .is_some_and(|slots| self.load() >= slots.into())
+    }
+
+    /// Whether it has nothing to do, and its speed may have changed.
+    fn awaits_test(&self) -> bool {
+        self.quote.is_speed_old && self.load() == 0
+    }
+}
+
+/// Whether `request` is to measure an old speed again: it would give a sample, and would have to wait at each other candidate.
+fn is_speed_test(request: &ModelRequest, quotes: &[Quoted<'_>]) -> bool {
+    let gives_sample =
+        request.is_stream && request.prompt().is_some() && !request.conversation.has_answer();
+    let mut others = quotes.iter().filter(|it| !it.awaits_test()).peekable();
+    gives_sample && others.peek().is_some() && others.all(Quoted::is_occupied)
 }
 
 impl Cost {
@@ -99,19 +122,32 @@ impl Cost {
         });
         let mut rule = LowestCost::new(request.any_prompt().unwrap_or(&Prompt::new("")), caches);
         let mut is_uneven = false;
-        for Quoted {
-            candidate, quote, ..
-        } in quotes
-        {
+        let is_speed_test = is_speed_test(request, quotes);
+        for quoted in quotes {
+            let Quoted {
+                candidate, quote, ..
+            } = quoted;
             let id = || candidate.id().clone();
             rule.set_backlog(id(), quote.backlog_bytes);
             rule.set_other_load(id(), quote.other_load);
+            rule.set_replaced(
+                id(),
+                quote.replaced_bytes,
+                Duration::from_millis(quote.replaced_unused_ms),
+            );
+            if quote.overfills_context {
+                rule.avoid(id());
+            }
             match quote.prefill_bytes_per_second {
+                // Without a speed, it counts as the fastest, and gets one prompt.
+                Some(_) if is_speed_test && quoted.awaits_test() => is_uneven = true,
                 Some(speed) if quote.is_speed_exact => rule.set_speed(id(), speed),
                 Some(speed) => rule.set_min_speed(id(), speed),
                 None => {}
             }
-            is_uneven |= quote.backlog_bytes > LONG_BACKLOG || quote.other_load > 0;
+            is_uneven |= quote.backlog_bytes > LONG_BACKLOG
+                || quote.other_load > 0
+                || quote.overfills_context;
         }
         is_uneven |= rule.has_slow_member();
         if let Some(prompt) = request.prompt() {

@@ -1,9 +1,10 @@
-//! Asks a model server how many requests it runs at once. Each product says that in its own way, if at all.
+//! Asks a model server how many requests it runs at once, and with which context. Each product says that in its own way, if at all.
 
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
 use crate::names;
-use crate::slots::Report;
+use crate::slots::shared_context::ContextReport;
+use crate::slots::{Contexts, Report};
 use astromesh_core::json_tree;
 use astromesh_core::model_api::model_servers::SlotSource;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -19,43 +20,90 @@ pub(crate) struct SlotQuery<'a> {
     pub(crate) client: &'a ProviderClient,
 }
 
+/// What a server says of itself.
+#[derive(Debug, Default)]
+pub(crate) struct ServerReport {
+    pub(crate) slots: Report,
+    pub(crate) contexts: Contexts,
+    /// Whether llama.cpp has removed its only model from the memory, until the next request. `None` if the server does not say that.
+    pub(crate) is_sleeping: Option<bool>,
+}
+
+/// The answer of llama.cpp to `GET /props`.
+struct Properties {
+    slots: usize,
+    context: Option<ContextReport>,
+    is_sleeping: Option<bool>,
+}
+
 impl SlotQuery<'_> {
     /// `loaded` has the models in memory, if the server loads them on request.
     pub(crate) async fn report(
         &self,
         source: SlotSource,
         loaded: Option<&[String]>,
-    ) -> Option<Report> {
-        match (source, loaded) {
-            (SlotSource::Props, None) => self.slots_of_llama("").await.map(Report::Server),
-            (SlotSource::Props, Some(loaded)) => self.slots_of_router(loaded).await,
-            (SlotSource::LmStudioApi, _) => self.slots_of_lm_studio().await,
-            (SlotSource::ServerInfo, _) => self.slots_of_sglang().await,
-            (SlotSource::None, _) => None,
-        }
+    ) -> Option<ServerReport> {
+        let slots = match (source, loaded) {
+            (SlotSource::Props, None) => return self.report_of_llama().await,
+            (SlotSource::Props, Some(loaded)) => return self.report_of_router(loaded).await,
+            (SlotSource::LmStudioApi, _) => self.slots_of_lm_studio().await?,
+            (SlotSource::ServerInfo, _) => self.slots_of_sglang().await?,
+            (SlotSource::None, _) => return None,
+        };
+        Some(ServerReport {
+            slots,
+            ..ServerReport::default()
+        })
     }
 
     async fn get_json(&self, path: &str) -> Option<Value> {
         json_tree::parse(&self.endpoint.get(self.client, path).await?).ok()
     }
 
-    async fn slots_of_llama(&self, query: &str) -> Option<usize> {
+    async fn properties(&self, query: &str) -> Option<Properties> {
         let properties = self.get_json(&format!("/props{query}")).await?;
-        number(&properties["total_slots"])
+        let slots = number(&properties["total_slots"])?;
+        let tokens = number(&properties["default_generation_settings"]["n_ctx"]);
+        Some(Properties {
+            slots,
+            context: tokens.map(|tokens| ContextReport {
+                slots,
+                tokens: tokens as u64,
+            }),
+            is_sleeping: properties["is_sleeping"].as_bool(),
+        })
     }
 
-    async fn slots_of_router(&self, loaded: &[String]) -> Option<Report> {
-        let mut numbers = BTreeMap::new();
+    async fn report_of_llama(&self) -> Option<ServerReport> {
+        let properties = self.properties("").await?;
+        Some(ServerReport {
+            slots: Report::Server(properties.slots),
+            contexts: properties
+                .context
+                .map(|it| (None, it))
+                .into_iter()
+                .collect(),
+            is_sleeping: properties.is_sleeping,
+        })
+    }
+
+    async fn report_of_router(&self, loaded: &[String]) -> Option<ServerReport> {
+        let (mut numbers, mut contexts) = (BTreeMap::new(), Contexts::new());
         for model in loaded.iter().take(MAX_MODELS) {
             // Without the second parameter, the question would load a model that has just left the memory.
             let name = utf8_percent_encode(model, NON_ALPHANUMERIC);
             let query = format!("?model={name}&autoload=false");
-            if let Some(slots) = self.slots_of_llama(&query).await {
-                numbers.insert(names::key(model), slots);
+            if let Some(properties) = self.properties(&query).await {
+                numbers.insert(names::key(model), properties.slots);
+                contexts.extend(properties.context.map(|it| (Some(names::key(model)), it)));
             }
         }
         let has_failed = numbers.is_empty() && !loaded.is_empty();
-        (!has_failed).then_some(Report::Models(numbers))
+        (!has_failed).then_some(ServerReport {
+            slots: Report::Models(numbers),
+            contexts,
+            is_sleeping: None,
+        })
     }
 
     async fn slots_of_lm_studio(&self) -> Option<Report> {
@@ -84,7 +132,7 @@ impl SlotQuery<'_> {
     }
 }
 
-/// A number of slots, which is at least 1.
+/// A number of slots or tokens, which is at least 1.
 fn number(value: &Value) -> Option<usize> {
     let number = usize::try_from(value.as_u64()?).ok()?;
     (number > 0).then_some(number)

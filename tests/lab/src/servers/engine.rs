@@ -15,14 +15,16 @@
 //! answers it with 500, as Ollama and llama.cpp do for some invalid requests.
 
 use super::scripted::{LateHead, MockServer, ReceivedRequest, reply_json};
+use super::shared_context::SharedContext;
 use astromesh_core::http::{Body, BoxError};
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use hyper::{Method, Response};
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -83,6 +85,10 @@ pub struct Engine {
     refused: watch::Sender<Option<String>>,
     /// When it answered with 500 while it was failing.
     failures: watch::Sender<Vec<Instant>>,
+    /// If this is set, each four bytes of a request need a token of it.
+    pub context: OnceLock<SharedContext>,
+    /// Whether llama.cpp has removed its model from the memory.
+    pub is_sleeping: AtomicBool,
 }
 
 /// A request with a name that has reached a server.
@@ -327,7 +333,11 @@ impl Engine {
         Some(match (self.kind, path) {
             (Kind::Unknown, "/v1/models") => list("me"),
             (Kind::LlamaCpp, "/v1/models") => list("llamacpp"),
-            (Kind::LlamaCpp, "/props") => json!({ "total_slots": slots }),
+            (Kind::LlamaCpp, "/props") => json!({
+                "total_slots": slots,
+                "default_generation_settings": {"n_ctx": self.context.get().map(|it| it.tokens)},
+                "is_sleeping": self.is_sleeping.load(Ordering::Relaxed),
+            }),
             (Kind::LlamaRouter, "/v1/models") => {
                 let entry = |id: &str| {
                     let status = if id == "m" { "loaded" } else { "unloaded" };
@@ -390,6 +400,16 @@ impl Engine {
         {
             return reply_json(404, &json!({}));
         } else {
+            self.is_sleeping.store(false, Ordering::Relaxed);
+            let overflow = match self
+                .context
+                .get()
+                .map(|it| it.enter(request.bytes.len() / 4))
+            {
+                Some(None) => return reply_json(500, &SharedContext::error()),
+                Some(Some(overflow)) => overflow.boxed(),
+                None => pending().boxed(),
+            };
             let is_native = request.path == "/api/chat";
             let (engine, request) = (Arc::clone(self), request.json());
             if request["test"]["tokens"].is_u64() {
@@ -404,6 +424,7 @@ impl Engine {
                 tokio::select! {
                     _ = engine.run(request, is_native, sender.clone()) => {}
                     () = sender.closed() => {}
+                    () = overflow => drop(sender.send(format!("data: {}\n\n", SharedContext::error())).await),
                 }
             });
         }
@@ -438,6 +459,8 @@ impl Server {
             refusal: watch::Sender::default(),
             refused: watch::Sender::default(),
             failures: watch::Sender::default(),
+            context: OnceLock::new(),
+            is_sleeping: AtomicBool::new(false),
         });
         let serving = Arc::clone(&engine);
         let http = MockServer::with_list(move |request, _| serving.respond(request)).await;

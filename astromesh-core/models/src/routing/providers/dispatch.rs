@@ -31,6 +31,9 @@ use tokio::time::{Instant, sleep};
 /// After so many refusals in a row, a second server gets the request too.
 const DOUBTFUL_REFUSALS: u32 = 5;
 
+/// How often a request is sent again after other requests have filled the context of its server.
+const MAX_OVERFLOWS: u32 = 3;
+
 /// The `Retry-After` of a node that stops: by then its gateways or its load balancer know that.
 const RETRY_AFTER_STOP: Duration = Duration::from_secs(2);
 
@@ -71,6 +74,7 @@ struct Dispatch<'a> {
     model_use: &'a mut ModelUse,
     options: DispatchOptions<'a>,
     failed: FailedAttempts,
+    overflows: u32,
 }
 
 /// A server for the next attempt.
@@ -146,6 +150,7 @@ impl Providers {
             model_use,
             options,
             failed: FailedAttempts::new(headers),
+            overflows: 0,
         };
         match dispatch.try_each(rng).await? {
             Some(response) => Ok(response),
@@ -202,14 +207,16 @@ impl<'a> Dispatch<'a> {
             }
             // The costs are those of the choice, before the request waits or adds to a load.
             let choice = self.explain(&available, &server);
-            let chosen = match self
-                .take_slot(Chosen {
-                    server,
-                    provider,
-                    slot: None,
-                })
-                .await
-            {
+            let chosen = Chosen {
+                server,
+                provider,
+                slot: None,
+            };
+            let chosen = match self.take_slot(chosen).await {
+                Ok(chosen) => self.take_context(chosen).await,
+                no_slot => no_slot,
+            };
+            let chosen = match chosen {
                 Ok(chosen) => chosen,
                 Err(NoSlot::ServersChanged) => continue,
                 Err(NoSlot::TimedOut) => return Ok(None),
@@ -303,11 +310,56 @@ impl<'a> Dispatch<'a> {
         };
         let must_pause = pause.is_some() && (may_decline || !has_other_server());
         if let Some(permit) = permit.filter(|_| !must_pause) {
-            chosen.slot = Some(Slot { places, permit });
+            chosen.slot = Some(Slot::new(places, permit));
             return Ok(chosen);
         }
         // Few requests wait, and the others need no memory for this.
         Box::pin(self.wait_for_slot(chosen, &places, may_decline)).await
+    }
+
+    /// Gets room in the context of the server, if its slots share that.
+    async fn take_context(&mut self, mut chosen: Chosen<'a>) -> Result<Chosen<'a>, NoSlot> {
+        let Choices {
+            providers, request, ..
+        } = self.choices;
+        let Some(slot) = &mut chosen.slot else {
+            return Ok(chosen);
+        };
+        slot.context = slot.places.context.enter(|| request.prompt_bytes());
+        let Some(share) = slot.context.as_ref().filter(|share| !share.try_send()) else {
+            return Ok(chosen);
+        };
+        log_decision(
+            self.headers,
+            format_args!(
+                "waits for room in the context of {}",
+                chosen.provider.name()
+            ),
+        );
+        let (start, _waiting) = (Instant::now(), self.options.recorder.map(Recorder::wait));
+        let _counted = (
+            chosen.provider.slots.count_waiting(),
+            chosen.server.load.begin(),
+        );
+        let timeout = providers
+            .client
+            .queue_timeout(&self.model_use.client, self.options.queued);
+        // Few requests wait, and the others need no memory for this.
+        let waiting = Box::pin(async {
+            tokio::select! {
+                biased;
+                () = self.options.lifecycle.queues_closed() => Err(NoSlot::Left(stopped())),
+                () = share.wait_for_room() => Ok(()),
+                () = sleep(timeout) => Err(NoSlot::TimedOut),
+            }
+        });
+        let result = waiting.await;
+        self.options.queued += start.elapsed();
+        if matches!(result, Err(NoSlot::TimedOut)) {
+            self.failed
+                .add(request, too_busy(chosen.provider, &slot.places));
+        }
+        result.map(|()| chosen)
     }
 
     async fn wait_for_slot(
@@ -417,6 +469,13 @@ impl<'a> Dispatch<'a> {
         };
         let (retry, no_answer) = match answer {
             Ok(response) => return Some(self.deliver(server.id(), provider, response)),
+            Err((Retry::WithRoom, no_answer)) if self.overflows < MAX_OVERFLOWS => {
+                self.overflows += 1;
+                self.choices.tried.pop();
+                self.record_failure(&no_answer);
+                return None;
+            }
+            Err((Retry::WithRoom, no_answer)) => (Retry::NextOrDeliver, no_answer),
             Err(failure) => failure,
         };
         if retry != Retry::Deliver {

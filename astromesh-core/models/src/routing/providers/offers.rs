@@ -82,8 +82,9 @@ impl Providers {
                 .filter(|_| it.is_speed_exact)
                 .unwrap_or(u64::MAX);
             (
+                !it.overfills_context,
                 it.cached_bytes,
-                Reverse((it.backlog_bytes, it.age_bytes)),
+                Reverse((it.backlog_bytes, it.replaced_bytes, it.age_bytes)),
                 speed,
             )
         });

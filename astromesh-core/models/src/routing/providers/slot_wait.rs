@@ -120,6 +120,6 @@ impl<'a, S: Selector> SlotWait<'a, '_, S> {
             .into_iter()
             .find(|it| permit.is_of(&it.places.limit))?;
         let places = Arc::clone(&offer.places);
-        Some((offer, Slot { places, permit }))
+        Some((offer, Slot::new(places, permit)))
     }
 }

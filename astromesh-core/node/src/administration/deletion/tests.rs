@@ -115,7 +115,7 @@ async fn usage_is_deleted_on_a_full_disk() {
     let node = start("desk", home.path(), &[]).await;
     for client in ["eve", "ben"] {
         let mut request = node.app.models.usage.begin(client.into(), "m");
-        request.begin(|_, _| ());
+        request.begin();
         request.answered(1, 1);
     }
     usage::save(&node.app).await;

@@ -1,0 +1,126 @@
+//! The cache of a server that keeps only the last prompt of each slot, as Ollama does.
+
+use maia::selector::Prompt;
+use std::cmp::Reverse;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The prompts in the slots of one model.
+#[derive(Debug, Default)]
+pub(super) struct LastPrompts(Vec<LastPrompt>);
+
+#[derive(Debug)]
+struct LastPrompt {
+    prefixes: Vec<u64>,
+    sent: Instant,
+    /// Exists while its request is open.
+    request: Weak<Instant>,
+}
+
+/// What a prompt would find in its slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct SlotMatch {
+    pub(super) cached_bytes: usize,
+    /// The rest of the prompt in that slot.
+    pub(super) replaced_bytes: usize,
+    pub(super) unused_for: Duration,
+}
+
+impl LastPrompts {
+    /// What a prompt with these prefixes would find at a server with so many `slots`.
+    pub(super) fn find(&self, prefixes: &[u64], slots: usize) -> SlotMatch {
+        let Some(last) = self.slot_for(prefixes, slots).map(|slot| &self.0[slot]) else {
+            return SlotMatch::default();
+        };
+        let common = last.common_blocks(prefixes);
+        SlotMatch {
+            cached_bytes: common * Prompt::BLOCK_BYTES,
+            replaced_bytes: (last.prefixes.len() - common) * Prompt::BLOCK_BYTES,
+            unused_for: last.sent.elapsed(),
+        }
+    }
+
+    /// The server gets a prompt now. Its slot is busy until `request` is dropped.
+    pub(super) fn insert(&mut self, prefixes: &[u64], slots: usize, request: &Arc<Instant>) {
+        let prompt = LastPrompt {
+            prefixes: prefixes.to_vec(),
+            sent: **request,
+            request: Arc::downgrade(request),
+        };
+        self.0.truncate(slots);
+        match self.slot_for(prefixes, slots) {
+            Some(slot) => self.0[slot] = prompt,
+            None => self.0.push(prompt),
+        }
+    }
+
+    /// The server has not answered this request, and may have read only so many of its blocks.
+    pub(super) fn shorten(&mut self, request: &Weak<Instant>, blocks: usize) {
+        for last in self.0.iter_mut().filter(|it| it.request.ptr_eq(request)) {
+            last.prefixes.truncate(blocks);
+        }
+    }
+
+    /// Ollama takes the free slot with the longest match, and the first one among equals. `None` if that is an empty one.
+    fn slot_for(&self, prefixes: &[u64], slots: usize) -> Option<usize> {
+        let used = self.0.iter().take(slots).enumerate();
+        let (slot, last) = used.max_by_key(|(slot, last)| {
+            (last.is_free(), last.common_blocks(prefixes), Reverse(*slot))
+        })?;
+        (last.is_free() || self.0.len() >= slots).then_some(slot)
+    }
+}
+
+impl LastPrompt {
+    fn is_free(&self) -> bool {
+        self.request.strong_count() == 0
+    }
+
+    fn common_blocks(&self, prefixes: &[u64]) -> usize {
+        let pairs = self.prefixes.iter().zip(prefixes);
+        pairs.take_while(|(one, other)| one == other).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn send(prompts: &mut LastPrompts, prefixes: &[u64], slots: usize) -> Arc<Instant> {
+        let request = Arc::new(Instant::now());
+        prompts.insert(prefixes, slots, &request);
+        request
+    }
+
+    /// The cached and the replaced blocks.
+    fn find(prompts: &LastPrompts, prefixes: &[u64], slots: usize) -> [usize; 2] {
+        let found = prompts.find(prefixes, slots);
+        [found.cached_bytes, found.replaced_bytes].map(|bytes| bytes / Prompt::BLOCK_BYTES)
+    }
+
+    #[test]
+    fn a_prompt_replaces_the_one_before_unless_that_is_running_and_a_slot_is_empty() {
+        for (slots, overlaps, expected) in
+            [(1, true, [1, 3]), (2, false, [1, 3]), (2, true, [3, 0])]
+        {
+            let mut prompts = LastPrompts::default();
+            let first = Some(send(&mut prompts, &[1, 2, 3], slots)).filter(|_| overlaps);
+            send(&mut prompts, &[1, 5, 6, 7], slots);
+            drop(first);
+            assert_eq!(
+                find(&prompts, &[1, 2, 3, 4], slots),
+                expected,
+                "{slots} {overlaps}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_prompt_without_an_answer_draws_no_further_ones() {
+        let mut prompts = LastPrompts::default();
+        let failed = send(&mut prompts, &[1, 2, 3], 1);
+        prompts.shorten(&Arc::downgrade(&failed), 1);
+        assert_eq!(find(&prompts, &[1, 2, 3], 1), [1, 0]);
+    }
+}
