@@ -10,6 +10,9 @@ from typing import Protocol
 from messages import HOST, fetch
 from processes import ports, start, wait_until
 
+# Coding agents name their conversations with such a header.
+SESSION_HEADER = "X-Session-Id"
+
 
 @dataclass(frozen=True)
 class Backend:
@@ -19,6 +22,7 @@ class Backend:
     slots: int
     # Whether a Maia node gets the slots as `parallel`.
     needs_parallel: bool = True
+    is_ollama: bool = False
 
 
 class Balancer(Protocol):
@@ -50,7 +54,9 @@ class Maia:
         }
         if backend:
             parallel = {"parallel": backend.slots} if backend.needs_parallel else {}
-            spec["providers"] = [{"name": "server", "base_url": f"http://{HOST}:{backend.port}/v1", **parallel}]
+            url = f"http://{HOST}:{backend.port}"
+            address = {"type": "ollama", "base_url": url} if backend.is_ollama else {"base_url": f"{url}/v1"}
+            spec["providers"] = [{"name": "server", **address, **parallel}]
         Path(name).mkdir()
         Path(name, "runtime.yaml").write_text(json.dumps({"apiVersion": "astromesh/v1", "kind": "RuntimeConfig", "spec": spec}))
         start(name, program, "--config", Path(name).resolve(), more_variables=variables)
@@ -132,6 +138,7 @@ SETTINGS: dict[str, dict[str, Balancer]] = {
         "bounded hash": body_hash(2048, "hash-balance-factor 200"),
         # All prompts of the trace begin with the same 2 KiB.
         "long hash": body_hash(4096, "hash-balance-factor 150"),
+        "session hash": HaProxy((f"balance hdr({SESSION_HEADER})", "hash-type consistent sdbm avalanche", "hash-balance-factor 150")),
     },
     "SMG": {
         "cache_aware": Smg(CACHE_AWARE, has_mesh=True),

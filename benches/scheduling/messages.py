@@ -39,13 +39,14 @@ def write_message(writer: asyncio.StreamWriter, head: str, body: bytes) -> None:
     writer.write(f"{head}\r\ncontent-type: application/json\r\ncontent-length: {len(body)}\r\n\r\n".encode() + body)
 
 
-async def call(port: int, path: str, body: object = None, token: str = "") -> AsyncIterator[bytes]:
+async def call(port: int, path: str, body: object = None, token: str = "", headers: dict[str, str] | None = None) -> AsyncIterator[bytes]:
     """Sends a GET, or a POST with a JSON body, on a new connection. Yields the body of the response, or raises `OSError`."""
     reader, writer = await asyncio.open_connection(HOST, port)
     try:
         method, data = ("GET", b"") if body is None else ("POST", json.dumps(body).encode())
         authorization = f"\r\nauthorization: Bearer {token}" if token else ""
-        write_message(writer, f"{method} {path} HTTP/1.1\r\nhost: {HOST}:{port}{authorization}", data)
+        fields = "".join(f"\r\n{name}: {value}" for name, value in (headers or {}).items())
+        write_message(writer, f"{method} {path} HTTP/1.1\r\nhost: {HOST}:{port}{authorization}{fields}", data)
         response = await read_message(reader)
         if response.first_line[1] != "200":
             raise OSError(f"{path} returned {response.first_line[1]}: {(await response.body())[:300]!r}")

@@ -1,12 +1,13 @@
 """The results of all trials as Markdown."""
 
+import math
 import statistics
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 
 from trial import Result, Trial
-from workloads import REAL_MODEL, WORKLOADS, Workload
+from workloads import WORKLOADS, Workload
 
 MAIA = "Maia"
 
@@ -117,8 +118,14 @@ def times(results: Results, workload: str) -> str:
         "first_token_p95_ms": "p95",
         "total_mean_ms": "whole answer: mean, ms",
     }
+    if WORKLOADS[workload].real_server:
+        columns |= {"wrong_estimate_percent": "% of the expected hits too high", "overflows": "ended by a full context", "failed": "failed"}
+
+    def text(figure: float) -> str:
+        return "–" if math.isnan(figure) else f"{figure:,.{0 if figure >= 10 else 1}f}"
+
     rows = (
-        [name(it), *(" / ".join(f"{results.figure(it, workload, count, key):,.0f}" for count in results.gateways) for key in columns)]
+        [name(it), *(" / ".join(text(results.figure(it, workload, count, key)) for count in results.gateways) for key in columns)]
         for it in results.contenders
     )
     return table(["settings", *columns.values()], rows)
@@ -126,14 +133,11 @@ def times(results: Results, workload: str) -> str:
 
 def report(results: Results) -> str:
     parts = [f"Gateways in each cell: {' / '.join(map(str, results.gateways))}."]
-    if results.workloads == [REAL_MODEL]:
-        parts.append(times(results, REAL_MODEL))
-    else:
-        parts += ["Each figure is that of the product's best settings for it.", best_settings(results)]
-        if len(results.contenders) > len(results.labels):
-            parts += ["The figures of all settings:", all_settings(results)]
+    parts += ["Each figure is that of the product's best settings for it.", best_settings(results)]
+    if len(results.contenders) > len(results.labels):
+        parts += ["The figures of all settings:", all_settings(results)]
     for key in results.workloads:
-        if WORKLOADS[key].is_accelerated:
+        if WORKLOADS[key].is_accelerated or WORKLOADS[key].real_server:
             parts += [f"The times of the workload {key}:", times(results, key)]
     if MAIA in results.labels and len(results.labels) > 1:
         parts.append(wins_of_others(results))

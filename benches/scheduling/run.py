@@ -20,9 +20,10 @@ from pathlib import Path
 from balancers import SETTINGS
 from picture import draw
 from processes import ISOLATED, can_isolate
+from real_servers import OLLAMA, compile_pace
 from report import MAIA, Results, report
 from trial import Result, Trial
-from workloads import REAL_MODEL, WORKLOADS
+from workloads import WORKLOADS
 
 TRIAL_TIMEOUT_SECONDS = 900
 
@@ -34,22 +35,22 @@ def positive(text: str) -> int:
 
 
 def parse_options() -> argparse.Namespace:
-    mocked = [name for name in WORKLOADS if name != REAL_MODEL]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--program", default="target/release/astromeshd", help="the astromeshd to measure (%(default)s)")
     add("--other", metavar="PROGRAM", help="another build of astromeshd, which is measured in the same run")
     add("--products", nargs="+", choices=list(SETTINGS), default=list(SETTINGS), help="haproxy and smg must be on the PATH (all)")
     add("--settings", nargs="+", choices=[name for names in SETTINGS.values() for name in names], help="only these settings of the peers (all)")
-    add("--workloads", nargs="+", choices=mocked, default=mocked, help="(all)")
+    add("--workloads", nargs="+", choices=list(WORKLOADS), help="(all with mocks, or with --model all with real servers)")
     add("--trace", metavar="FILE", default="", help="requests in the format of Mooncake; without them, the workloads that replay them are left out")
     add("--trace-seconds", type=positive, default=1200, help="how much of the trace is sent (%(default)s)")
     add("--speed", type=positive, default=8, help="how many times as fast as the real time the workloads with GPUs run (%(default)s)")
-    add("--model", metavar="GGUF", help="in place of the workloads with mocks, run llama-server from the PATH with this model")
+    add("--model", metavar="GGUF", help="the file of tiny_model.py, for the workloads with ollama and llama-server from the PATH")
+    add("--conversations", type=positive, default=16, help="how many conversations the clients of real servers have (%(default)s)")
     add("--gateways", nargs="+", type=positive, default=[1, 4, 8], help="numbers of gateways (1 4 8)")
     add("--seeds", nargs="+", type=int, default=[1], help="each figure is the mean of a trial with each seed (1)")
     add("--seconds", type=positive, default=20, help="how long the clients of mocks send requests (%(default)s)")
-    add("--jobs", type=positive, help="trials at once (2 for each core; 1 with --model)")
+    add("--jobs", type=positive, help="trials at once (2 for each core)")
     add("--picture", metavar="SVG", type=Path, help="draw the results into this file")
     add("--json", metavar="FILE", type=Path, help="write all figures of each trial into this file")
     return parser.parse_args()
@@ -59,7 +60,7 @@ def find(program: str, remedy: str) -> str:
     return os.path.abspath(shutil.which(program) or sys.exit(f"cannot find the program {program}: {remedy}"))
 
 
-def plan(options: argparse.Namespace) -> list[Trial]:
+def plan(options: argparse.Namespace, pace_folder: str) -> list[Trial]:
     programs = {
         MAIA: (options.program, "run `cargo build --release --bins`, or name it with --program"),
         "HAProxy": ("haproxy", "install it, or leave it out with --products"),
@@ -68,12 +69,17 @@ def plan(options: argparse.Namespace) -> list[Trial]:
     contenders = [(product, product, find(*programs[product])) for product in options.products]
     if options.other:
         contenders.insert(1, ("other Maia", MAIA, find(options.other, "correct --other")))
-    llama = ("", "")
-    if options.model:
-        if not os.path.isfile(options.model):
-            sys.exit(f"cannot find the model {options.model}: name a GGUF file with --model")
-        llama = (find("llama-server", "install llama.cpp"), os.path.abspath(options.model))
-    workloads = [REAL_MODEL] if options.model else options.workloads
+    workloads = options.workloads or [name for name, it in WORKLOADS.items() if bool(it.real_server) == bool(options.model)]
+    real_programs = {server.program for name in workloads if (server := WORKLOADS[name].real_server)}
+    if real_programs:
+        if not os.path.isfile(options.model or ""):
+            sys.exit("real servers need a model: write one with benches/scheduling/tiny_model.py, and name it with --model")
+        if OLLAMA in real_programs and "SMG" in options.products:
+            sys.exit("SMG does not accept Ollama, which has no /health: leave it out with --products")
+        for program in [*real_programs, "cc"]:
+            find(program, "install it, or choose other workloads with --workloads")
+        compile_pace(Path(pace_folder))
+    real_options = (os.path.abspath(options.model or ""), pace_folder, options.conversations)
     replays = [name for name in workloads if WORKLOADS[name].needs_trace]
     if replays and not options.trace:
         workloads = [name for name in workloads if name not in replays]
@@ -90,7 +96,7 @@ def plan(options: argparse.Namespace) -> list[Trial]:
             timings[name] = (options.seconds * options.speed, "", options.speed)
     # The contenders take turns, so that a busy period of the machine affects all of them.
     return [
-        Trial(label, product, setting, program, workload, gateways, seed, *timings[workload], *llama)
+        Trial(label, product, setting, program, workload, gateways, seed, *timings[workload], *real_options)
         for workload in workloads
         for gateways in options.gateways
         for seed in options.seeds
@@ -125,12 +131,12 @@ def heading(options: argparse.Namespace) -> str:
     return f"Seeds: {', '.join(map(str, options.seeds))}. Measured on {machine}, with a load average of {os.getloadavg()[1]:.1f}."
 
 
-def main() -> int:
+def main(pace_folder: str) -> int:
     options = parse_options()
-    trials = plan(options)
+    trials = plan(options, pace_folder)
     if not can_isolate():
         return 3
-    pool = ThreadPoolExecutor(options.jobs or (1 if options.model else 2 * len(os.sched_getaffinity(0))))
+    pool = ThreadPoolExecutor(options.jobs or 2 * len(os.sched_getaffinity(0)))
     try:
         done = [(trial, result) for trial, result in zip(trials, pool.map(run, trials), strict=True) if result]
     finally:
@@ -147,4 +153,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with tempfile.TemporaryDirectory(prefix="pace-") as temporary:
+        sys.exit(main(temporary))

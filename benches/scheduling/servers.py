@@ -1,18 +1,17 @@
-"""The model servers of a trial: mocks, or llama.cpp. Both send chats through a gateway, and record what happened to each."""
+"""The mock servers of a trial. Like the real ones, they send chats through a gateway, and record what happened to each."""
 
 import asyncio
 import contextlib
 import json
 import math
 import time
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from balancers import Backend
 from engine import STEP_SECONDS, Engine, Job, Machine, Period
-from messages import HOST, call, fetch, read_message, write_message
-from processes import ports, start, wait_until
+from messages import HOST, call, read_message, write_message
+from processes import ports
 
 MODEL = "model"
 CHAT = "/v1/chat/completions"
@@ -30,12 +29,13 @@ class Chat:
     is_counted: bool = True
     # Whether a mock is asked for a stream. The client then sees the first token, which the mock reports otherwise.
     is_stream: bool = False
+    headers: dict[str, str] = field(default_factory=dict)
     sent: float = math.nan
     # When it got a slot. Only mocks tell this.
     started: float = math.nan
     first_token: float = math.nan
     ended: float = math.nan
-    # The size of the prompt, and the part that the server had cached: in blocks for mocks, and in tokens for llama.cpp.
+    # The size of the prompt, and the part that the server had cached: in blocks for mocks, and in tokens for real servers.
     prompt_size: int = 0
     cached_size: int = 0
     runs: int = 0
@@ -143,7 +143,7 @@ class MockServers:
         # The number comes last, so that it does not change a hash of the beginning of the body.
         body = {"model": MODEL, "messages": chat.messages, "stream": chat.is_stream, "seed": len(self.chats) - 1}
         answer = b""
-        async for part in call(gateway, CHAT, body):
+        async for part in call(gateway, CHAT, body, headers=chat.headers):
             answer += part
             if chat.is_stream and math.isnan(chat.first_token) and b"word" in answer:
                 chat.first_token = time.monotonic()
@@ -152,40 +152,3 @@ class MockServers:
 
     def free_periods(self) -> list[Period]:
         return [period for mock in self.mocks for period in mock.engine.free_periods]
-
-
-@dataclass(frozen=True)
-class LlamaServers:
-    """Processes of `llama-server` with one thread each, and its default prompt cache."""
-
-    program: str
-    model_file: str
-
-    async def start(self, machines: list[Machine]) -> list[Backend]:
-        backends = [Backend(next(ports), machine.slots, needs_parallel=False) for machine in machines]
-        for backend in backends:
-            start(
-                f"llama-{backend.port}",
-                *(self.program, "--model", self.model_file, "--alias", MODEL, "--host", HOST, "--port", backend.port),
-                *("--parallel", backend.slots, "--ctx-size", 2048 * backend.slots, "--threads", 1, "--metrics"),
-            )
-        for backend in backends:
-            await wait_until("llama.cpp has loaded the model", partial(fetch, backend.port, "/health"))
-        return backends
-
-    async def send(self, gateway: int, chat: Chat) -> None:
-        options = {"max_tokens": 4, "temperature": 0, "stream": True, "stream_options": {"include_usage": True}}
-        rest = b""
-        async for part in call(gateway, CHAT, {"model": MODEL, "messages": chat.messages, **options}):
-            *lines, rest = (rest + part).split(b"\n")
-            for event in (json.loads(line[5:]) for line in lines if line.startswith(b"data: {")):
-                text = "".join(choice["delta"].get("content") or "" for choice in event.get("choices", []))
-                if text and not chat.answer:
-                    chat.first_token = time.monotonic()
-                chat.answer += text
-                if usage := event.get("usage"):
-                    chat.runs += 1
-                    chat.cached_size, chat.prompt_size = usage["prompt_tokens_details"]["cached_tokens"], usage["prompt_tokens"]
-
-    def free_periods(self) -> list[Period]:
-        return []

@@ -24,7 +24,8 @@ from balancers import Maia
 from engine import Machine
 from messages import call, fetch
 from processes import ports, run_isolated, wait_until
-from servers import CHAT, MODEL, LlamaServers
+from real_servers import LLAMA, RealServer, RealServers
+from servers import CHAT, MODEL
 from workloads import WORDS
 
 SLOTS = 4
@@ -124,7 +125,8 @@ async def stall(gateway: int, server: int) -> bool:
 
 
 async def trial(program: str, model: str, rounds: int) -> bool:
-    backends = await LlamaServers("llama-server", model).start([Machine(SLOTS)] * 2)
+    llama = RealServer(LLAMA, ("--parallel", str(SLOTS), "--ctx-size", str(2048 * SLOTS)))
+    backends = await RealServers(llama, model).start([Machine(SLOTS)] * 2)
     gateway = next(ports)
     await Maia().start(program, [gateway], backends)
     results = [await long_prompt(gateway)]

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import os
 import signal
 import statistics
@@ -11,15 +12,20 @@ from dataclasses import asdict, dataclass
 
 from balancers import SETTINGS
 from engine import Period
+from messages import fetch
 from processes import ports
-from servers import Chat, LlamaServers, MockServers, Servers
-from workloads import REAL_MODEL, WORKLOADS, Clients, message
+from real_servers import RealServers
+from servers import Chat, MockServers, Servers
+from workloads import REQUEST_ID, WORKLOADS, Clients, message
 
 # A shorter wait beside a free slot is not counted: it may be the time that the request needs to get there.
 NEEDLESS_WAIT_SECONDS = 0.1
 
 # If this process wakes up later than this, the machine was busy.
 STALL_SECONDS = 0.02
+
+# An expected cache hit is wrong if the server had so many tokens less.
+WRONG_ESTIMATE_TOKENS = 256
 
 
 @dataclass(frozen=True)
@@ -36,8 +42,9 @@ class Trial:
     trace: str
     # How many times as fast as the real time the servers and the clients run. All figures are in their time.
     speed: float
-    llama_server: str
     model_file: str
+    pace_folder: str
+    conversations: int
 
 
 @dataclass(frozen=True)
@@ -50,13 +57,14 @@ class Result:
 
 async def measure(trial: Trial) -> Result:
     workload = WORKLOADS[trial.workload]
-    servers: Servers = LlamaServers(trial.llama_server, trial.model_file) if trial.workload == REAL_MODEL else MockServers(trial.speed)
+    real_servers = workload.real_server and RealServers(workload.real_server, trial.model_file, trial.pace_folder)
+    servers: Servers = real_servers or MockServers(trial.speed)
     backends = await servers.start(workload.machines)
     gateways = [next(ports) for _ in range(trial.gateways)]
     await SETTINGS[trial.product][trial.setting].start(trial.program, gateways, backends)
     await warm_up(servers, gateways)
 
-    clients = Clients(servers, gateways, trial.seed, trial.seconds, trial.trace, trial.speed)
+    clients = Clients(servers, gateways, trial.seed, trial.seconds, trial.trace, trial.speed, trial.conversations)
     stalls: list[Period] = []
     watcher = asyncio.create_task(watch_stalls(stalls))
     await workload.run(clients)
@@ -66,7 +74,26 @@ async def measure(trial: Trial) -> Result:
     counted = [chat for chat in clients.chats if chat.is_counted and chat.runs]
     if len(counted) < 2:
         raise SystemExit(f"too few requests were answered for a result: {errors[:1] or 'raise --seconds'}")
-    return Result(len(clients.chats), errors, figures(counted, servers.free_periods(), stalls, trial.speed))
+    result = Result(len(clients.chats), errors, figures(counted, servers.free_periods(), stalls, trial.speed))
+    if real_servers:
+        result.figures.update(overflows=real_servers.overflows(), failed=len(errors))
+        # Earlier builds have no records of requests.
+        is_recorded = trial.label == "Maia"
+        result.figures["wrong_estimate_percent"] = await wrong_estimates(gateways[0], counted) if is_recorded else math.nan
+    return result
+
+
+async def wrong_estimates(gateway: int, chats: list[Chat]) -> float:
+    """For how many percent of the chats with an estimate in their record the node has expected too much in the cache."""
+    by_id = {chat.headers[REQUEST_ID]: chat for chat in chats}
+    are_wrong = []
+    for record in json.loads(await fetch(gateway, "/v1/mesh/requests?limit=1000"))["requests"]:
+        costs = [cost for attempt in record["attempts"] for cost in attempt.get("node_choice", {}).get("costs", [])]
+        costs = [cost for cost in costs if cost["name"] == record["attempts"][-1]["node"]]
+        if costs and (chat := by_id.get(record["id"])):
+            expected = chat.prompt_size * costs[-1]["cached_bytes"] / record["prompt_bytes"]
+            are_wrong.append(expected - chat.cached_size > WRONG_ESTIMATE_TOKENS)
+    return 100 * statistics.fmean(are_wrong) if are_wrong else math.nan
 
 
 async def warm_up(servers: Servers, gateways: list[int]) -> None:

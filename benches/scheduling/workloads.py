@@ -10,10 +10,15 @@ from functools import cache, partial
 from pathlib import Path
 
 import mooncake
+import tiny_model
+from balancers import SESSION_HEADER
 from engine import STEP_SECONDS, Machine
+from real_servers import LLAMA, OLLAMA, RealServer
 from servers import Chat, Messages, Servers
 
 KIB = 1024
+
+REQUEST_ID = "X-Request-Id"
 
 # Each of these words is one token for most models, so that a prompt has about as many tokens as English text of its length.
 WORDS = """about after again animal answer before between change children country different earth example family father follow found great
@@ -32,6 +37,8 @@ class Clients:
     # The file of the workload `trace`, and how many times as fast as the real time it runs.
     trace: str
     speed: float
+    # How many conversations the clients of real servers have together.
+    conversations: int
     chats: list[Chat] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
 
@@ -42,6 +49,10 @@ class Clients:
     def text(self, size: int, *name: object) -> str:
         """A text of `size` bytes."""
         return " ".join(self.rng("text", *name).choices(WORDS, k=size // 6 + 1))[:size]
+
+    def session_header(self, *name: object) -> dict[str, str]:
+        """Names a conversation, as coding agents do."""
+        return {SESSION_HEADER: f"{self.rng('session', *name).getrandbits(64):016x}"}
 
     async def send(self, rng: random.Random, chat: Chat) -> None:
         self.chats.append(chat)
@@ -96,14 +107,16 @@ async def gpu_agents(clients: Clients) -> None:
 
     async def agent(number: int) -> None:
         rng, messages, turns_left = clients.rng(number), prompt, 0
+        headers: dict[str, str] = {}
         # The requests follow from this plan and not from the clock, so that all load balancers get the same ones.
         planned = rng.uniform(0, clients.seconds / 5)
         await asyncio.sleep(begin + planned / clients.speed - time.monotonic())
         while planned < clients.seconds:
             if turns_left == 0:
                 messages, turns_left = prompt + message("user", clients.text(KIB, number, planned)), rng.randint(10, 40)
+                headers = clients.session_header(number, planned)
             tokens, tool_seconds = 20 + int(rng.expovariate(1 / 250)), rng.expovariate(1 / 8)
-            await clients.send(rng, Chat(messages, tokens * STEP_SECONDS, planned >= clients.seconds / 5, is_stream=True))
+            await clients.send(rng, Chat(messages, tokens * STEP_SECONDS, planned >= clients.seconds / 5, is_stream=True, headers=headers))
             messages = messages + message("assistant", clients.text(tokens * mooncake.TOKEN_BYTES, number, planned, "answer"))
             messages = messages + message("user", clients.text(128 + int(rng.expovariate(1 / (5 * KIB))), number, planned, "result"))
             turns_left -= 1
@@ -181,7 +194,7 @@ async def coding_agents(clients: Clients) -> None:
     async def session(number: int) -> None:
         rng, messages = clients.rng(number), prompt + message("user", clients.text(2 * KIB, number))
         for turn in range(rng.randint(8, 16)):
-            await clients.send(rng, Chat(messages, rng.uniform(0.2, 0.6), is_counted=number >= 12 or turn > 0))
+            await clients.send(rng, Chat(messages, rng.uniform(0.2, 0.6), is_counted=number >= 12 or turn > 0, headers=clients.session_header(number)))
             await asyncio.sleep(rng.expovariate(1 / 0.2))
             messages = messages + message("assistant", clients.text(512, number, turn, "answer"))
             messages = messages + message("user", clients.text(1536, number, turn))
@@ -189,17 +202,39 @@ async def coding_agents(clients: Clients) -> None:
     await clients.closed_loop(12, session)
 
 
-async def real_model(clients: Clients) -> None:
-    """2 clients have 6 conversations of 4 turns, each after one of 3 system prompts of 5 KiB. All turns are counted."""
+@dataclass(frozen=True)
+class Talks:
+    """Conversations with real servers. Sizes are ranges of tokens. All turns are counted."""
 
-    async def session(number: int) -> None:
-        rng, messages = clients.rng(number), message("system", clients.text(5 * KIB, "system", number % 3))
-        for turn in range(4):
-            chat = Chat(messages + message("user", f"Write a story with these words: {clients.text(128, number, turn)}"), 0)
-            await clients.send(rng, chat)
-            messages = chat.messages + message("assistant", chat.answer)
+    system_prompts: int
+    system_tokens: int
+    first_message: tuple[int, int]
+    later_message: tuple[int, int]
+    answer: tuple[int, int]
+    turns: tuple[int, int]
+    mean_pause_seconds: float
+    has_session_header: bool
 
-    await clients.closed_loop(2, session, sessions=6)
+    async def run(self, clients: Clients, users: int) -> None:
+        def text(tokens: int, *name: object) -> str:
+            return "".join(f" {word}" for word in clients.rng("text", *name).choices(tiny_model.WORDS, k=tokens))
+
+        async def session(number: int) -> None:
+            rng = clients.rng(number)
+            messages = message("system", text(self.system_tokens, "system", rng.randrange(self.system_prompts)))
+            for turn in range(rng.randint(*self.turns)):
+                await asyncio.sleep(rng.expovariate(1 / self.mean_pause_seconds))
+                messages = messages + message("user", text(rng.randint(*(self.later_message if turn else self.first_message)), number, turn))
+                headers = clients.session_header(number) if self.has_session_header else {}
+                chat = Chat(messages, rng.randint(*self.answer) * STEP_SECONDS, headers={**headers, REQUEST_ID: f"{number}-{turn}"})
+                await clients.send(rng, chat)
+                messages = messages + message("assistant", chat.answer or " bad")
+
+        await clients.closed_loop(users, session, sessions=clients.conversations)
+
+
+CHATS = Talks(3, 600, (300, 2000), (30, 200), (10, 50), (3, 7), 6, has_session_header=False)
+AGENTS = Talks(1, 2500, (100, 400), (100, 700), (10, 40), (6, 12), 2, has_session_header=True)
 
 
 @dataclass(frozen=True)
@@ -230,9 +265,20 @@ class Workload:
     needs_trace: bool = False
     # Whether it runs faster than the real time, by --speed.
     is_accelerated: bool = False
+    # The program that runs on each machine, in place of a mock.
+    real_server: RealServer | None = None
 
 
-REAL_MODEL = "llama.cpp"
+def on_ollama(users: int) -> Workload:
+    server = RealServer(OLLAMA, ("OLLAMA_CONTEXT_LENGTH=16384",))
+    return Workload(f"chats of {users} users on Ollama", [Machine(1)] * 4, partial(CHATS.run, users=users), FIRST_TOKEN, real_server=server)
+
+
+def on_llama(title: str, context_tokens: int) -> Workload:
+    # Its default of 8 GiB holds about 65,000 tokens of a model with 8 billion parameters, and so do 9 MiB of the tiny one.
+    server = RealServer(LLAMA, ("--ctx-size", str(context_tokens), "--cache-ram", "9"))
+    return Workload(title, [Machine(4)] * 4, partial(AGENTS.run, users=8), FIRST_TOKEN, real_server=server)
+
 
 # It caches a million tokens, and reads 10,000 in a second. A step takes 0.1 ms more for each answer, and 40 ns for each token of its prompt.
 GPU = Machine(64, 4_000_000, 40_000, answer_seconds=1e-4, context_seconds_per_byte=1e-8, needs_parallel=False)
@@ -248,5 +294,8 @@ WORKLOADS = {
     "long-and-short": Workload("long and short requests", [Machine(1)] * 8, long_and_short, NEEDLESS_WAITS, 1),
     "one-prompt": Workload("one prompt for all", [Machine(4)] * 8, one_prompt, NEEDLESS_WAITS, 1),
     "coding-agents": Workload("coding agents", [Machine(2, 128 * KIB, 20 * KIB)] * 6, coding_agents, FIRST_TOKEN),
-    REAL_MODEL: Workload("llama.cpp", [Machine(1)] * 3, real_model, CACHED),
+    "ollama-4": on_ollama(4),
+    "ollama-7": on_ollama(7),
+    "llama-agents": on_llama("agents on llama.cpp", 32_768),
+    "llama-small-context": on_llama("agents on llama.cpp with a small context", 14_336),
 }
