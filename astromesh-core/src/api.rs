@@ -20,10 +20,12 @@ mod problem;
 mod removal;
 mod requests;
 mod responses;
+mod revocations;
 mod run_answer;
 mod servers;
 mod sleep;
 mod slots;
+mod targets;
 mod usage;
 
 pub use administration::{
@@ -65,6 +67,9 @@ pub use requests::{
     RequestOutcome, RequestRecord, RequestTokens,
 };
 pub use responses::{CommonError, Deleted, Done, ErrorMessage, Trouble};
+pub use revocations::{
+    NodeRevocation, Revocation, RevocationReceipt, RevocationRequest, Revocations, RevokedClients,
+};
 pub use run_answer::{RunAnswer, incomplete_reason};
 pub use servers::{
     AgentServer, ModelServer, ModelStorage, NodeServers, PauseScope, Rejected, ServerList,
@@ -72,4 +77,5 @@ pub use servers::{
 };
 pub use sleep::{SleepAnswer, SleepRequest, WakeRequest};
 pub use slots::{PromptQuote, QuoteRequest, SlotGrant, SlotReservation, SlotTarget, WantedModel};
+pub use targets::{TargetGroup, TargetLabels};
 pub use usage::{NodeUsage, UsageList, UsageRow, grouped};

@@ -32,6 +32,11 @@ pub fn timestamp() -> Timestamp {
     Timestamp::try_from(now()).unwrap_or_default()
 }
 
+/// Returns a time for messages, in UTC and in whole seconds: `2027-01-30T12:00:00Z`.
+pub fn text(time: SystemTime) -> String {
+    format!("{:.0}", Timestamp::try_from(time).unwrap_or(Timestamp::MAX))
+}
+
 /// For tests: from now on, the time of day in this process advances with the clock of the caller's runtime, also if that is paused.
 /// Otherwise a node on a paused clock would conclude that its machine has slept, or that its clock has been set.
 #[expect(clippy::disallowed_methods, reason = "the anchor is in real time")]

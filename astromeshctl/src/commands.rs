@@ -61,7 +61,7 @@ use std::time::Duration;
     ),
     error_code(
         4,
-        "--check, --expect or `doctor` found a problem, or --wait timed out."
+        "--check, --expect or `doctor` found a problem, --wait timed out, or a node lacks a revocation."
     ),
     error_code(5, "The command needs a mesh, and the mesh is off on the node.")
 )]
@@ -123,7 +123,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> CommandResult {
         Command::Run(options) => run::run(options, context).await,
         Command::Batch(options) => batch::run(options, context).await,
         Command::Yield(options) => yield_machine::run(options, context).await,
-        Command::Key(options) => key::run(options, context),
+        Command::Key(options) => key::run(options, context).await,
         Command::Doctor(options) => doctor::run(options, context).await,
         Command::LogLevel(options) => log_level::run(options, context).await,
         Command::Healthcheck(options) => healthcheck::run(options, context).await,

@@ -259,3 +259,23 @@ fn a_query_after_two_dashes_may_look_like_an_option() {
         [r#"POST /v1/agents/echo/run {"query":"--help","stream":false}"#]
     );
 }
+
+#[test]
+fn a_suggestion_is_only_made_if_the_command_accepts_it_at_that_place() {
+    for line in [
+        "key remov app",
+        "agents coder",
+        "key client app --can run --copys 2",
+        "mesh status nodez",
+    ] {
+        let output = run_cli(line);
+        assert!(
+            output.code == 2 && output.stderr.contains("unexpected"),
+            "{output:?}"
+        );
+        assert!(
+            !output.stderr.contains("did you mean") || output.stderr.contains("mean revoke?"),
+            "{output:?}"
+        );
+    }
+}

@@ -7,6 +7,7 @@ fn client(variable: &str, value: &str) -> CliOutput {
     let mut program = program();
     program.args(["key", "client", "ci", "--can", "run,models"]);
     program.env(variable, value);
+    program.env("ASTROMESH_URL", lab::free_address().to_string());
     program.output().expect("runs").into()
 }
 
@@ -37,6 +38,7 @@ fn the_key_is_found_although_other_variables_are_wrong() {
     program.args(["key", "client", "ci", "--can", "run"]);
     program.env("ASTROMESH_KEY", run_cli("key new").stdout.trim());
     program.env("ASTROMESH_ROLE", "nobody");
+    program.env("ASTROMESH_URL", lab::free_address().to_string());
     let output: CliOutput = program.output().expect("runs").into();
     assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
 }

@@ -15,6 +15,9 @@ mod processes;
 mod pull;
 mod reference;
 mod requests;
+mod restarts;
+mod revocations;
+mod run_model;
 mod stage;
 #[cfg(unix)]
 mod terminal;

@@ -10,7 +10,8 @@ fn a_machine_is_given_back_when_the_command_is_told_to_end() {
     for signal in ["-INT", "-TERM", "-HUP"] {
         let answer = json(&Drained {
             name: "pc".to_owned(),
-            drain: true,
+            drain: false,
+            persist: false,
             active_requests: 0,
         });
         let daemon = FakeDaemon::with_response(200, answer);

@@ -67,6 +67,7 @@ mod peers;
 mod plain_proxy;
 #[cfg(unix)]
 mod process;
+mod provider_is_node;
 mod providers;
 mod readiness;
 #[path = "../../astromesh-core/agents/tests/support/redis_server.rs"]
@@ -97,6 +98,7 @@ mod smuggling;
 mod stalls;
 mod stopping;
 mod support;
+mod targets;
 mod tls;
 mod tokens;
 mod traces;

@@ -11,10 +11,12 @@
 //! | entry | one field `turn`: a JSON list of chat messages, from the question to the answer |
 //! | `session_id` made by a node | a UUID, `-`, and 12 hex digits of the hash of the node's id |
 //! | key of a mesh | `amk1-` and 56 characters of base32; a file may have several, and the last one signs |
-//! | token | `amc.NAME.SCOPES.KEYID.MAC` (`maia/src/key/token.rs`) |
+//! | token | `amc.NAME.SCOPES.KEYID.MAC`, or with its end in Unix seconds before MAC (`maia/src/key/token.rs`) |
 //! | id of an event | the first 8 digits of the node's id, `-`, a number |
 //! | `.astromesh` in the home folder | `runtime.yaml`, `mesh.key` and `members`, as `--invite` and `--join` write them |
 //! | `node-NAME/sessions.jsonl` beside them | `written_at` in Unix milliseconds, then a line for each session, as nodes send it to each other |
+//! | `node-NAME/revoked.json` | for each client `at_ms` in Unix milliseconds, and `revoked` |
+//! | `node-NAME/drain.json` | the `reason` of a drain that persists, and `since` in Unix seconds |
 //! | `spec.usage_file` | JSON: `since` in Unix seconds, and `rows`, each with a day, a client and a model |
 
 use crate::redis_server::RedisServer;
@@ -329,5 +331,38 @@ async fn what_invite_and_join_have_written_opens() {
             (&json!("echo"), &json!(3))
         );
         node.kill().await;
+    }
+}
+
+#[tokio::test]
+async fn revocations_and_a_drain_in_the_folder_of_a_node_hold() {
+    let samples = releases().into_iter().map(|release| release.join("node"));
+    let samples: Vec<_> = samples.filter(|folder| folder.exists()).collect();
+    assert!(!samples.is_empty());
+    for sample in samples {
+        let (home, keys) = (
+            TempDir::new().unwrap(),
+            Keys::from(maia::key::Key::generate()),
+        );
+        fs::create_dir(home.path().join("node-one")).unwrap();
+        for file in ["revoked.json", "drain.json"] {
+            fs::copy(sample.join(file), home.path().join("node-one").join(file)).unwrap();
+        }
+        let variables = [("ASTROMESH_KEY", &*keys.expose())];
+        let mut settings =
+            crate::support::settings_with(&home, "one", "mesh: {enabled: true}", &variables);
+        settings.environment = settings
+            .environment
+            .with_own_file(home.path().join("own.yaml"));
+        let node = Daemon::start(settings).await.unwrap();
+        let status_for = async |name| {
+            let token = keys.sign_token(name, [maia::key::Scope::Read]).unwrap();
+            let request = hyper::Request::get("/v1/system/status").header("x-api-key", token);
+            let request = request.body(astromesh_core::http::empty()).unwrap();
+            client().send_request(&node.url(), request).await.unwrap()
+        };
+        assert_eq!(status_for("leaked").await.status, 401);
+        let status: Value = status_for("back").await.json().unwrap();
+        assert_eq!(status["mesh"]["members"][0]["drain"]["reason"], "bad GPU");
     }
 }

@@ -8,7 +8,7 @@ mod sealed;
 mod token;
 
 pub use machine::MachineId;
-pub use token::{ClientToken, Scope};
+pub use token::{ClientToken, Scope, TokenError};
 
 use crate::error::Invalid;
 use crate::identity::Metadata;

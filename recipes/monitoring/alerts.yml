@@ -12,24 +12,24 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer /metrics"
-          action: Check whether the node runs. If you removed it, the alert ends when its name is gone from DNS.
+          summary: "{{ or $labels.node_name $labels.instance }} does not answer /metrics"
+          action: Check whether the node runs. If it will not return, astromeshctl mesh forget NAME ends the alert.
 
-      # DNS does not list killed containers. If all are killed, there is no target left for the alert above.
+      # If no node lists the targets when Prometheus starts, there is none for the alert above.
       - alert: AstromeshNobodyFound
         expr: absent(up{job="astromesh"})
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: Prometheus finds no nodes
-          action: Check whether the names in prometheus.yml resolve, and whether any node runs.
+          action: Check the URL and the token in prometheus.yml, and whether that node runs.
 
       - alert: AstromeshMemberDead
         expr: max by (job) (astromesh_members{status="dead"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} members are dead"
-          action: astromeshctl mesh status names them with the reason. Dead members are removed from the list after a minute.
+          action: astromeshctl mesh status names them with the reason. This alert ends after a minute, and AstromeshNodeUnreachable lasts.
 
       - alert: AstromeshServiceDown
         expr: max by (job, type, name) (astromesh_service_state{state="down"}) == 1

@@ -1,4 +1,4 @@
-# Prometheus for dev-full.yml. It finds the nodes through the DNS server of Docker.
+# Prometheus for dev-full.yml. It gets the nodes from the member list of the gateway.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s
@@ -9,9 +9,8 @@ scrape_configs:
   - job_name: astromesh
     # A file beside this one, with a token (astromeshctl key client prometheus --can read). It is empty if the mesh has no key.
     authorization: {credentials_file: astromesh.token}
-    dns_sd_configs:
-      # The name of a service resolves to all its containers, including those that --scale adds.
-      - names: [gateway, worker-main, worker, inference]
-        type: A
-        port: 8000
+    http_sd_configs:
+      # The list also has the workers that --scale adds, and dead nodes. While the gateway is down, Prometheus keeps the last one.
+      - url: http://gateway:8000/v1/mesh/targets
+        authorization: {credentials_file: astromesh.token}
         refresh_interval: 5s

@@ -5,8 +5,8 @@ use crate::error::ClientError;
 use astromesh_core::api::{
     AgentList, DataToDelete, DeletionReceipt, DeletionRequest, ForgetRequest, Forgotten,
     HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, MeshHealth, ModelList, Readiness,
-    Removal, RemovalRequest, RequestFilter, RequestList, RunRequest, ServerList, SleepAnswer,
-    SleepRequest, UsageList, WakeRequest,
+    Removal, RemovalRequest, RequestFilter, RequestList, RevocationReceipt, RevocationRequest,
+    RunRequest, ServerList, SleepAnswer, SleepRequest, UsageList, WakeRequest,
 };
 use maia::wire::Endpoint;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -160,7 +160,10 @@ impl DaemonClient {
             data: Some(DataToDelete::Client(client.into())),
             ..DeletionRequest::default()
         };
-        self.receipt(self.post("/v1/mesh/deletion", to_json(&request)).await?)
+        self.receipt(
+            "delete data",
+            self.post("/v1/mesh/deletion", to_json(&request)).await?,
+        )
     }
 
     /// Deletes a session on all nodes.
@@ -171,7 +174,18 @@ impl DaemonClient {
     ) -> Result<Json<'_, DeletionReceipt>, ClientError> {
         let [agent, session] = [agent, session].map(|part| utf8_percent_encode(part, PATH));
         let path = format!("/v1/agents/{agent}/sessions/{session}");
-        self.receipt(self.delete(&path).await?)
+        self.receipt("delete data", self.delete(&path).await?)
+    }
+
+    /// Lists the revoked clients, after it has revoked one at all nodes or ended that, if the request names one.
+    pub async fn revocations(
+        &self,
+        request: &RevocationRequest,
+    ) -> Result<Json<'_, RevocationReceipt>, ClientError> {
+        self.receipt(
+            "revoke clients at all nodes",
+            self.post("/v1/mesh/revocations", to_json(request)).await?,
+        )
     }
 
     /// Requests the events of the last `seconds`.
@@ -275,9 +289,13 @@ impl DaemonClient {
         }
     }
 
-    fn receipt(&self, answer: Response) -> Result<Json<'_, DeletionReceipt>, ClientError> {
+    fn receipt<T>(
+        &self,
+        feature: &'static str,
+        answer: Response,
+    ) -> Result<Json<'_, T>, ClientError> {
         if matches!(answer.status, 404 | 405) {
-            let (url, feature) = (self.url().clone(), "delete data");
+            let url = self.url().clone();
             return Err(ClientError::Unsupported { url, feature });
         }
         self.json(answer)

@@ -7,7 +7,9 @@ use crate::client::{DaemonClient, StatusResponse};
 use crate::error::ClientError;
 use crate::member_views::{self, MemberView};
 use crate::status;
-use astromesh_core::api::{MeshStatus, MeshTimes, Problem, ServerList, Topic, Withheld};
+use astromesh_core::api::{
+    MeshStatus, MeshTimes, ModelServer, Problem, ServerList, Topic, Withheld,
+};
 use astromesh_core::report::mesh_summary::{self, count};
 use maia::{Host, Url};
 use serde::Serialize;
@@ -74,8 +76,14 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
         add_problem(&mut checks, "agents", file);
     }
     for problem in problems.into_iter().filter(Problem::is_current) {
-        if let Some(name) = check_of(&problem, &seen) {
-            add_problem(&mut checks, name, problem.text);
+        match (check_of(&problem, &seen), url_of_server(&problem, &servers)) {
+            (Some(_), Some(url)) => add_problem(
+                &mut checks,
+                "models",
+                format!("{} (at {url})", problem.text),
+            ),
+            (Some(name), None) => add_problem(&mut checks, name, problem.text),
+            (None, _) => {}
         }
     }
     Ok(checks)
@@ -96,6 +104,20 @@ fn check_of(problem: &Problem, seen: &StatusResponse) -> Option<&'static str> {
         Topic::Servers if problem.node_id.as_ref().is_some_and(is_own) => None,
         Topic::Servers | Topic::Members => Some("members"),
     }
+}
+
+/// Returns the URL of the model server that a problem is about, if its node publishes that.
+fn url_of_server<'a>(problem: &Problem, servers: &'a ServerList) -> Option<&'a str> {
+    let node = servers
+        .nodes
+        .iter()
+        .find(|node| problem.node_id.as_ref() == Some(&node.node_id))?;
+    let is_named = |server: &&ModelServer| {
+        problem
+            .text
+            .starts_with(&format!("{}/{}: ", node.node, server.name))
+    };
+    node.models.iter().find(is_named)?.url.as_deref()
 }
 
 /// Returns the errors in agent files that are not among the `problems`. Earlier releases neither publish them nor read those of others.

@@ -7,15 +7,25 @@ use astromesh_core::api::{DrainRequest, Drained, ServiceHealth, ServiceState};
 use maia::Url;
 use tokio::time::sleep;
 
-/// Drains the node with the name or id `who`, by default the daemon itself; without a `reason`, it ends the drain. With `now`, other nodes
-/// continue its answers, and its models are unloaded. Also returns the client for that node.
+/// Who drains a node, and for how long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DrainKind {
+    /// An operator, until the node restarts.
+    Plain,
+    /// An operator, also beyond restarts.
+    Persistent,
+    /// The user of its machine: other nodes continue its answers, and its models are unloaded.
+    Yield,
+}
+
+/// Drains the node with the name or id `who`, by default the daemon itself; without a `reason`, it ends the drain. Also returns the client for that node.
 ///
 /// # Errors
 /// If there is no such node, or it rejects the request.
 pub async fn set(
     who: Option<&str>,
     reason: Option<&str>,
-    now: bool,
+    kind: DrainKind,
     daemon: &DaemonClient,
 ) -> Result<(Drained, DaemonClient), ClientError> {
     let (mut node_id, mut node) = ("self".to_owned(), daemon.within(daemon.time_left()));
@@ -32,7 +42,8 @@ pub async fn set(
         node_id,
         drain: reason.is_some(),
         reason: reason.unwrap_or_default().to_owned(),
-        now,
+        now: kind == DrainKind::Yield,
+        persist: kind == DrainKind::Persistent,
     };
     let drained = node.post_json("/v1/mesh/drain", &request).await?;
     Ok((drained, node))

@@ -16,13 +16,21 @@ impl Membership {
     /// # Errors
     /// If the reason contains control characters.
     pub fn drain(&self, reason: &str) -> Result<(), Invalid> {
+        self.drain_since(reason, unix_seconds() as u64)
+    }
+
+    /// The same for a drain that has begun at this time, in Unix seconds.
+    ///
+    /// # Errors
+    /// If the reason contains control characters.
+    pub fn drain_since(&self, reason: &str, since: u64) -> Result<(), Invalid> {
         let view = self.view();
         let present = view.me().into_iter().flat_map(|me| me.metadata().iter());
         let others = present.filter(|(key, _)| ![DRAIN_REASON, DRAINED].contains(key));
         let others: usize = others.map(|(key, value)| key.len() + value.len()).sum();
         let room = Metadata::MAX_BYTES.saturating_sub(others + RESERVED_BYTES);
         let reason = &reason[..reason.floor_char_boundary(room)];
-        let since = (unix_seconds() as u64).to_string();
+        let since = since.to_string();
         let metadata = Metadata::new([(DRAIN_REASON, reason), (DRAINED, &since)]);
         let metadata = metadata.map_err(|error| Invalid::new("reason", error.reason()))?;
         self.node.tell(Command::UpdateMetadata(metadata));

@@ -66,6 +66,11 @@ impl Catalog {
             models,
             ..ModelServer::default()
         };
+        if self.known_models.leads_back() {
+            server.models.clear();
+            server.prefixes.clear();
+            (server.incomplete, server.only_listed) = (false, true);
+        }
         self.states
             .describe(&mut server, &self.endpoint.settings.aliases);
         self.server.store(Arc::new(server));

@@ -6,6 +6,7 @@ pub(crate) mod error_words;
 mod header_allowlist;
 pub(crate) mod hold;
 pub(crate) mod no_answer;
+pub(crate) mod own_mesh;
 pub(crate) mod properties;
 
 use crate::ModelRequest;

@@ -9,5 +9,6 @@ pub(crate) mod recent_load;
 pub(crate) mod requests;
 pub(crate) mod servers;
 pub(crate) mod services;
+pub(crate) mod targets;
 pub(crate) mod usage;
 pub(crate) mod warnings;

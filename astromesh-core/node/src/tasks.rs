@@ -1,6 +1,6 @@
 //! The background tasks of a node. Each runs until it is dropped, or until it finds that it has nothing to do on this node.
 
-use crate::administration::{deletion, key_change, reload};
+use crate::administration::{deletion, key_change, reload, revocation};
 use crate::api::batches;
 use crate::app::App;
 use crate::joining::machine;
@@ -58,6 +58,7 @@ pub(crate) fn start(app: &Arc<App>, agents_folder: Option<Folder>) -> Tasks {
     tasks.spawn("load samples", servers::sample_load(Arc::clone(app)));
     tasks.spawn("usage file", usage::keep(Arc::clone(app)));
     tasks.spawn("deletions", deletion::follow(Arc::clone(app)));
+    tasks.spawn("revocations", revocation::follow(Arc::clone(app)));
     tasks.spawn("health of agents", Arc::clone(&app.agents).check_health());
     tasks.spawn("sessions", Arc::clone(&app.agents).keep_sessions());
     tasks.spawn("model transfers", Arc::clone(&app.copies).watch_servers());

@@ -5,17 +5,19 @@
 
 use crate::client_addr::is_sidecar;
 use crate::cross_origin::is_cross_site;
-use astromesh_core::api::OutdatedToken;
+use astromesh_core::api::{OutdatedToken, Revocations};
+use astromesh_core::clock;
 use astromesh_core::config::settings::Api;
 use data_encoding::BASE64;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, FORWARDED, HeaderMap, HeaderName};
 use maia::Label;
-use maia::key::{ClientToken, KeyId, Keys, Scope};
+use maia::key::{ClientToken, KeyId, Keys, Scope, TokenError};
 use maia::tokio::Tls;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::time::SystemTime;
 use tokio::time::Instant;
 
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
@@ -61,8 +63,10 @@ pub struct AccessRules {
     is_open: bool,
     /// Whether programs on this machine need no token.
     trusts_local: bool,
-    /// The names of clients whose tokens are not accepted. They can change.
+    /// The names of clients whose tokens are not accepted, by the settings. They can change.
     revoked: RwLock<BTreeSet<String>>,
+    /// The same by `astromeshctl key revoke` on any node.
+    revocations: RwLock<Revocations>,
     /// When the tokens of replaced keys were last used.
     outdated: Mutex<BTreeMap<(Label, KeyId), Instant>>,
 }
@@ -87,6 +91,14 @@ pub enum Denied {
         "the tokens of the client {0} are revoked in spec.api.revoked: make one with another name"
     )]
     Revoked(Label),
+    /// The same at all nodes.
+    #[error(
+        "the tokens of the client {0} are revoked by astromeshctl key revoke: make one with another name"
+    )]
+    RevokedInMesh(Label),
+    /// The token had an end.
+    #[error("the token has expired at {}: make a new one with astromeshctl key client", clock::text(*.0))]
+    Expired(SystemTime),
     /// The token is valid, but not for this.
     #[error(
         "the token of the client {client} does not permit this: make one with astromeshctl key client {client} --can {needed}"
@@ -126,9 +138,12 @@ impl Denied {
     /// 401 if other credentials help, else 403.
     pub fn status(&self) -> StatusCode {
         match self {
-            Self::NoToken(_) | Self::InvalidToken(_) | Self::Revoked(_) | Self::NoKey => {
-                StatusCode::UNAUTHORIZED
-            }
+            Self::NoToken(_)
+            | Self::InvalidToken(_)
+            | Self::Revoked(_)
+            | Self::RevokedInMesh(_)
+            | Self::Expired(_)
+            | Self::NoKey => StatusCode::UNAUTHORIZED,
             Self::MissingScope { .. }
             | Self::NotAMember(_)
             | Self::PublicAddress(_)
@@ -145,25 +160,41 @@ impl AccessRules {
             is_open: settings.open,
             trusts_local: settings.trust_local,
             revoked: RwLock::new(settings.revoked.clone()),
+            revocations: RwLock::default(),
             outdated: Mutex::default(),
         }
     }
 
-    /// Replaces the names of the clients whose tokens are not accepted.
+    /// Replaces the names of the clients that the settings revoke.
     pub fn revoke(&self, clients: BTreeSet<String>) {
         *self.revoked.write() = clients;
     }
 
+    /// The names of the clients that the settings revoke.
+    pub fn revoked_in_settings(&self) -> BTreeSet<String> {
+        self.revoked.read().clone()
+    }
+
+    /// The revocations of the mesh, as far as this node knows them.
+    pub fn revocations(&self) -> RwLockReadGuard<'_, Revocations> {
+        self.revocations.read()
+    }
+
+    /// Adds revocations of the mesh. Returns those that were new.
+    pub fn add_revocations(&self, more: Revocations) -> Revocations {
+        self.revocations.write().merge(more)
+    }
+
     /// Whether the tokens of this client are not accepted.
     pub fn is_revoked(&self, client: &str) -> bool {
-        let revoked = self.revoked.read();
-        revoked.contains(client)
+        self.revoked.read().contains(client) || self.revocations.read().is_revoked(client)
     }
 
     /// Whether a token that was accepted still is.
     pub fn accepts(&self, token: &ClientToken) -> bool {
         let has_key = self.keys.as_ref().is_some_and(|keys| keys.has(token.key));
-        self.is_open || has_key && !self.is_revoked(token.name.as_str())
+        let has_expired = token.expires.is_some_and(|end| end <= clock::now());
+        self.is_open || has_key && !has_expired && !self.is_revoked(token.name.as_str())
     }
 
     /// Whether callers at `address` can use this node at all: only a node without a key rejects some.
@@ -220,10 +251,23 @@ impl AccessRules {
         if tokens.peek().is_none() {
             return Err(Denied::NoToken(scope));
         }
-        let token = tokens.find_map(|token| keys.verify_token(&token));
-        let token = token.ok_or(Denied::InvalidToken(scope))?;
-        if self.is_revoked(token.name.as_str()) {
+        let mut checked = Err(Denied::InvalidToken(scope));
+        for token in tokens {
+            match keys.verify_token_at(&token, clock::now()) {
+                Ok(token) => {
+                    checked = Ok(token);
+                    break;
+                }
+                Err(TokenError::Expired(end)) => checked = Err(Denied::Expired(end)),
+                Err(_) => {}
+            }
+        }
+        let token = checked?;
+        if self.revoked.read().contains(token.name.as_str()) {
             return Err(Denied::Revoked(token.name));
+        }
+        if self.revocations.read().is_revoked(token.name.as_str()) {
+            return Err(Denied::RevokedInMesh(token.name));
         }
         if let Some(needed) = scope.filter(|scope| !token.scopes.contains(scope)) {
             let client = token.name;

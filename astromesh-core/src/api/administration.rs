@@ -33,9 +33,13 @@ pub struct DrainRequest {
     /// Why, for the other operators.
     #[serde(default)]
     pub reason: String,
-    /// Whether its user needs the machine now: answers go on at other nodes, and the models leave the memory.
+    /// Whether its user needs the machine now: answers go on at other nodes, and the models leave the memory. Without
+    /// `drain`: whether its user gives it back, which does not end a drain that persists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
+    /// Whether the drain outlasts restarts of the node. Earlier releases reject this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub persist: bool,
 }
 
 /// The response to [`DrainRequest`].
@@ -46,6 +50,9 @@ pub struct Drained {
     pub name: String,
     /// Whether it is drained now.
     pub drain: bool,
+    /// Whether that outlasts restarts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub persist: bool,
     /// The requests that it is still running.
     pub active_requests: u32,
 }

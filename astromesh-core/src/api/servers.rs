@@ -2,7 +2,7 @@
 
 use super::{
     AgentList, ClientRequests, Model, ModelList, QueuedRequests, ReplicaReport, ReplicaState,
-    Withheld, is_same_model,
+    RevokedClients, Withheld, is_same_model,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -68,6 +68,9 @@ pub struct NodeServers {
     /// When its certificate for HTTPS ends, in unix seconds. Absent without one, and for nodes of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_ends: Option<u64>,
+    /// The clients whose tokens it rejects. Absent without a key, and for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revoked: Option<RevokedClients>,
 }
 
 /// What a node has read from its files and does not use.
@@ -135,6 +138,9 @@ pub struct AgentServer {
 pub struct ModelServer {
     /// The name of the provider in the settings of the node.
     pub name: String,
+    /// Its base URL on that node. Absent for `echo`, and for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
     /// The APIs that it offers, as in the settings. Empty if that is not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apis: Vec<String>,

@@ -28,6 +28,9 @@ use crate::text::suggest::nearest;
 use argh::{ArgsInfo, CommandInfoWithArgs, FlagInfo, FlagInfoKind, FromArgs};
 use std::ffi::OsString;
 
+/// How argh's message about an unknown word begins.
+const UNRECOGNIZED: &str = "Unrecognized argument: ";
+
 /// What a command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Parsed<T> {
@@ -59,7 +62,8 @@ pub fn parse<T: FromArgs + ArgsInfo>(
         program: program.to_owned(),
         message,
     };
-    let Some(arguments) = rewrite(&info, arguments).map_err(usage_error)? else {
+    let typed: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    let Some(arguments) = rewrite(&info, &typed).map_err(usage_error)? else {
         return Ok(Parsed::Say(format!("{program} {version}")));
     };
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -74,12 +78,12 @@ pub fn parse<T: FromArgs + ArgsInfo>(
             let message = words
                 .join(" ")
                 .replace("must be present: help", "must be present:");
-            Err(usage_error(
-                match message.strip_prefix("Unrecognized argument: ") {
-                    Some(argument) => unexpected(&info, argument),
-                    None => wrong_value(&message).unwrap_or(message),
-                },
-            ))
+            Err(usage_error(match message.strip_prefix(UNRECOGNIZED) {
+                Some(argument) => unexpected(&info, argument, |name| {
+                    accepts_instead::<T>(&info, &typed, argument, name)
+                }),
+                None => wrong_value(&message).unwrap_or(message),
+            }))
         }
     }
 }
@@ -156,11 +160,44 @@ fn wrong_value(message: &str) -> Option<String> {
     })
 }
 
-fn unexpected(info: &CommandInfoWithArgs, argument: &str) -> String {
+/// Whether the command takes `name` at the place where the `typed` line has the word `wrong`.
+fn accepts_instead<T: FromArgs>(
+    info: &CommandInfoWithArgs,
+    typed: &[OsString],
+    wrong: &str,
+    name: &str,
+) -> bool {
+    let is_wrong = |word: &OsString| {
+        word.to_str()
+            .is_some_and(|word| word == wrong || word.split('=').next() == Some(wrong))
+    };
+    let Some(place) = typed.iter().rposition(is_wrong) else {
+        return false;
+    };
+    // The last word is for an option that needs a value.
+    let line = typed[..place]
+        .iter()
+        .cloned()
+        .chain([name.into(), "1".into()]);
+    let Ok(Some(line)) = rewrite(info, line) else {
+        return name == "--version";
+    };
+    let line: Vec<&str> = line.iter().map(String::as_str).collect();
+    let error = T::from_args(&[""], &line).err();
+    error.is_none_or(|exit| exit.output.trim_end().strip_prefix(UNRECOGNIZED) != Some(name))
+}
+
+/// `accepts` says whether a name could stand in the place of the `argument`.
+fn unexpected(
+    info: &CommandInfoWithArgs,
+    argument: &str,
+    accepts: impl Fn(&str) -> bool,
+) -> String {
     let names = names(info).into_iter().map(|(name, _)| name);
     let known: Vec<&str> = names.chain(["--help", "--version"]).collect();
     let is_file = |name: &str| name.ends_with(".yaml") || name.ends_with(".yml");
-    match nearest(argument, &known) {
+    let accepted: Vec<&str> = known.iter().copied().filter(|name| accepts(name)).collect();
+    match nearest(argument, &accepted) {
         _ if is_file(argument) && known.contains(&"--config") => {
             format!("unexpected {argument:?}; a configuration file follows --config")
         }

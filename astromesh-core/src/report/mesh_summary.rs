@@ -4,6 +4,7 @@
 
 mod client_requests;
 mod rejected;
+mod revoked_clients;
 pub mod setup;
 
 pub use crate::api::{Problem, Severity};
@@ -40,6 +41,7 @@ pub fn all_problems(
     };
     all.extend(running(mesh, nodes).flat_map(rejected::problems));
     all.extend(setup::problems(mesh, running(mesh, nodes)));
+    all.extend(revoked_clients::problems(running(mesh, nodes)));
     all.extend(client_requests::problem(running(mesh, nodes)));
     all
 }

@@ -3,19 +3,15 @@
 use crate::context::Context;
 use crate::output::{CommandError, CommandOutput, CommandResult, Exit};
 use crate::terminal::table::{self, Column, TableRow};
-use crate::terminal::text::{style, styled};
+use crate::terminal::text::{node_troubles, style, styled};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{DeletionReceipt, NodeDeletion, grouped};
-use astromesh_core::text::{excerpt, one_line};
-use std::collections::BTreeMap;
+use astromesh_core::text::one_line;
 use std::time::Duration;
 
 /// The default of `--timeout`. The daemon waits up to 10 s for other nodes, and these write to their disks.
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How many nodes with the same problem are named.
-const MAX_NAMED: usize = 5;
 
 /// Deletes the data of a client, or one session, on all nodes.
 #[derive(Debug, ArgsInfo, FromArgs)]
@@ -116,7 +112,14 @@ fn render(receipt: &DeletionReceipt, what: &str, is_client: bool) -> String {
             table::render(&COLUMNS[..columns], &rows)
         ),
     }];
-    parts.extend(troubles(&receipt.nodes));
+    let troubles = receipt
+        .nodes
+        .iter()
+        .filter_map(|it| Some((it.node.as_str(), it.trouble.as_deref()?, it.pending)));
+    parts.extend(node_troubles(
+        troubles,
+        "the data there is deleted when the node is back",
+    ));
     if receipt.nodes.iter().any(|node| node.unnamed_sessions > 0) {
         let line = "! Some sessions were stored by earlier releases, without their client: they end when they are unused for spec.limits.session_timeout";
         parts.push(styled(style("suspect"), line));
@@ -125,28 +128,4 @@ fn render(receipt: &DeletionReceipt, what: &str, is_client: bool) -> String {
         "Not deleted: what model servers, servers of agents, log files, metrics and traces have";
     parts.push(styled(Style::new().dimmed(), rest));
     parts.join("\n")
-}
-
-/// A line for each problem, with the nodes that have it.
-fn troubles(nodes: &[NodeDeletion]) -> impl Iterator<Item = String> {
-    let mut troubles = BTreeMap::<_, Vec<String>>::new();
-    for node in nodes {
-        if let Some(trouble) = &node.trouble {
-            let names = troubles.entry((node.pending, trouble)).or_default();
-            names.push(one_line(&node.node));
-        }
-    }
-    troubles.into_iter().map(|((is_pending, trouble), names)| {
-        let more = match names.len().checked_sub(MAX_NAMED) {
-            None | Some(0) => String::new(),
-            Some(more) => format!(" and {more} more"),
-        };
-        let names = names[..names.len().min(MAX_NAMED)].join(", ");
-        let next = match is_pending {
-            true => "the data there is deleted when the node is back",
-            false => "run the command again when that is solved",
-        };
-        let line = format!("! {names}{more}: {}; {next}", excerpt(trouble));
-        styled(style(if is_pending { "suspect" } else { "dead" }), &line)
-    })
 }

@@ -5,7 +5,7 @@ use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::{reader_is_gone, told_to_end};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
-use astromesh_client::drain;
+use astromesh_client::drain::{self, DrainKind};
 use astromesh_core::text::one_line;
 use astromesh_host::processes;
 use std::io::Write;
@@ -94,12 +94,15 @@ async fn follow(
 async fn set(is_free: bool, daemon: &DaemonClient, json: bool) -> Result<String, CommandError> {
     // The others are not told for which program.
     let reason = is_free.then_some("its user needs it");
-    let (drained, _) = drain::set(None, reason, is_free, daemon).await?;
+    let (drained, _) = drain::set(None, reason, DrainKind::Yield, daemon).await?;
     let name = one_line(&drained.name);
     Ok(match (json, is_free) {
         (true, _) => serde_json::json!(drained).to_string(),
         (false, true) => {
             format!("{name} runs no models now; astromeshctl yield --end gives the machine back")
+        }
+        (false, false) if drained.drain => {
+            format!("{name} stays drained until astromeshctl mesh undrain")
         }
         (false, false) => format!("{name} gets requests again"),
     })

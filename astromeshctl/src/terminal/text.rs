@@ -1,10 +1,12 @@
 //! Text for the terminal: lists, questions, styles, and the lines that name the problems of a mesh.
 
+use crate::terminal::terminal_width;
 use anstyle::{AnsiColor, Style};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::problems;
 use astromesh_core::api::{Problem, Severity, SystemStatus};
-use astromesh_core::text::one_line;
+use astromesh_core::text::{excerpt, one_line};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 /// Joins the escaped items, or returns `-` if there are none.
@@ -42,7 +44,11 @@ pub(crate) async fn warnings(status: &SystemStatus, daemon: &DaemonClient) -> Ve
 
 /// Formats a problem in the colour of its severity.
 pub(crate) fn problem_line(problem: &Problem) -> String {
-    let text = one_line(&problem.text);
+    let mut text = one_line(&problem.text);
+    if let Some(width) = terminal_width() {
+        // The mark takes two columns.
+        text = wrap(&text, width.saturating_sub(2));
+    }
     match problem.severity {
         Severity::Error => styled(style("dead"), &format!("! {text}")),
         Severity::Warning => styled(style("suspect"), &format!("! {text}")),
@@ -52,11 +58,77 @@ pub(crate) fn problem_line(problem: &Problem) -> String {
     }
 }
 
+/// Returns a line for each reason why nodes have not made a change, with their names. Each of the `troubles` has a node, its reason, and
+/// whether it makes the change by itself `later`.
+pub(crate) fn node_troubles<'a>(
+    troubles: impl Iterator<Item = (&'a str, &'a str, bool)>,
+    later: &str,
+) -> Vec<String> {
+    const MAX_NAMED: usize = 5;
+    let mut by_reason = BTreeMap::<_, Vec<String>>::new();
+    for (node, reason, is_pending) in troubles {
+        by_reason
+            .entry((is_pending, reason))
+            .or_default()
+            .push(one_line(node));
+    }
+    let mut lines = Vec::new();
+    for ((is_pending, reason), names) in by_reason {
+        let more = match names.len().saturating_sub(MAX_NAMED) {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let names = names[..names.len().min(MAX_NAMED)].join(", ");
+        let next = if is_pending {
+            later
+        } else {
+            "run the command again when that is solved"
+        };
+        let line = format!("! {names}{more}: {}; {next}", excerpt(reason));
+        lines.push(styled(
+            style(if is_pending { "suspect" } else { "dead" }),
+            &line,
+        ));
+    }
+    lines
+}
+
+/// Breaks a text at its spaces into lines of at most `width` characters, and indents all but the first. A longer word stays whole.
+fn wrap(text: &str, width: usize) -> String {
+    let (mut wrapped, mut column) = (String::new(), 0);
+    for word in text.split(' ') {
+        let length = word.chars().count();
+        if column > 0 && column + 1 + length > width {
+            wrapped.push_str("\n  ");
+            column = 0;
+        } else if column > 0 {
+            wrapped.push(' ');
+            column += 1;
+        }
+        wrapped.push_str(word);
+        column += length;
+    }
+    wrapped
+}
+
 /// Returns the style for a member with this status.
 pub(crate) fn style(status: &str) -> Style {
     match status {
         "alive" => Style::new(),
         "dead" => AnsiColor::Red.on_default(),
         _ => AnsiColor::Yellow.on_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_line_breaks_between_words() {
+        assert_eq!(
+            wrap("gpü-1 is at http://gpu-1:8000 now", 11),
+            "gpü-1 is at\n  http://gpu-1:8000\n  now"
+        );
     }
 }

@@ -10,6 +10,7 @@ use lab::{PATIENCE, eventually};
 use maia::view::Status;
 use maia::{NodeId, Url};
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
@@ -61,6 +62,20 @@ pub async fn start(settings: Settings) -> Daemon {
 
 pub async fn start_member(name: &str, role: &str, seeds: &[&Daemon]) -> Daemon {
     start(member_settings(environment(name, role), seeds)).await
+}
+
+/// A worker with these variables, which keeps its files in `home`.
+pub async fn start_in(
+    home: &Path,
+    name: &str,
+    variables: &[(&str, &str)],
+    seeds: &[&Daemon],
+) -> Daemon {
+    let mut environment = environment(name, "worker").with_own_file(home.join("runtime.yaml"));
+    for (name, value) in variables {
+        environment = environment.with(name, value);
+    }
+    start(member_settings(environment, seeds)).await
 }
 
 /// Waits until the node has verified the member `id` and gives it this status.

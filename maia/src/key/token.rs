@@ -1,5 +1,7 @@
 //! Tokens for clients: they permit programs outside the mesh to send some requests.
 
+#![expect(clippy::disallowed_types, reason = "the caller reads the clock")]
+
 use super::{BASE32, Key, KeyId, Keys};
 use crate::error::Invalid;
 use crate::id::Label;
@@ -7,6 +9,7 @@ use ring::hmac;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The prefix of each token. It makes tokens easy to find in logs and repositories.
 const PREFIX: &str = "amc";
@@ -27,9 +30,9 @@ pub enum Scope {
     Manage,
 }
 
-/// A valid token: `amc.NAME.SCOPES.KEYID.MAC`.
+/// A valid token: `amc.NAME.SCOPES.KEYID.MAC`, or `amc.NAME.SCOPES.KEYID.END.MAC` if it [expires](Keys::sign_expiring_token).
 ///
-/// A token is signed with the key of the mesh. Each node can check it, and no node has a list of tokens. It does not expire.
+/// A token is signed with the key of the mesh. Each node can check it, and no node has a list of tokens.
 /// ```
 /// use maia::key::{Key, Keys, Scope};
 ///
@@ -52,6 +55,18 @@ pub struct ClientToken {
     pub scopes: BTreeSet<Scope>,
     /// The key that signed the token. The token is valid until the nodes drop this key.
     pub key: KeyId,
+    /// When the token ceases to be valid, if it has such an end.
+    pub expires: Option<SystemTime>,
+}
+
+/// Why a token is not valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TokenError {
+    /// It is incomplete, or none of the keys has signed it.
+    NotSigned,
+    /// It was valid until this time.
+    Expired(SystemTime),
 }
 
 impl Keys {
@@ -64,7 +79,43 @@ impl Keys {
         name: &str,
         scopes: impl IntoIterator<Item = Scope>,
     ) -> Result<String, Invalid> {
-        let scopes: BTreeSet<Scope> = scopes.into_iter().collect();
+        self.sign(name, &scopes.into_iter().collect(), None)
+    }
+
+    /// Makes a token that is valid until the whole second of `expires`. Only [`verify_token_at`](Self::verify_token_at) accepts it, so
+    /// releases before 0.1.6 reject it.
+    ///
+    /// ```
+    /// use maia::key::{Key, Keys, Scope, TokenError};
+    /// use std::time::{Duration, UNIX_EPOCH};
+    ///
+    /// let (keys, end) = (Keys::from(Key::generate()), UNIX_EPOCH + Duration::from_secs(1_900_000_000));
+    /// let text = keys.sign_expiring_token("guest", [Scope::Models], end)?;
+    /// assert!(keys.verify_token_at(&text, end - Duration::from_secs(1)).is_ok());
+    /// assert_eq!(keys.verify_token_at(&text, end), Err(TokenError::Expired(end)));
+    /// # Ok::<(), maia::Invalid>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`sign_token`](Self::sign_token), and if the time is before 1970.
+    pub fn sign_expiring_token(
+        &self,
+        name: &str,
+        scopes: impl IntoIterator<Item = Scope>,
+        expires: SystemTime,
+    ) -> Result<String, Invalid> {
+        let end = expires.duration_since(UNIX_EPOCH);
+        let end = end.map_err(|_| Invalid::new("expires", "expected a time after 1970"))?;
+        self.sign(name, &scopes.into_iter().collect(), Some(end.as_secs()))
+    }
+
+    /// `end` is in Unix seconds.
+    fn sign(
+        &self,
+        name: &str,
+        scopes: &BTreeSet<Scope>,
+        end: Option<u64>,
+    ) -> Result<String, Invalid> {
         if scopes.is_empty() {
             return Err(Invalid::new("scopes", "expected at least one"));
         }
@@ -75,18 +126,37 @@ impl Keys {
         }
         let scopes: Vec<&str> = scopes.iter().map(|scope| scope.as_str()).collect();
         let (scopes, key) = (scopes.join("-"), self.last());
-        let signed = format!("{PREFIX}.{name}.{scopes}.{}", key.id());
+        let end = end.map(|end| format!(".{end}")).unwrap_or_default();
+        let signed = format!("{PREFIX}.{name}.{scopes}.{}{end}", key.id());
         let mac = hmac::sign(&signing_key(key), signed.as_bytes());
         let mac = BASE32.encode(mac.as_ref()).to_ascii_lowercase();
         Ok(format!("{signed}.{mac}"))
     }
 
-    /// Checks a token. `None` if none of these keys has signed it.
+    /// Checks a token without an end. `None` if none of these keys has signed it, and for each token that expires.
     pub fn verify_token(&self, text: &str) -> Option<ClientToken> {
+        self.read_token(text)
+            .filter(|token| token.expires.is_none())
+    }
+
+    /// Checks any token at the time `now`.
+    ///
+    /// # Errors
+    /// If none of these keys has signed it, or it has expired.
+    pub fn verify_token_at(&self, text: &str, now: SystemTime) -> Result<ClientToken, TokenError> {
+        let token = self.read_token(text).ok_or(TokenError::NotSigned)?;
+        match token.expires {
+            Some(end) if end <= now => Err(TokenError::Expired(end)),
+            _ => Ok(token),
+        }
+    }
+
+    fn read_token(&self, text: &str) -> Option<ClientToken> {
         let (signed, mac) = text.rsplit_once('.')?;
         let mut parts = signed.split('.');
-        let (PREFIX, Some(name), Some(scopes), Some(id), None) = (
+        let (PREFIX, Some(name), Some(scopes), Some(id), end, None) = (
             parts.next()?,
+            parts.next(),
             parts.next(),
             parts.next(),
             parts.next(),
@@ -99,12 +169,17 @@ impl Keys {
             let is_named = key.id().to_string() == id;
             is_named && hmac::verify(&signing_key(key), signed.as_bytes(), &mac).is_ok()
         })?;
+        let expires = match end {
+            Some(end) => Some(UNIX_EPOCH.checked_add(Duration::from_secs(end.parse().ok()?))?),
+            None => None,
+        };
         // Later releases may have more scopes. Unknown ones are ignored.
         let scopes = scopes.split('-').filter_map(|scope| scope.parse().ok());
         Some(ClientToken {
             name: Label::new(name).ok()?,
             scopes: scopes.collect(),
             key: key.id(),
+            expires,
         })
     }
 }
@@ -139,6 +214,17 @@ impl fmt::Display for Scope {
         f.write_str(self.as_str())
     }
 }
+
+impl fmt::Display for TokenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotSigned => "the token is incomplete, or signed with another key",
+            Self::Expired(_) => "the token has expired",
+        })
+    }
+}
+
+impl std::error::Error for TokenError {}
 
 impl FromStr for Scope {
     type Err = Invalid;
@@ -187,6 +273,27 @@ mod tests {
             &format!("{signed}.x.{mac}"),
         ] {
             assert_eq!(both.verify_token(forged), None, "{forged}");
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_token_cannot_be_overlooked_changed_or_removed() {
+        let keys = Keys::from(Key::generate());
+        let end = UNIX_EPOCH + Duration::from_secs(1_900_000_000);
+        let text = keys
+            .sign_expiring_token("ci", [Scope::Read], end)
+            .expect("a valid name");
+        assert_eq!(
+            keys.verify_token_at(&text, UNIX_EPOCH).map(|it| it.expires),
+            Ok(Some(end))
+        );
+        assert_eq!(keys.verify_token(&text), None);
+        for other_end in [".2900000000", ""] {
+            let forged = text.replace(".1900000000", other_end);
+            assert_eq!(
+                keys.verify_token_at(&forged, UNIX_EPOCH),
+                Err(TokenError::NotSigned)
+            );
         }
     }
 

@@ -17,7 +17,7 @@ dev_full_part() {
         not_run 'the test of traces, because busybox is not installed (apt-get install busybox-static)'
     fi
     if type prometheus promtool >/dev/null 2>&1; then
-        for each in prometheus_finds_every_node_by_name every_dashboard_query_returns_data the_alerts_are_loaded; do
+        for each in prometheus_finds_every_node every_dashboard_query_returns_data the_alerts_are_loaded; do
             run_test "dev-full $each" "$each"
         done
     else
@@ -130,7 +130,7 @@ has_series() {
     [[ $(count_series "$1") -ge $2 ]]
 }
 
-prometheus_finds_every_node_by_name() {
+prometheus_finds_every_node() {
     make_prometheus_image
     compose up -d prometheus
     within 40 has_series 'up{job="astromesh"} == 1' 3

@@ -73,6 +73,8 @@ impl<'a> FolderMove<'a> {
         // On a full disk, this frees the space. The next attempt removes the folder too.
         drop(self.disk.remove_folder(&staging));
         copied?;
+        let (home_node, service_node) = self.node_folders();
+        revocations::merge_of_mesh(&home_node, &service_node)?;
         revocations::merge(&self.home.folder, self.service)
     }
 

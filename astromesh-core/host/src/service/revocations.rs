@@ -3,8 +3,10 @@
 use super::configuration::Configuration;
 use super::error::ServiceError;
 use super::programs::write;
+use astromesh_core::api::Revocations;
 use astromesh_core::config::settings::MeshKey;
 use astromesh_core::http::chain;
+use astromesh_core::text::text_file;
 use maia::key::Key;
 use serde_json::json;
 use std::path::Path;
@@ -19,6 +21,23 @@ pub(super) const REMOVED: &str = "removed";
 pub(super) fn merge(home: &Path, service: &Path) -> Result<(), ServiceError> {
     merge_clients(home, service)?;
     merge_keys(home, service)
+}
+
+/// Does the same for the list of `astromeshctl key revoke`, in the two folders of the node itself.
+pub(super) fn merge_of_mesh(home: &Path, service: &Path) -> Result<(), ServiceError> {
+    let (home, service) = (
+        home.join(Revocations::FILE),
+        service.join(Revocations::FILE),
+    );
+    // The node reports a damaged file, and keeps it.
+    let read = |file| serde_json::from_str::<Revocations>(&text_file::read(file).ok()?).ok();
+    let (Some(added), Some(mut known)) = (read(&home), read(&service)) else {
+        return Ok(());
+    };
+    if known.merge(added).is_empty() {
+        return Ok(());
+    }
+    write(&service, &json!(known).to_string())
 }
 
 fn merge_clients(home: &Path, service: &Path) -> Result<(), ServiceError> {

@@ -351,6 +351,20 @@ fn the_revoked_clients_of_both_copies_hold_in_each_layout() {
 }
 
 #[test]
+fn the_later_decision_of_either_copy_about_a_client_holds() {
+    let list = |decisions: [(u64, bool); 2]| {
+        let [ana, bob] =
+            decisions.map(|(at_ms, revoked)| json!({"at_ms": at_ms, "revoked": revoked}));
+        json!({"ana": ana, "bob": bob}).to_string()
+    };
+    let (mut machine, file) = (Machine::new(Plan::systemd), "node-desk/revoked.json");
+    machine.put_home(file, &list([(2, true), (1, true)]));
+    machine.put_service(file, &list([(1, false), (2, false)]));
+    machine.install();
+    assert_eq!(machine.in_service()[file], list([(2, true), (2, false)]));
+}
+
+#[test]
 fn a_key_that_either_copy_has_revoked_is_not_used() {
     let [oldest, old, new] = &[new_key(), new_key(), new_key()];
     // Each copy has a key and a revoked key.

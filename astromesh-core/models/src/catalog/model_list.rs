@@ -32,6 +32,8 @@ pub(crate) enum ListError {
     Unavailable(String),
     /// The server did not answer, or is not ready, and why.
     Unreachable(String),
+    /// The address is that of a node of this mesh, which is never asked. The text says so.
+    LeadsBack(String),
 }
 
 /// The last list of a provider.
@@ -52,6 +54,11 @@ impl KnownModels {
     pub(crate) fn models(&self) -> (Option<Arc<Vec<Model>>>, Option<ListError>) {
         let known = self.0.lock();
         (known.models.clone(), known.error.clone())
+    }
+
+    /// Whether the last request has reached a node of this mesh.
+    pub(crate) fn leads_back(&self) -> bool {
+        matches!(self.0.lock().error, Some(ListError::LeadsBack(_)))
     }
 
     /// Whether no request for the list has ended yet.
@@ -82,6 +89,9 @@ impl KnownModels {
         let mut known = self.0.lock();
         match result {
             Ok(models) => (known.models, known.error) = (Some(Arc::new(models)), None),
+            Err(error @ ListError::LeadsBack(_)) => {
+                (known.models, known.error) = (None, Some(error));
+            }
             Err(error) => known.error = Some(error),
         }
     }

@@ -80,6 +80,11 @@ impl Catalog {
             .send(self.endpoint.question("/v1/models", query), true)
             .await;
         let response = response.map_err(|error| unreachable(error.reason))?;
+        if let Some(node) = client.own_mesh.sender_of(response.headers()) {
+            return Err(ListError::LeadsBack(format!(
+                "is the node {node} of this mesh, and no model server: set its base_url to the port of the server itself; vLLM and a node both take 8000 by default"
+            )));
+        }
         let describe = |status| self.endpoint.describe_error(status, "");
         match response.status().as_u16() {
             200 => {}

@@ -2,6 +2,7 @@
 
 use crate::Halt;
 use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
+use crate::endpoint::own_mesh::OwnMesh;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;
@@ -29,6 +30,7 @@ pub(crate) struct ProviderClient {
     pub(crate) changes: Changes,
     /// Where requests wait for the servers of this node.
     pub(crate) waiting: WaitingList<()>,
+    pub(crate) own_mesh: OwnMesh,
     #[cfg(test)]
     pub(crate) simulated: Option<std::sync::Arc<dyn SimulatedNetwork>>,
 }
@@ -52,9 +54,15 @@ impl ProviderClient {
             halt,
             waiting: WaitingList::following(&changes, usize::MAX, SystemClock::start()),
             changes,
+            own_mesh: OwnMesh::default(),
             #[cfg(test)]
             simulated: None,
         }
+    }
+
+    /// The same client for a node of this mesh.
+    pub(crate) fn in_mesh(self, own_mesh: OwnMesh) -> Self {
+        Self { own_mesh, ..self }
     }
 
     /// How much longer a request of `client` may wait for a slot, after it has `waited` so long.

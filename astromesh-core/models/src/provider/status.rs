@@ -11,6 +11,7 @@ impl Provider {
     fn trouble(&self, is_recent: bool) -> Option<String> {
         let (models, error) = self.catalog.known_models.models();
         let list_error = match error {
+            Some(ListError::LeadsBack(reason)) => return Some(reason),
             Some(ListError::Unavailable(reason) | ListError::Unreachable(reason)) => Some(reason),
             _ => None,
         };
@@ -88,6 +89,7 @@ impl Provider {
             paused: names.filter(is_paused).cloned().collect(),
             pauses: Some(self.published_pauses(now)),
             trouble,
+            url: Some(self.endpoint.settings.base_url.clone()),
             active_requests,
             parallel,
             slots_known: Some(is_known),

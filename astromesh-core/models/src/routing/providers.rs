@@ -10,6 +10,7 @@ mod slot_wait;
 
 use crate::catalog::model_list::{RETRY_INTERVAL, TTL, model};
 use crate::endpoint::client::ProviderClient;
+use crate::endpoint::own_mesh::OwnMesh;
 use crate::fit::vectors::VectorSources;
 use crate::fit::{NodeFit, ServerFit, SlotWeight};
 use crate::health::record::PauseState;
@@ -51,18 +52,19 @@ pub struct Providers {
 impl Providers {
     /// The providers in the settings; none without the service `inference`.
     pub fn new(settings: &Settings) -> Self {
-        Self::reporting_to(Changes::default(), settings)
+        Self::reporting_to(Changes::default(), OwnMesh::default(), settings)
     }
 
     /// The same, with the `changes` that all waiting requests of this node follow.
-    pub(crate) fn reporting_to(changes: Changes, settings: &Settings) -> Self {
+    pub(crate) fn reporting_to(changes: Changes, own_mesh: OwnMesh, settings: &Settings) -> Self {
         let none = Self {
             is_replaced: AtomicBool::new(false),
             providers: Vec::new(),
             servers: Servers::default(),
             has_echo: settings.services.contains(&Service::Inference) && settings.defaults.echo,
             echo_log: Arc::default(),
-            client: ProviderClient::new(&settings.limits, false, Halt::default(), changes),
+            client: ProviderClient::new(&settings.limits, false, Halt::default(), changes)
+                .in_mesh(own_mesh),
         };
         none.replaced(&settings.providers, &settings.limits)
     }
@@ -94,7 +96,8 @@ impl Providers {
                 with_tls,
                 self.client.halt.clone(),
                 self.client.changes.clone(),
-            ),
+            )
+            .in_mesh(self.client.own_mesh.clone()),
             is_replaced: AtomicBool::new(false),
             providers,
         }

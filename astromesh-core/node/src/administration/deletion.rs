@@ -1,8 +1,9 @@
-//! Deletes what all nodes keep about a client, or one session. A node that is off learns it when it is back: each node publishes a hash of
-//! its [`Tombstones`], and asks for those of a node with another one.
+//! Deletes what all nodes keep about a client, or one session. A node that is off learns it when it is back, by an [`Exchange`] of
+//! [`Tombstones`].
 //!
 //! A node confirms a deletion when the data are gone from its disk, and the tombstone is there.
 
+use crate::administration::exchange::{Exchange, INTERVAL, NOT_IN_MESH, TIMEOUT};
 use crate::api::call::{Call, HandlerResult, parse};
 use crate::app::App;
 use crate::status::usage;
@@ -15,12 +16,10 @@ use astromesh_core::http::response::{error_response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_core::report::mesh_summary::{by_number, count};
-use astromesh_mesh::Membership;
 use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
 use astromesh_telemetry::usage::MAX_DAYS;
 use hyper::StatusCode;
-use maia::view::{Member, Status};
-use maia::{Command, Metadata, NodeId};
+use maia::NodeId;
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeSet;
 use std::io;
@@ -38,20 +37,11 @@ pub(crate) const PATH: &str = "/v1/mesh/deletion";
 /// The key of the hash in the metadata of a node.
 const HASH: &str = "deleted";
 
-/// How often this node looks for others with another hash.
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often it tries a deletion again that its disk has refused.
+/// How often the node tries a deletion again that its disk has refused.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// How long people wait for other nodes. These write to their disks.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest answer of a node: all its tombstones.
 const MAX_BYTES: usize = 4 * 1_024 * 1_024;
-
-/// Why a node that is off has not deleted anything yet.
-const NOT_IN_MESH: &str = "is not in the mesh";
 
 /// `POST /v1/mesh/deletion`: an administrator has data deleted on all nodes, and another node on this one.
 pub(crate) async fn delete_data(call: Call<'_>) -> HandlerResult {
@@ -305,7 +295,7 @@ async fn delete_batches(
 
 /// Learns from other nodes what was deleted while this one was off or did not reach them. Runs until it is dropped.
 pub(crate) async fn follow(app: Arc<App>) {
-    let (mut applied, mut published, mut asked) = (String::new(), String::new(), BTreeSet::new());
+    let (mut applied, mut exchange) = (String::new(), Exchange::new(HASH));
     let mut next_try = Instant::now();
     loop {
         let own = app.agents.tombstones().hash();
@@ -317,49 +307,20 @@ pub(crate) async fn follow(app: Arc<App>) {
                 Some(_) => next_try = Instant::now() + RETRY_INTERVAL,
             }
         }
-        let Some(mesh) = &app.mesh else {
-            sleep(INTERVAL).await;
-            continue;
-        };
-        if own != published
-            && let Ok(metadata) = Metadata::new([(HASH, &*own)])
-        {
-            mesh.node.tell(Command::UpdateMetadata(metadata));
-            published.clone_from(&own);
-        }
-        let others = others(mesh, &own);
-        asked.retain(|other| others.contains(other));
-        for other in others.difference(&asked.clone()) {
-            if learn(&app, &other.0).await {
-                asked.insert(other.clone());
-                // The others probably have the same tombstones.
-                break;
-            }
+        if let Some(mesh) = &app.mesh {
+            exchange.round(mesh, &own, |other| learn(&app, other)).await;
         }
         sleep(INTERVAL).await;
     }
 }
 
-/// The other nodes whose tombstones do not have the hash `own`, each with its hash.
-fn others(mesh: &Membership, own: &str) -> BTreeSet<(NodeId, String)> {
-    let view = mesh.view();
-    let members = view.members.iter();
-    let can_answer =
-        |member: &&Member| member.confirmed && !member.is_local && member.status == Status::Alive;
-    let others = members.filter(can_answer).filter_map(|member| {
-        let hash = member.metadata().get(HASH)?;
-        (hash != own).then(|| (member.id().clone(), hash.to_owned()))
-    });
-    others.collect()
-}
-
 /// Exchanges tombstones with another node. Returns whether it has answered.
-async fn learn(app: &App, id: &NodeId) -> bool {
+async fn learn(app: &App, id: NodeId) -> bool {
     let wanted = DeletionRequest {
         tombstones: app.agents.tombstones(),
         ..DeletionRequest::default()
     };
-    let answers = ask(app, AskedNodes::One(id), &wanted).await;
+    let answers = ask(app, AskedNodes::One(&id), &wanted).await;
     let Some((_, Ok(receipt))) = answers.into_iter().next() else {
         return false;
     };

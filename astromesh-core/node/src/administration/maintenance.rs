@@ -1,5 +1,6 @@
 //! Calls that change this node. Only administrators may send them: members if there is a key, otherwise programs on its machine.
 
+use crate::administration::stored_drain::StoredDrain;
 use crate::api::call::{Call, HandlerResult};
 use crate::joining::leave_and_join;
 use crate::power::free_machine::free_machine;
@@ -24,6 +25,7 @@ pub(crate) async fn drain(call: Call<'_>) -> HandlerResult {
         drain,
         reason,
         now,
+        persist,
     } = call.read_from_administrator().await?;
     if node_id != "self" && node_id != app.context.node.id.as_str() {
         let view = mesh.view();
@@ -34,13 +36,28 @@ pub(crate) async fn drain(call: Call<'_>) -> HandlerResult {
         );
         return Err(error_response(StatusCode::FORBIDDEN, detail));
     }
+    let failed = |what: &str, cause: String| {
+        error_response(
+            StatusCode::INSUFFICIENT_STORAGE,
+            format!("{} {what}: {cause}", app.name()),
+        )
+    };
+    if !drain && !now {
+        StoredDrain::remove(&app.settings).map_err(|cause| failed("stays drained", cause))?;
+    }
     leave_and_join::set_drained(app, mesh, drain.then_some(&*reason)).await?;
+    if drain && persist {
+        let stored = StoredDrain::write(&app.settings, &reason);
+        stored.map_err(|cause| failed("is drained only until its next restart", cause))?;
+    }
     if drain && now {
         free_machine(app, &reason).await;
     }
+    let persist = StoredDrain::read(&app.settings).is_some();
     let drained = Drained {
         name: app.name().to_owned(),
-        drain,
+        drain: drain || persist,
+        persist,
         active_requests: app.context.local_load.from_here(),
     };
     Ok(json(StatusCode::OK, &drained))

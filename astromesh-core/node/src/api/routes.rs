@@ -1,12 +1,12 @@
 //! The table of routes: which requests this node answers, and with which handler.
 
-use crate::administration::{deletion, key_change, maintenance, remove_machine};
+use crate::administration::{deletion, key_change, maintenance, remove_machine, revocation};
 use crate::api::call::{Call, HandlerResult};
 use crate::api::{agents, batches, gossip, models, openapi, slots};
 use crate::app::App;
 use crate::joining::{begin_mesh, invitation, leave_and_join};
 use crate::power::sleep;
-use crate::status::{events, health, metrics, page, requests, servers, services, usage};
+use crate::status::{events, health, metrics, page, requests, servers, services, targets, usage};
 use astromesh_agents::SESSION_PATH;
 use astromesh_agents::channels::is_signed;
 use astromesh_copies::LAYERS_PATH;
@@ -109,7 +109,7 @@ static MODEL_ROUTES: LazyLock<[Route; ModelApi::ALL.len()]> =
     LazyLock::new(|| ModelApi::ALL.map(|api| model(api.path(), api.row().method.as_str())));
 
 /// All other routes. The first one that matches counts. Each route needs a description in `tests/reference/operations.rs`.
-static ROUTES: [Route; 59] = {
+static ROUTES: [Route; 61] = {
     const READ: &str = "GET, HEAD";
     const FILES: &str = "GET, HEAD, DELETE, POST";
     const RUN: Access = Access::Client(Scope::Run);
@@ -164,6 +164,7 @@ static ROUTES: [Route; 59] = {
         state("/v1/mesh/history", to!(events::history)),
         state(SERVERS_PATH, to!(servers::list)),
         state("/v1/mesh/health", to!(services::list)),
+        state("/v1/mesh/targets", to!(targets::list)),
         keyed(LISTS_PATH, to!(servers::pass_on)),
         keyed(RESERVE_PATH, to!(slots::reserve)),
         keyed(RELEASE_PATH, to!(slots::release)),
@@ -188,6 +189,7 @@ static ROUTES: [Route; 59] = {
         ),
         keyed(SESSION_PATH, to!(agents::replicate_session)),
         keyed(deletion::PATH, to!(deletion::delete_data)),
+        keyed(revocation::PATH, to!(revocation::revoke)),
         route("/v1/mesh/state", "GET", STATE, to!(gossip::receive)).of(Kind::Gossip),
         // The protocol defines the calls between nodes and their methods.
         route(

@@ -1,5 +1,6 @@
 //! Leaves the mesh without losing a request, and joins it again.
 
+use crate::administration::stored_drain::StoredDrain;
 use crate::api::batches;
 use crate::api::call::{Call, HandlerResult, parse};
 use crate::app::App;
@@ -151,13 +152,21 @@ pub(crate) async fn set_drained(
         mesh.drain(reason).map_err(wrong)?;
         lifecycle.enter(Phase::Draining);
     } else {
-        mesh.undrain();
-        lifecycle.enter(Phase::Running);
+        accept_requests(app, mesh);
         app.models.halt.end(HaltCause::Sleep);
         app.models.halt.end(HaltCause::Use);
     }
     mesh.wait_for_commands().await;
     Ok(())
+}
+
+/// Ends a drain, unless it is stored in the folder.
+fn accept_requests(app: &App, mesh: &Membership) {
+    if StoredDrain::resume(&app.context) {
+        return;
+    }
+    mesh.undrain();
+    app.context.lifecycle.enter(Phase::Running);
 }
 
 /// Waits until all requests have finished, no other node has forwarded one for `quiet`, and a load balancer had the time to notice that
@@ -184,9 +193,8 @@ pub(crate) async fn rejoin(
     let _guard = app.membership_change.lock().await;
     let response = asked.await?;
     if response.status().is_success() && app.context.lifecycle.phase() == Phase::Left {
-        app.context.lifecycle.enter(Phase::Running);
         let mesh = app.mesh.as_ref()?;
-        mesh.undrain();
+        accept_requests(app, mesh);
         mesh.return_to_members();
     }
     Some(response)

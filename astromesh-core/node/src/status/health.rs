@@ -1,5 +1,6 @@
 //! The state of this node: liveness for supervisors, readiness for load balancers, and the status for operators.
 
+use crate::administration::revocation;
 use crate::api::batches;
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
@@ -113,6 +114,11 @@ fn readiness(app: &App) -> Readiness {
                 ),
                 false => format!("joined; no other node has called {} yet", app.url()),
             },
+        },
+        Some(view) if !has_left && revocation::is_learning(app, view) => Condition {
+            name: "mesh".to_owned(),
+            ok: false,
+            detail: "learning from a member which clients are revoked".to_owned(),
         },
         Some(view) if is_alone(view) => Condition {
             name: "mesh".to_owned(),

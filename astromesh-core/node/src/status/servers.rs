@@ -1,5 +1,6 @@
 //! `GET /v1/mesh/servers`: the agents and model servers of the nodes, and how they are.
 
+use crate::administration::revocation;
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use crate::status::health_events::HealthEvents;
@@ -99,6 +100,7 @@ pub(crate) fn own(app: &App, providers: &Providers) -> NodeServers {
         },
         warnings: setup::published_warnings(&warnings::all(app), &app.needs_restart.load()),
         certificate_ends: app.server.certificate_ends(),
+        revoked: revocation::published(app),
     }
 }
 

@@ -10,6 +10,7 @@ pub(crate) fn all(app: &App) -> Vec<String> {
         None => app.folder_problem.clone(),
     });
     all.extend(app.sleep_warning.load().as_deref().cloned());
+    all.extend(app.revocation_file.warning());
     all.extend(https_advice(app));
     all.extend(app.warnings.load().iter().cloned());
     all.extend(app.agents.hosted.registry().warnings());

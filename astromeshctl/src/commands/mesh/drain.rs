@@ -4,7 +4,7 @@ use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult, Exit};
 use crate::terminal::text::{style, styled};
 use argh::{ArgsInfo, FromArgs};
-use astromesh_client::drain;
+use astromesh_client::drain::{self, DrainKind};
 use astromesh_core::api::{Drained, ServiceHealth};
 use astromesh_core::report::health::text::some_of;
 use astromesh_core::report::mesh_summary::{count, shell_word};
@@ -23,7 +23,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
     help_triggers("-h", "--help"),
     example = r#"astromeshctl mesh drain worker-2 --reason "new disk""#,
     example = "astromeshctl mesh drain --wait --timeout 900",
-    note = "`mesh undrain` or a restart of the node ends the drain.",
+    note = "`mesh undrain` ends the drain. Without --persist, a restart of the node does too.",
     note = "If the node has the last replica of an agent or a model, the command says so, and drains it all the same.",
     note = "With --wait, the default of --timeout is 600 s.",
     note = r#"With --json, the command prints `{{"name":"…","drain":true,"active_requests":0,"last_replica_of":[{{"type":"agent","name":"…"}}]}}`."#
@@ -38,6 +38,9 @@ pub(crate) struct Options {
     /// wait until the node has no requests in flight; exit with 4 after --timeout
     #[argh(switch)]
     wait: bool,
+    /// keep the node drained also after a restart
+    #[argh(switch)]
+    persist: bool,
 }
 
 /// Keeps requests away from a node.
@@ -48,18 +51,28 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         DEFAULT_TIMEOUT
     };
     let daemon = &context.client(timeout)?;
+    let kind = if options.persist {
+        DrainKind::Persistent
+    } else {
+        DrainKind::Plain
+    };
     let (mut drained, daemon) =
-        drain::set(options.who.as_deref(), Some(&options.reason), false, daemon).await?;
+        drain::set(options.who.as_deref(), Some(&options.reason), kind, daemon).await?;
     let lost = drain::last_replicas(&drained.name, &daemon).await;
     if options.wait {
         drained.active_requests = drain::wait_until_idle(&daemon).await?;
     }
     let (name, running) = (one_line(&drained.name), drained.active_requests);
     let requests = count(running.into(), "request");
+    let how_long = if drained.persist {
+        ", also after a restart"
+    } else {
+        ""
+    };
     let outcome = CommandOutput::done(match context.json {
         true => to_json(&drained, &lost),
         false => format!(
-            "{name} is drained and gets no new requests; {requests} running; astromeshctl mesh undrain {} ends this{}",
+            "{name} is drained and gets no new requests{how_long}; {requests} running; astromeshctl mesh undrain {} ends this{}",
             shell_word(&name),
             warning(&name, &lost)
         ),

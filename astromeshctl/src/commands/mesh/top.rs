@@ -21,10 +21,11 @@ use tokio::time::sleep;
 /// How often the table is drawn again.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// How many samples the daemon keeps, and how many of them one character stands for.
+/// How many samples the daemon keeps.
 const SAMPLES: usize = 60;
 
-const SAMPLES_IN_ONE: usize = 2;
+/// In a narrower terminal, a character stands for four samples instead of two.
+const WIDE_COLUMNS: usize = 80;
 
 /// Erases the terminal.
 const ERASE: &str = "\x1b[H\x1b[2J";
@@ -59,10 +60,14 @@ async fn show(daemon: &DaemonClient, json: bool) -> CommandResult {
             return Ok(CommandOutput::done(seen.json));
         }
         let warnings = warnings(&seen.status, &daemon).await;
-        let Some((_, lines)) = terminal_size() else {
-            return Ok(CommandOutput::done(render(mesh, warnings, usize::MAX)));
+        let Some(size) = terminal_size() else {
+            return Ok(CommandOutput::done(render(
+                mesh,
+                warnings,
+                (usize::MAX, usize::MAX),
+            )));
         };
-        let text = format!("{ERASE}{}\n", render(mesh, warnings, lines));
+        let text = format!("{ERASE}{}\n", render(mesh, warnings, size));
         let mut stdout = anstream::stdout().lock();
         let written = stdout.write_all(text.as_bytes());
         if written.and_then(|()| stdout.flush()).is_err() {
@@ -73,8 +78,8 @@ async fn show(daemon: &DaemonClient, json: bool) -> CommandResult {
     }
 }
 
-/// Formats the busiest nodes, in at most `lines` lines.
-fn render(mesh: &MeshStatus, warnings: Vec<String>, lines: usize) -> String {
+/// Formats the busiest nodes, in at most so many columns and lines.
+fn render(mesh: &MeshStatus, warnings: Vec<String>, (width, lines): (usize, usize)) -> String {
     const COLUMNS: [Column; 6] = [
         Column::left("NODE"),
         Column::left("STATUS"),
@@ -87,13 +92,14 @@ fn render(mesh: &MeshStatus, warnings: Vec<String>, lines: usize) -> String {
     members.sort_by_cached_key(|member| (Reverse(in_flight(member)), by_number(&member.name)));
     let samples = members.iter().flat_map(|member| &member.recent_requests);
     let most = samples.copied().max().unwrap_or(0);
+    let samples_in_one = if width < WIDE_COLUMNS { 4 } else { 2 };
     let row = |member: &&MemberStatus| TableRow {
         cells: vec![
             one_line(&member.name),
             one_line(shown_status(member)),
             in_flight(member).map_or_else(|| "-".to_owned(), |count| count.to_string()),
             member.queued_requests.to_string(),
-            bars(&member.recent_requests, most),
+            bars(&member.recent_requests, most, samples_in_one),
             match has_machine_load(member) {
                 true => format!("{:.0}%", member.cpu_percent),
                 false => "-".to_owned(),
@@ -101,9 +107,16 @@ fn render(mesh: &MeshStatus, warnings: Vec<String>, lines: usize) -> String {
         ],
         style: style(shown_status(member)),
     };
-    let room = lines.saturating_sub(warnings.len() + 6).max(3);
+    let warning_lines: usize = warnings.iter().map(|it| it.lines().count()).sum();
+    let room = lines.saturating_sub(warning_lines + 6).max(3);
     let rows: Vec<TableRow> = members.iter().take(room).map(row).collect();
-    let mut parts = vec![tally(mesh), String::new(), table::render(&COLUMNS, &rows)];
+    let table = table::render_within(
+        width,
+        &COLUMNS,
+        &rows,
+        &["CPU", "LAST 10 MINUTES", "QUEUED"],
+    );
+    let mut parts = vec![tally(mesh), String::new(), table];
     if members.len() > room {
         parts.push(format!("and {} more", members.len() - room));
     }
@@ -115,9 +128,9 @@ fn render(mesh: &MeshStatus, warnings: Vec<String>, lines: usize) -> String {
 }
 
 /// Draws samples as bars. The highest one stands for `most` requests.
-fn bars(samples: &[u32], most: u32) -> String {
+fn bars(samples: &[u32], most: u32, samples_in_one: usize) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-    let missing = (SAMPLES - samples.len().min(SAMPLES)) / SAMPLES_IN_ONE;
+    let missing = (SAMPLES - samples.len().min(SAMPLES)) / samples_in_one;
     let highest = BARS.len() - 1;
     let bar = |samples: &[u32]| {
         let load = samples.iter().copied().max().unwrap_or(0);
@@ -126,7 +139,7 @@ fn bars(samples: &[u32], most: u32) -> String {
         BARS[height.min(highest)]
     };
     // The last character stands for the latest samples.
-    let latest_first = samples.rchunks(SAMPLES_IN_ONE).map(bar);
+    let latest_first = samples.rchunks(samples_in_one).map(bar);
     let bars: Vec<char> = latest_first.collect();
     let space = std::iter::repeat_n(' ', missing);
     space.chain(bars.into_iter().rev()).collect()
@@ -139,10 +152,10 @@ mod tests {
     #[test]
     fn bars_show_the_latest_load_at_the_right() {
         assert_eq!(
-            bars(&[0, 0, 1, 0, 100, 50], 100),
+            bars(&[0, 0, 1, 0, 100, 50], 100, 2),
             format!("{}▁▂█", " ".repeat(27))
         );
-        assert_eq!(bars(&[0; SAMPLES], 0), "▁".repeat(30));
-        assert_eq!(bars(&[], 7), " ".repeat(30));
+        assert_eq!(bars(&[0; SAMPLES], 0, 4), "▁".repeat(15));
+        assert_eq!(bars(&[], 7, 2), " ".repeat(30));
     }
 }

@@ -3,7 +3,7 @@
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
-use astromesh_client::drain;
+use astromesh_client::drain::{self, DrainKind};
 use astromesh_core::text::one_line;
 
 /// Sends requests to a drained node again.
@@ -24,7 +24,7 @@ pub(crate) struct Options {
 /// Lets a node have requests again.
 pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
-    let (drained, _) = drain::set(options.who.as_deref(), None, false, daemon).await?;
+    let (drained, _) = drain::set(options.who.as_deref(), None, DrainKind::Plain, daemon).await?;
     Ok(CommandOutput::done(match context.json {
         true => serde_json::json!(drained).to_string(),
         false => format!("{} gets requests again", one_line(&drained.name)),

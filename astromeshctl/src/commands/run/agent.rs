@@ -6,7 +6,9 @@ use crate::output::{CommandError, CommandOutput, CommandResult};
 use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonClient, QueryResponse, Response};
 use astromesh_client::error::ClientError;
-use astromesh_core::api::{AGENT_SERVER_HEADER, ROUTED_TO_HEADER, RunAnswer, RunRequest};
+use astromesh_core::api::{
+    AGENT_SERVER_HEADER, AgentList, ROUTED_TO_HEADER, RunAnswer, RunRequest,
+};
 use astromesh_core::report::mesh_summary::count;
 use astromesh_core::text::{excerpt, one_line, printable};
 use percent_encoding::percent_decode;
@@ -16,7 +18,7 @@ use std::fmt::Write;
 /// What to do after a name that is neither an agent nor a model.
 pub(super) const WHERE_NAMES_ARE: &str = "astromeshctl agents and astromeshctl models list the names, and astromeshctl pull MODEL downloads a model";
 
-/// Runs an agent, or asks a model if there is no such agent. The conversation goes on with the next call.
+/// Runs an agent, or asks a model if no agent has the name. The conversation goes on with the next call.
 ///
 /// # Errors
 /// If the daemon does not respond, no available node hosts the agent, or the run fails.
@@ -28,6 +30,15 @@ pub(super) async fn ask(
 ) -> CommandResult {
     if !conversation.messages.is_empty() {
         return model::ask(&query, conversation, daemon, json).await;
+    }
+    // A node counts each request for a missing agent as a failure.
+    let mut no_model = None;
+    if conversation.session.is_none() && is_no_agent(&conversation.agent, daemon).await {
+        let answer = model::ask(&query, conversation, daemon, json).await;
+        no_model = why_no_model(&answer);
+        if no_model.is_none() {
+            return answer;
+        }
     }
     // The agent's own server gets the request as it is, and may stream in a form that programs behind a pipe do not expect.
     let is_live = !json && screen::is_live();
@@ -59,19 +70,29 @@ pub(super) async fn ask(
         }));
     }
     if let Err(CommandError::Client(ClientError::Refused {
+        status: 403,
+        detail,
+        ..
+    })) = &mut result
+        && let Some(no_model) = &no_model
+    {
+        *detail = format!("{no_model}\nas an agent: {detail}");
+    }
+    if let Err(CommandError::Client(ClientError::Refused {
         status: 404,
         detail,
         ..
     })) = &mut result
     {
-        let no_model = match model::ask(&query, conversation, daemon, json).await {
-            // Without this service, a node has no models.
-            Err(CommandError::Client(ClientError::Refused {
-                status: 404 | 403,
-                detail,
-                ..
-            })) => detail,
-            answer => return answer,
+        let no_model = match no_model {
+            Some(message) => message,
+            None => {
+                let answer = model::ask(&query, conversation, daemon, json).await;
+                let Some(message) = why_no_model(&answer) else {
+                    return answer;
+                };
+                message
+            }
         };
         let errors = errors_elsewhere(&conversation.agent, detail, daemon).await;
         *detail += &match errors.is_empty() {
@@ -100,6 +121,35 @@ pub(super) async fn ask(
         ..CommandOutput::silent()
     };
     Ok(output.remarking(remarks.join("\n")))
+}
+
+/// The names of all agents in a list, also of those that cannot run now.
+pub(super) fn names(agents: &AgentList) -> Vec<&str> {
+    let unusable = agents.withheld.iter().chain(&agents.rejected_files);
+    let mut names: Vec<&str> = unusable.map(|agent| agent.name.as_str()).collect();
+    names.extend(agents.unavailable.iter().map(|agent| agent.name.as_str()));
+    names.extend(agents.agents.iter().map(|agent| agent.name.as_str()));
+    names
+}
+
+/// Whether the node knows no agent with this name, or the token permits none.
+async fn is_no_agent(name: &str, daemon: &DaemonClient) -> bool {
+    match daemon.agents().await.and_then(|list| list.parse()) {
+        Ok(agents) => !names(&agents).contains(&name),
+        Err(error) => matches!(error, ClientError::Refused { status: 403, .. }),
+    }
+}
+
+/// The message of the node, if it has no such model, or the token permits none.
+fn why_no_model(answer: &CommandResult) -> Option<String> {
+    match answer {
+        Err(CommandError::Client(ClientError::Refused {
+            status: 404 | 403,
+            detail,
+            ..
+        })) => Some(detail.clone()),
+        _ => None,
+    }
 }
 
 /// Reads a response that is no stream.

@@ -46,10 +46,7 @@ pub(super) async fn hold(
 /// Says that no agent and no model has this name. `None` if one has, or may have: the first question then finds out.
 async fn missing(name: &str, daemon: &DaemonClient) -> Option<String> {
     let agents = daemon.agents().await.ok()?.parse().ok()?;
-    let unusable = agents.withheld.iter().chain(&agents.rejected_files);
-    let mut known: Vec<&str> = unusable.map(|agent| agent.name.as_str()).collect();
-    known.extend(agents.unavailable.iter().map(|agent| agent.name.as_str()));
-    known.extend(agents.agents.iter().map(|agent| agent.name.as_str()));
+    let mut known = agent::names(&agents);
     if known.contains(&name) {
         return None;
     }

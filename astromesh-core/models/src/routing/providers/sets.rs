@@ -2,11 +2,12 @@
 //! until the mesh has a key. So nobody's models are visible to others before somebody asked for it.
 
 use crate::Providers;
+use crate::endpoint::own_mesh::OwnMesh;
 use arc_swap::ArcSwap;
 use astromesh_core::config::settings::{ProviderSettings, Settings};
 use astromesh_core::report::mesh_summary::count;
+use astromesh_mesh::NodeContext;
 use hyper::Uri;
-use maia::selector::Changes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -57,8 +58,13 @@ pub(crate) struct ProviderSources {
 }
 
 impl ProviderSets {
-    pub(crate) fn new(settings: &Arc<Settings>, changes: Changes) -> Self {
-        let providers = Arc::new(Providers::reporting_to(changes, settings));
+    pub(crate) fn new(context: &Arc<NodeContext>) -> Self {
+        let (settings, changes) = (&context.settings, context.loads.changes().clone());
+        let providers = Arc::new(Providers::reporting_to(
+            changes,
+            OwnMesh::of(context),
+            settings,
+        ));
         Self {
             settings: Arc::clone(settings),
             for_all: ArcSwap::new(Arc::clone(&providers)),

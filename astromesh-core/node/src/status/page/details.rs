@@ -220,6 +220,22 @@ fn facts(snapshot: &Snapshot, node: &Node) -> Vec<(&'static str, String)> {
             }
             facts.push(("Model server", text));
         }
+    } else {
+        let lists = snapshot
+            .servers
+            .iter()
+            .filter(|list| list.node_id == node.id);
+        for server in lists.flat_map(|list| &list.models) {
+            let Some(url) = &server.url else { continue };
+            let trouble = server
+                .trouble
+                .as_ref()
+                .map(|trouble| format!("; last failure: {trouble}"));
+            facts.push((
+                "Model server",
+                format!("{} at {url}{}", server.name, trouble.unwrap_or_default()),
+            ));
+        }
     }
     facts.push(("Id", node.id.clone()));
     facts.retain(|(_, value)| !value.is_empty());

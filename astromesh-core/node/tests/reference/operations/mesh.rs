@@ -9,9 +9,9 @@ use astromesh_core::api::{
     BeginAnswer, BeginRequest, DeletionReceipt, Done, DrainConfirmation, DrainQuestion,
     DrainRequest, Drained, ForgetRequest, Forgotten, HealthReport, History, JoinAnswer, JoinCode,
     JoinCodeRequest, JoinRequest, KeyChange, LogLevel, MeshHealth, PromptQuote, QuoteRequest,
-    Readiness, Removal, RemovalRequest, RequestFilter, RequestList, ServerList, SleepAnswer,
-    SleepRequest, SlotGrant, SlotReservation, Spake2Answer, Spake2Request, SystemStatus, UsageList,
-    WakeRequest, WantedLists,
+    Readiness, Removal, RemovalRequest, RequestFilter, RequestList, RevocationReceipt,
+    RevocationRequest, ServerList, SleepAnswer, SleepRequest, SlotGrant, SlotReservation,
+    Spake2Answer, Spake2Request, SystemStatus, TargetGroup, UsageList, WakeRequest, WantedLists,
 };
 use astromesh_telemetry::usage::MAX_DAYS;
 use serde_json::json;
@@ -71,6 +71,9 @@ pub(super) fn status() -> Group {
             .returns::<RequestList>("The requests, and the nodes that have not listed theirs."),
         operation("GET /metrics", "get_metrics", "Get the metrics for Prometheus")
             .responds(200, "The metrics of this node.", &[("text/plain", TEXT)]),
+        operation("GET /v1/mesh/targets", "list_targets", "List the nodes for the HTTP service discovery of Prometheus")
+            .see("operations/monitoring.md#prometheus")
+            .returns::<Vec<TargetGroup>>("The members that have metrics, and the dead ones."),
         operation("GET /", "get_status_page", "Show the status page")
             .responds(200, "A page for browsers.", &[("text/html", TEXT)]),
         operation("GET /openapi.json", "get_openapi", "Get the OpenAPI document")
@@ -116,7 +119,11 @@ pub(super) fn administration() -> Group {
         .example(json!({"node_id": "self", "drain": true, "reason": "a new disk"}))
         .returns::<Drained>("The new state.")
         .error("409", "This node has left the mesh.")
-        .error("503", NO_MESH),
+        .error("503", NO_MESH)
+        .error(
+            "507",
+            "The node cannot store or remove a drain that persists.",
+        ),
         of_protocol(operation(
             "POST /v1/mesh/leave",
             "leave",
@@ -195,6 +202,22 @@ pub(super) fn administration() -> Group {
         .takes::<ClientDeletion>()
         .example(json!({"client": "my-app"}))
         .returns::<DeletionReceipt>("What each node has deleted."),
+        operation(
+            "POST /v1/mesh/revocations",
+            "revoke_client",
+            "Revoke the tokens of a client at all nodes, or list the revoked clients",
+        )
+        .see("operations/tokens.md#revoke-a-client")
+        .about("Nodes use the same call, with other fields, to exchange their revocations.")
+        .takes::<RevocationRequest>()
+        .example(json!({"client": "my-app"}))
+        .returns::<RevocationReceipt>(
+            "The revocations, and whether each node has stored the change.",
+        )
+        .error(
+            "409",
+            "The mesh has no key, or the list of revocations is full.",
+        ),
         operation(
             "POST /v1/mesh/sleep",
             "announce_sleep",

@@ -1,0 +1,275 @@
+//! Ends the access of a client at all nodes. A node that is off or new learns that by an [`Exchange`], before it is ready.
+
+use crate::administration::exchange::{Exchange, INTERVAL, NOT_IN_MESH, TIMEOUT, differing};
+use crate::administration::revocation_file::RevocationFile;
+use crate::api::call::{Call, HandlerResult, conflict, parse};
+use crate::app::App;
+use astromesh_core::api::{
+    HOPS_HEADER, NodeRevocation, RevocationReceipt, RevocationRequest, Revocations, RevokedClients,
+};
+use astromesh_core::clock;
+use astromesh_core::http::response::{Response, error_response, json};
+use astromesh_core::report::mesh_summary::by_number;
+use astromesh_core::text::excerpt;
+use astromesh_mesh::NodeContext;
+use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
+use astromesh_server::access::AccessRules;
+use hyper::StatusCode;
+use maia::NodeId;
+use maia::key::Scope;
+use maia::view::View;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The path at which administrators change the revocations, and nodes exchange them.
+pub(crate) const PATH: &str = "/v1/mesh/revocations";
+
+/// The key of the hash in the metadata of a node.
+const HASH: &str = "revoked";
+
+/// The longest answer of a node: all its revocations.
+const MAX_BYTES: usize = 8 * 1_024 * 1_024;
+
+/// A node that has started is not ready for so long while no member tells it the revocations that they publish.
+const LEARNING_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Gives `access` the stored revocations, and publishes their hash: the first member that reaches this node must see it.
+pub(crate) fn open(context: &NodeContext, access: &AccessRules) -> RevocationFile {
+    let (file, stored) = RevocationFile::open(&context.settings);
+    if let Some(mesh) = &context.mesh {
+        Exchange::new(HASH).publish(mesh, &stored.hash());
+    }
+    access.add_revocations(stored);
+    file
+}
+
+/// Whether this node has just started, and a member has revocations that it has not learned yet.
+pub(crate) fn is_learning(app: &App, view: &View) -> bool {
+    !app.knows_revocations.load(Ordering::Relaxed)
+        && differing(view, HASH, &app.access.revocations().hash())
+            .next()
+            .is_some()
+}
+
+/// What the other nodes compare with their own. `None` without a key.
+pub(crate) fn published(app: &App) -> Option<RevokedClients> {
+    let (mut only_in_settings, revocations) =
+        (app.access.revoked_in_settings(), app.access.revocations());
+    only_in_settings.retain(|client| !revocations.is_revoked(client));
+    let in_mesh = revocations.revoked().count();
+    app.settings.requires_key().then_some(RevokedClients {
+        only_in_settings,
+        in_mesh,
+    })
+}
+
+/// `POST /v1/mesh/revocations`: an administrator lists them or changes them on all nodes, and another node exchanges them with this one.
+pub(crate) async fn revoke(call: Call<'_>) -> HandlerResult {
+    let app = call.app;
+    let nodes = if call.headers().contains_key(HOPS_HEADER) {
+        let theirs: RevocationReceipt = parse(&call.read_from_member().await?)?;
+        check_key(app)?;
+        vec![add(app, theirs.revocations).await]
+    } else {
+        let wanted: RevocationRequest = call.read_from_administrator().await?;
+        check_key(app)?;
+        match &wanted.client {
+            Some(client) => decide(app, client, !wanted.undo).await?,
+            None => Vec::new(),
+        }
+    };
+    let receipt = RevocationReceipt {
+        revocations: app.access.revocations().clone(),
+        in_settings: app.access.revoked_in_settings(),
+        nodes,
+    };
+    Ok(json(StatusCode::OK, &receipt))
+}
+
+fn check_key(app: &App) -> Result<(), Response> {
+    if app.settings.requires_key() {
+        return Ok(());
+    }
+    Err(conflict("this node has no key, so it accepts clients without a token, and none can be revoked: set ASTROMESH_KEY".to_owned()))
+}
+
+/// Revokes a client at all nodes or ends that, and returns what each node says.
+async fn decide(
+    app: &App,
+    client: &str,
+    is_revoked: bool,
+) -> Result<Vec<NodeRevocation>, Response> {
+    // Only such a name can be in a token.
+    if let Some(Err(invalid)) = app
+        .settings
+        .key
+        .as_ref()
+        .map(|key| key.keys.sign_token(client, [Scope::Read]))
+    {
+        return Err(error_response(
+            StatusCode::BAD_REQUEST,
+            format!("client: {}", invalid.reason()),
+        ));
+    }
+    // A member may know a decision that was made by a clock which is ahead. The second one then comes after that.
+    for _ in 0..2 {
+        let decision = app.access.revocations().decide(
+            client,
+            is_revoked,
+            clock::unix_time().as_millis() as u64,
+        );
+        let full = || {
+            conflict(format!(
+                "the list of revocations has {} names, and drops none: name {client} in spec.api.revoked of each node instead",
+                Revocations::MAX_CLIENTS
+            ))
+        };
+        let mut nodes = vec![add(app, decision.ok_or_else(full)?).await];
+        nodes.extend(exchange(app, AskedNodes::All, client, is_revoked).await);
+        if app.access.revocations().is_revoked(client) == is_revoked {
+            note_settings(
+                &mut nodes[0],
+                app.access.revoked_in_settings().contains(client) && !is_revoked,
+            );
+            return Ok(with_absent(app, nodes));
+        }
+    }
+    Err(conflict(format!(
+        "another command has changed the revocation of {client} meanwhile: check it with astromeshctl key revoked"
+    )))
+}
+
+fn note_settings(node: &mut NodeRevocation, still_rejects: bool) {
+    if still_rejects {
+        node.trouble =
+            Some("still rejects the client, which its spec.api.revoked names".to_owned());
+    }
+}
+
+/// Adds the nodes that have left, died or fallen asleep, and sorts all.
+fn with_absent(app: &App, mut nodes: Vec<NodeRevocation>) -> Vec<NodeRevocation> {
+    for departed in app.mesh.iter().flat_map(|mesh| mesh.departed_nodes()) {
+        if nodes.iter().all(|it| it.node != departed.name) {
+            nodes.push(without_answer(departed.name, NOT_IN_MESH));
+        }
+    }
+    nodes.sort_by_cached_key(|it| by_number(&it.node));
+    nodes
+}
+
+fn without_answer(node: String, reason: &str) -> NodeRevocation {
+    NodeRevocation {
+        node,
+        trouble: Some(reason.to_owned()),
+        pending: matches!(reason, NO_ANSWER | NOT_IN_MESH),
+    }
+}
+
+/// Sends these nodes all revocations, and adds theirs. Returns what each says of a decision about `client`.
+async fn exchange(
+    app: &App,
+    nodes: AskedNodes<'_>,
+    client: &str,
+    is_revoked: bool,
+) -> Vec<NodeRevocation> {
+    let mut results = Vec::new();
+    for (node, answer) in ask(app, nodes).await {
+        results.push(match answer {
+            Ok(receipt) => {
+                let mut result = NodeRevocation {
+                    node,
+                    ..receipt.nodes.into_iter().next().unwrap_or_default()
+                };
+                note_settings(
+                    &mut result,
+                    receipt.in_settings.contains(client) && !is_revoked,
+                );
+                add(app, receipt.revocations).await;
+                result
+            }
+            Err(reason) => without_answer(node, reason),
+        });
+    }
+    results
+}
+
+async fn ask(
+    app: &App,
+    nodes: AskedNodes<'_>,
+) -> Vec<(String, Result<RevocationReceipt, &'static str>)> {
+    let own = RevocationReceipt {
+        revocations: app.access.revocations().clone(),
+        ..RevocationReceipt::default()
+    };
+    app.router
+        .ask_nodes(nodes, &json_post(PATH, &own), MAX_BYTES, TIMEOUT)
+        .await
+}
+
+/// Acts on further revocations at once, and stores them.
+async fn add(app: &App, more: Revocations) -> NodeRevocation {
+    for (client, revocation) in app.access.add_revocations(more).iter() {
+        let state = if revocation.revoked {
+            "revoked"
+        } else {
+            "no longer revoked"
+        };
+        log::info!("the tokens of the client {} are {state}", excerpt(client));
+    }
+    let stored = app
+        .revocation_file
+        .store(|| app.access.revocations().clone())
+        .await;
+    let trouble = match stored {
+        _ if app.settings.api.open => {
+            Some("accepts clients without a token (ASTROMESH_OPEN)".to_owned())
+        }
+        Err(reason) => Some(format!("has the change only in memory: {reason}")),
+        Ok(()) => None,
+    };
+    NodeRevocation {
+        node: app.name().to_owned(),
+        trouble,
+        pending: false,
+    }
+}
+
+/// Exchanges the revocations with a member. Returns whether it has answered.
+async fn learn(app: &App, id: NodeId) -> bool {
+    let Some((_, Ok(receipt))) = ask(app, AskedNodes::One(&id)).await.pop() else {
+        return false;
+    };
+    add(app, receipt.revocations).await;
+    app.knows_revocations.store(true, Ordering::Relaxed);
+    true
+}
+
+/// Learns what was revoked while this node was off or did not reach the others. Runs until it is dropped.
+pub(crate) async fn follow(app: Arc<App>) {
+    let Some(mesh) = app.mesh.as_ref().filter(|_| app.settings.requires_key()) else {
+        return;
+    };
+    let (mut exchange, mut updates) = (Exchange::new(HASH), mesh.updates());
+    let mut first_member: Option<Instant> = None;
+    loop {
+        let own = app.access.revocations().hash();
+        exchange.round(mesh, &own, |other| learn(&app, other)).await;
+        if app.revocation_file.warning().is_some() {
+            // The disk may have room again.
+            add(&app, Revocations::default()).await;
+        }
+        let has_learned = &app.knows_revocations;
+        if mesh.view().members.len() > 1
+            && first_member.get_or_insert_with(Instant::now).elapsed() >= LEARNING_TIMEOUT
+        {
+            has_learned.store(true, Ordering::Relaxed);
+        }
+        tokio::select! {
+            () = sleep(INTERVAL) => {}
+            // Its readiness waits for this.
+            Ok(()) = updates.changed(), if !has_learned.load(Ordering::Relaxed) => {}
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The commands `key revoke` and `key revoked`: they end the access of a client at all nodes, and list such clients.
+
+use crate::context::{Context, DEFAULT_TIMEOUT};
+use crate::output::{CommandOutput, CommandResult, Exit};
+use crate::terminal::table::{self, Column, TableRow};
+use crate::terminal::text::{node_troubles, styled};
+use anstyle::Style;
+use argh::{ArgsInfo, FromArgs};
+use astromesh_core::api::{RevocationReceipt, RevocationRequest};
+use astromesh_core::clock;
+use astromesh_core::report::mesh_summary::count;
+use astromesh_core::text::one_line;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The default of `--timeout`. The daemon waits up to 10 s for other nodes, and these write to their disks.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// `key client` works without a node, so it does not wait long for one.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
+
+const AFTER_RESTART: &str = "After a restart of all nodes, this holds only if one of them has kept its folder. The Helm chart has no volume by default: there, also name the client in spec.api.revoked";
+
+/// Makes all nodes reject the tokens of a client.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "revoke",
+    help_triggers("-h", "--help"),
+    example = "astromeshctl key revoke my-app",
+    note = "The command needs the key of the mesh. It returns when the nodes have stored the change, and exits with 4 if it names a node that has not.",
+    note = "The default of --timeout is 30 s.",
+    note = "With --json, the command prints the response of `POST /v1/mesh/revocations`."
+)]
+pub(super) struct Revoke {
+    /// the name of the client, as in `key client`
+    #[argh(positional)]
+    name: String,
+    /// accept the tokens of the client again
+    #[argh(switch)]
+    undo: bool,
+}
+
+/// Lists the clients whose tokens the node rejects.
+#[derive(Debug, ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "revoked",
+    help_triggers("-h", "--help"),
+    note = "The command needs the key of the mesh.",
+    note = "With --json, the command prints the response of `POST /v1/mesh/revocations`."
+)]
+pub(super) struct Revoked {}
+
+/// Revokes a client, or ends that.
+pub(super) async fn revoke(options: &Revoke, context: &Context) -> CommandResult {
+    let daemon = context.client(TIMEOUT)?;
+    let request = RevocationRequest {
+        client: Some(options.name.clone()),
+        undo: options.undo,
+    };
+    let body = daemon.revocations(&request).await?;
+    let receipt = body.parse()?;
+    let output = CommandOutput::done(match context.json {
+        true => body.text()?,
+        false => render_change(options, &receipt),
+    });
+    if receipt.nodes.iter().any(|node| node.trouble.is_some()) {
+        return Ok(output.but(Exit::NotAlive, "not all nodes have stored the change"));
+    }
+    Ok(output)
+}
+
+fn render_change(options: &Revoke, receipt: &RevocationReceipt) -> String {
+    let done = receipt
+        .nodes
+        .iter()
+        .filter(|node| node.trouble.is_none())
+        .count();
+    let mut lines = vec![format!(
+        "The tokens of {} are {} at {done} of {}",
+        one_line(&options.name),
+        if options.undo {
+            "accepted again"
+        } else {
+            "revoked"
+        },
+        count(receipt.nodes.len() as u64, "node")
+    )];
+    let troubles = receipt
+        .nodes
+        .iter()
+        .filter_map(|it| Some((it.node.as_str(), it.trouble.as_deref()?, it.pending)));
+    lines.extend(node_troubles(
+        troubles,
+        "it learns the change from the first member that it reaches",
+    ));
+    if !options.undo {
+        lines.push(styled(Style::new().dimmed(), AFTER_RESTART));
+    }
+    lines.join("\n")
+}
+
+/// Lists the revoked clients.
+pub(super) async fn list(context: &Context) -> CommandResult {
+    const COLUMNS: [Column; 3] = [
+        Column::left("CLIENT"),
+        Column::left("WHERE"),
+        Column::left("SINCE"),
+    ];
+    let daemon = context.client(DEFAULT_TIMEOUT)?;
+    let body = daemon.revocations(&RevocationRequest::default()).await?;
+    let RevocationReceipt {
+        revocations,
+        in_settings,
+        ..
+    } = body.parse()?;
+    if context.json {
+        return Ok(CommandOutput::done(body.text()?));
+    }
+    let row = |client: &str, place: &str, since: String| TableRow {
+        cells: vec![one_line(client), place.to_owned(), since],
+        style: Style::new(),
+    };
+    let mut rows = Vec::new();
+    for (client, revocation) in revocations.revoked() {
+        let since = UNIX_EPOCH.checked_add(Duration::from_millis(revocation.at_ms));
+        rows.push(row(
+            client,
+            "all nodes",
+            since.map(clock::text).unwrap_or_default(),
+        ));
+    }
+    rows.extend(
+        in_settings
+            .iter()
+            .map(|client| row(client, "spec.api.revoked of this node", "-".to_owned())),
+    );
+    Ok(match rows.is_empty() {
+        true => CommandOutput::silent().remarking("no client is revoked"),
+        false => CommandOutput::done(table::render(&COLUMNS, &rows)),
+    })
+}
+
+/// Says that a new token of this client will be rejected. `None` if it will not, or no node can be asked.
+pub(super) async fn warning(client: &str, context: &Context) -> Option<String> {
+    let daemon = context.client(WARNING_TIMEOUT).ok()?;
+    let receipt = daemon
+        .revocations(&RevocationRequest::default())
+        .await
+        .ok()?
+        .parse()
+        .ok()?;
+    let way_out = if receipt.in_settings.contains(client) {
+        "remove it from spec.api.revoked".to_owned()
+    } else if receipt.revocations.is_revoked(client) {
+        format!("run astromeshctl key revoke --undo {client}")
+    } else {
+        return None;
+    };
+    Some(format!(
+        "warning: the client {client} is revoked, so this token is rejected: choose another name, or {way_out}, which also makes its earlier tokens valid again"
+    ))
+}

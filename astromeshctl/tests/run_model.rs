@@ -1,0 +1,66 @@
+//! `run` with the name of a model, and `doctor` for the server of another node.
+
+use crate::stage::daemons::{
+    environment, local_url, member_settings, run_cli_at, run_cli_with, start, start_member,
+};
+use lab::servers::scripted::{MockServer, reply_json, stream_response};
+use lab::{eventually, ok_if};
+use maia::key::{Key, Keys, Scope};
+use serde_json::json;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_model_is_asked_without_a_failed_run_and_with_a_token_for_models_alone() {
+    let server = MockServer::with_list(|request, _| match request.path.as_str() {
+        "/v1/models" => reply_json(200, &json!({"data": [{"id": "m"}]})),
+        _ => stream_response("fine", &[]),
+    });
+    let (server, keys) = (server.await, Keys::from(Key::generate()));
+    let variables = environment("one", "full")
+        .with("OPENAI_BASE_URL", &server.url("/v1"))
+        .with("ASTROMESH_KEY", &keys.expose());
+    let node = start(member_settings(variables, &[])).await;
+    for scopes in [&[Scope::Models, Scope::Run][..], &[Scope::Models]] {
+        let token = keys
+            .sign_token("app", scopes.iter().copied())
+            .expect("a valid name");
+        let output = run_cli_with(
+            &local_url(&node),
+            &[("ASTROMESH_TOKEN", &token)],
+            "run m hi",
+        )
+        .await;
+        assert_eq!(
+            (output.code, output.stdout.trim_end()),
+            (0, "fine"),
+            "{output:?}"
+        );
+    }
+    let output = run_cli_with(
+        &local_url(&node),
+        &[("ASTROMESH_KEY", &keys.expose())],
+        "requests --json",
+    )
+    .await;
+    assert!(
+        output.stdout.contains("/v1/chat/completions") && !output.stdout.contains("/v1/agents"),
+        "{output:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_the_url_of_a_model_server_that_is_down_on_another_node() {
+    let gateway = start_member("gateway", "gateway", &[]).await;
+    let url = format!("http://{}/v1", lab::free_address());
+    let _gpu = start(member_settings(
+        environment("gpu", "inference").with("OPENAI_BASE_URL", &url),
+        &[&gateway],
+    ))
+    .await;
+    eventually("doctor names the server", async || {
+        let output = run_cli_at(&local_url(&gateway), "doctor").await;
+        let is_named =
+            |line: &str| line.contains(" models ") && line.contains("gpu/") && line.contains(&url);
+        ok_if(output.stdout.lines().any(is_named), output)
+    })
+    .await;
+}
