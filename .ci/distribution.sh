@@ -49,7 +49,7 @@ part_containers() {
     # The tests report what is missing.
     apt_tools busybox:busybox-static curl promtool:prometheus || true
     docker compose version 2>/dev/null || conda_tool docker-compose=5.5.1 || apt_tools docker-compose || true
-    step 'containers' optional 'containers: Docker Compose cannot be installed' recipes/container/test.sh
+    step 'containers' optional 'containers: Docker Compose cannot be installed' tests/containers/test.sh
 }
 
 part_release() {

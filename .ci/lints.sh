@@ -66,7 +66,7 @@ lint_python() {
     fi
     mapfile -t files < <(new_scripts py 'python3?')
     for file in "${files[@]}"; do
-        [[ /$file == */tests/* || $file == recipes/container/suite/* ]] || programs+=("$file")
+        [[ /$file == */tests/* ]] || programs+=("$file")
     done
     echo "${#files[@]} new files, of which ${#programs[@]} are not tests"
     ((${#files[@]} > 0)) || return 0

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Tests the entrypoint of the image without a container. A temporary folder replaces /etc/astromesh. Tests that also run in a
-# container are in recipes/container/suite/entry.sh.
+# container are in tests/containers/suite/entry.sh.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
-source recipes/container/suite/runner.sh
-source recipes/container/suite/entry.sh
+source tests/support/runner.sh
+source tests/containers/suite/entry.sh
 
 cargo test --locked -q --workspace --no-run # makes the daemon, unless `cargo test` has done so
 binaries=$(cd "${CARGO_TARGET_DIR:-target}/debug" && pwd)

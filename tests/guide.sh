@@ -3,8 +3,8 @@
 # and free ports replace those of the pages. Needs the debug builds of `cargo test --workspace --no-run`, and compiles nothing.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source recipes/container/suite/runner.sh
-source recipes/container/suite/blocks.sh
+source tests/support/runner.sh
+source tests/support/blocks.sh
 root=$PWD
 unset "${!ASTROMESH_@}"
 

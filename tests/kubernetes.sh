@@ -3,7 +3,7 @@
 # values say. tests/kubernetes/run has the checks on a real cluster.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source recipes/container/suite/runner.sh
+source tests/support/runner.sh
 manifest=recipes/kubernetes/maia.yaml
 
 # The Python package contains the schemas.

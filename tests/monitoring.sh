@@ -71,9 +71,9 @@ trap 'rm -r "$mounted"' EXIT
 cp prometheus.yml alerts.yml "$mounted"
 touch "$mounted/astromesh.token"
 promtool check config "$mounted/prometheus.yml"
-promtool test rules alerts.test.yml
+promtool test rules ../../tests/monitoring/alerts.test.yml
 alerts=$(grep -c -- '- alert:' alerts.yml)
-tested=$(grep -c 'alertname=.*eval\|expr: ALERTS{alertname=' alerts.test.yml)
+tested=$(grep -c 'alertname=.*eval\|expr: ALERTS{alertname=' ../../tests/monitoring/alerts.test.yml)
 if [ "$alerts" -ne "$tested" ]; then
     echo "alerts.test.yml tests $tested of $alerts alerts" >&2
     exit 1

@@ -6,7 +6,7 @@
 #   tests/package.sh [PACKAGE]     without PACKAGE, recipes/package/build.sh builds it
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source recipes/container/suite/runner.sh
+source tests/support/runner.sh
 
 cannot_run() {
     echo "package.sh: $1" >&2

@@ -6,7 +6,7 @@
 set -euo pipefail
 package=$(realpath "${1:?usage: tests/systemd.sh PACKAGE}")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source recipes/container/suite/runner.sh
+source tests/support/runner.sh
 
 if [ "$(id -u)" -ne 0 ] || ! command -v mmdebstrap >/dev/null || ! docker info >/dev/null 2>&1; then
     echo 'systemd.sh: the test needs root, Docker and mmdebstrap.' >&2

@@ -7,7 +7,7 @@
 # As root, it installs Wine and a compiler with apt-get.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source recipes/container/suite/runner.sh
+source tests/support/runner.sh
 system=x86_64-pc-windows-gnu gcc=x86_64-w64-mingw32-gcc-posix
 scratch=$(mktemp -d)
 children=()

@@ -1,7 +1,7 @@
 # Alerts for Prometheus. alerts.test.yml has a test for each:
 #
 #   promtool check rules recipes/monitoring/alerts.yml
-#   promtool test rules recipes/monitoring/alerts.test.yml
+#   promtool test rules tests/monitoring/alerts.test.yml
 groups:
   - name: astromesh
     rules:

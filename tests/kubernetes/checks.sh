@@ -7,8 +7,8 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
-source "$root/recipes/container/suite/runner.sh"
-source "$root/recipes/container/suite/blocks.sh"
+source "$root/tests/support/runner.sh"
+source "$root/tests/support/blocks.sh"
 # shellcheck source=tests/kubernetes/helpers.sh
 source "$here/helpers.sh"
 

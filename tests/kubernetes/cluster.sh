@@ -12,8 +12,8 @@
 # Needs root, cgroup v1, Docker with its containerd and runc, and the programs that `.ci/run cluster` installs.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-# shellcheck source=recipes/container/suite/runner.sh
-source "$here/../../recipes/container/suite/runner.sh"
+# shellcheck source=tests/support/runner.sh
+source "$here/../support/runner.sh"
 : "${CLUSTER:?set it to a folder for the cluster}"
 name=astromesh-cluster-$(cksum <<<"$CLUSTER" | cut -d ' ' -f 1)
 export KUBECONFIG=$CLUSTER/admin.conf KUBECACHEDIR=$CLUSTER/cache

@@ -3,8 +3,8 @@
 #
 # The machines are in 172.30.0.0/24, the pods of node N in 10.244.N.0/24, and the services in 10.96.0.0/16.
 set -euo pipefail
-# shellcheck source=recipes/container/suite/runner.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recipes/container/suite/runner.sh"
+# shellcheck source=tests/support/runner.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../support/runner.sh"
 machine=$1
 own=$CLUSTER/$machine
 control=172.30.0.1

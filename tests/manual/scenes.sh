@@ -2,7 +2,7 @@
 # The nodes and servers that the pages of the manual take for granted. Sourced by the shell of each page, in its own network.
 
 declare -g root # from tests/manual/run
-source "$root/recipes/container/suite/blocks.sh"
+source "$root/tests/support/blocks.sh"
 used_blocks=/dev/null
 
 # set_scene PAGE

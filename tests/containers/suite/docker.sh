@@ -23,7 +23,7 @@ find_engine() {
 find_image() {
     if [[ -z ${ASTROMESH_IMAGE:-} ]]; then
         built_image=astromesh-test:$mark
-        "$here/offline.sh" --tag "$built_image"
+        "$recipes/container/offline.sh" --tag "$built_image"
         export ASTROMESH_IMAGE=$built_image
     fi
     image=$ASTROMESH_IMAGE

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Tests of the way from a clone to an image: line ends, modes, secrets, and Docker's cache. Sourced by test.sh.
 
-declare -g compose_program here image mark recipes # from test.sh and docker.sh
+declare -g compose_program image mark recipes # from test.sh and docker.sh
 
 clone_part() {
     local each
@@ -88,7 +88,7 @@ the_build_has_all_files_that_the_programs_include() {
     cargo metadata --locked --no-deps --offline --format-version 1 >/dev/null
     local file path count=0
     while IFS=: read -r file path; do
-        [[ -f $(dirname "$file")/$path ]] || fail "$file includes $path, which $here/build-inputs.sh does not copy"
+        [[ -f $(dirname "$file")/$path ]] || fail "$file includes $path, which $recipes/container/build-inputs.sh does not copy"
         count=$((count + 1))
     done < <(grep -roP --include '*.rs' 'include_(str|bytes)!\("\K[^"]+' . | grep -v '\.md$') # only rustdoc reads Markdown
     ((count > 10)) || fail "only $count included files were found"

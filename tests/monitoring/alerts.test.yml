@@ -1,5 +1,5 @@
-# Tests of alerts.yml, for `promtool test rules`. The values of each series are one minute apart.
-rule_files: [alerts.yml]
+# Tests of recipes/monitoring/alerts.yml, for `promtool test rules`. The values of each series are one minute apart.
+rule_files: [../../recipes/monitoring/alerts.yml]
 evaluation_interval: 1m
 
 tests:

@@ -28,7 +28,7 @@ the_image_is_labelled() {
     done
     equal "$(label_of licenses)" Apache-2.0 licenses
     equal "astromeshd $(label_of version)" "$(docker run --rm "$image" astromeshd --version)" 'label version'
-    equal "$(sed -n 's/^ARG VERSION=//p' "$here/Dockerfile")" "$(label_of version)" "the Dockerfile's VERSION"
+    equal "$(sed -n 's/^ARG VERSION=//p' "$recipes/container/Dockerfile")" "$(label_of version)" "the Dockerfile's VERSION"
 }
 
 label_of() {

@@ -99,7 +99,7 @@ is_complete_trace() {
     # One line for each body.
     docker exec "$(compose ps -q otel-collector)" busybox sh -c \
         'for each in /traces/*; do busybox base64 -w 0 "$each"; echo; done' |
-        python3 "$recipes/container/suite/trace.py" "$1" b7ad6b7169203331
+        python3 "$here/suite/trace.py" "$1" b7ad6b7169203331
 }
 
 # Makes an image for the recipe from Debian's Prometheus and its libraries.

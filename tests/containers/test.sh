@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Tests of the image and the recipes with Docker.
 #
-#   recipes/container/test.sh [clone|image|entrypoint|configuration|compose|single-node|mesh-3node|mesh-gpu|dev-full|trouble|page]...
+#   tests/containers/test.sh [clone|image|entrypoint|configuration|compose|single-node|mesh-3node|mesh-gpu|dev-full|trouble|page]...
 #
 # runs the named parts, or all, and exits with 1 if a test failed. It builds an image with offline.sh, unless ASTROMESH_IMAGE
 # names an existing one. All projects, containers and images have unique names and free ports, and are removed at the end.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-recipes=$(cd "$here/.." && pwd)
-source "$here/suite/runner.sh"
+recipes=$(cd "$here/../../recipes" && pwd)
+source "$here/../support/runner.sh"
 source "$here/suite/docker.sh"
 source "$here/suite/entry.sh"
 source "$here/suite/image.sh"
@@ -21,7 +21,7 @@ source "$here/suite/faults.sh"
 source "$here/suite/mesh-gpu.sh"
 source "$here/suite/dev-full.sh"
 source "$here/suite/trouble.sh"
-source "$here/suite/blocks.sh"
+source "$here/../support/blocks.sh"
 source "$here/suite/page.sh"
 source "$here/suite/own-agent.sh"
 
