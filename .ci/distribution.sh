@@ -7,14 +7,14 @@ part_other_systems() {
 }
 
 part_windows() {
-    step 'Windows programs under Wine' optional 'Windows programs: Wine or Rust for Windows cannot be installed' tests/windows.sh
+    step 'Windows programs under Wine' optional 'Windows programs: Wine or Rust for Windows cannot be installed' tests/packaging/windows.sh
 }
 
 part_kubernetes() {
     # The test reports what is missing.
     helm_tool || true
     command -v kubectl >/dev/null || conda_tool kubernetes-client=1.34.3 || true
-    step 'Kubernetes manifests and chart' tests/kubernetes.sh
+    step 'Kubernetes manifests and chart' tests/kubernetes/manifests.sh
 }
 
 # Kubernetes 1.35 does not start with cgroup v1.
@@ -33,11 +33,11 @@ part_debian() {
     # The test reports what is missing.
     apt_tools mmdebstrap || true
     step 'Debian package' unoptimized \
-        optional 'the Debian package: it needs root, dpkg, and a machine without Astromesh' tests/package.sh
+        optional 'the Debian package: it needs root, dpkg, and a machine without Astromesh' tests/packaging/package.sh
 }
 
 part_wheel() {
-    step 'Python package' unoptimized tests/wheel.sh
+    step 'Python package' unoptimized tests/packaging/wheel.sh
 }
 
 part_containers() {

@@ -19,7 +19,7 @@ part_semver() {
 # As it is published: built from its package alone, and used as maia/README.md says.
 part_crate() {
     step 'the package of maia' cargo package --locked --allow-dirty -p astromesh-maia --all-features
-    step 'programs that embed the package' tests/embed.sh
+    step 'programs that embed the package' tests/packaging/embed.sh
     # Any crate of an embedder can turn this feature on, and the nodes must still hold the same bytes.
     step 'metadata with preserve_order' \
         cargo test --locked -p astromesh-maia --features wire,serde_json/preserve_order --test metadata

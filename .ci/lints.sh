@@ -13,7 +13,7 @@ part_scripts() {
 }
 
 part_lints() {
-    step 'import circles' tests/import_cycles.py
+    step 'import circles' tests/checks/import_cycles.py
     step 'formatting' cargo fmt --all --check
     step 'lints' cargo clippy --locked --workspace --all-targets -- -D warnings
     step 'documentation' env RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps

@@ -6,17 +6,17 @@ declare scratch released # from .ci/run and .ci/tools.sh
 part_tests() {
     step 'tools for tests' test_tools
     step 'compilation of the tests' cargo test --locked --workspace --no-run
-    background_step 'machines that sleep' 'machines that sleep and are woken: this needs root and iproute2' tests/sleep.py
+    background_step 'machines that sleep' 'machines that sleep and are woken: this needs root and iproute2' tests/sleep/run
     background_step 'the first minute' 'two machines that join by a code: this needs root, iproute2, iptables and curl' tests/first_minute/obstacles.py
     step 'tests' cargo_tests
     step 'tests that need other programs or root' ignored_tests
     step 'all scenes of the routing simulation' env EXHAUSTIVE=1 cargo test --locked --workspace --lib routing_simulation::scenes
-    background_step 'a real model' 'a real model behind the mesh: its packages cannot be installed from PyPI' tests/real_model.sh
+    background_step 'a real model' 'a real model behind the mesh: its packages cannot be installed from PyPI' tests/real_model/run
     step 'rules of the history checker' tests/history/test_rules.py
-    step 'container entrypoint' tests/entrypoint.sh
-    step 'monitoring' tests/monitoring.sh
-    step 'documents' tests/documents.sh
-    step 'the commands of the examples' tests/guide.sh
+    step 'container entrypoint' tests/containers/entrypoint.sh
+    step 'monitoring' tests/monitoring/run
+    step 'documents' tests/manual/documents.sh
+    step 'the commands of the examples' tests/manual/guide.sh
     step 'the outputs in the manual' optional 'the outputs in the manual: this needs namespaces, iproute2 and nginx' tests/manual/run
     step 'random runs' cargo run --locked --release -q -p soak -- --runs 20 --events 100000
     wait_for_background_steps
@@ -24,7 +24,7 @@ part_tests() {
 
 part_busy() {
     step 'compilation of the tests' cargo test --locked --workspace --no-run
-    step 'the tests on a busy machine' tests/busy.sh 5
+    step 'the tests on a busy machine' tests/checks/busy.sh 5
 }
 
 part_fuzz() {
@@ -38,11 +38,11 @@ part_fuzz() {
 part_simulation() {
     step 'the tests with their whole searches' env EXHAUSTIVE=1 cargo test --locked --workspace --tests
     step '200 more random runs' cargo run --locked --release -q -p soak -- --from 20 --runs 200 --events 100000
-    step 'same random runs in debug and release builds' tests/same-trace.sh
+    step 'same random runs in debug and release builds' tests/checks/same-trace.sh
 }
 
 part_mechanisms() {
-    step 'each mechanism has a test that fails without it' tests/mechanisms.py
+    step 'each mechanism has a test that fails without it' tests/checks/mechanisms.py
 }
 
 # The benchmarks and the other tools for developers run once, briefly. Their figures mean nothing here.
@@ -61,10 +61,10 @@ part_tools() {
     else
         not_run 'the benchmark of the gateway: it needs haproxy'
     fi
-    step 'the routing rules can be switched off' env SCENARIO_COUNT=2 SCENARIO_SEEDS=2 tests/routing_rules.py pauses
+    step 'the routing rules can be switched off' env SCENARIO_COUNT=2 SCENARIO_SEEDS=2 tests/checks/routing_rules.py pauses
     if apt_tools chromium; then
         step 'compilation of the programs' cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromesh-node
-        step 'the pictures of the web page' env LOAD_SECONDS=5 MANY=20 tests/pictures.py "$scratch"
+        step 'the pictures of the web page' env LOAD_SECONDS=5 MANY=20 tests/dashboard/pictures.py "$scratch"
     else
         not_run 'the pictures of the web page: they need chromium'
     fi
@@ -142,23 +142,23 @@ part_differential() {
     apt_tools ip:iproute2 || true # the test reports it
     step 'real servers with and without a node' \
         optional 'Ollama and llama.cpp with and without a node: they need conda-forge, PyPI and a network of their own' \
-        tests/real_model.sh differential
+        tests/real_model/run differential
 }
 
 part_ollama() {
     apt_tools ip:iproute2 || true # the test reports it
-    step 'a real Ollama' optional 'Ollama behind the mesh: it needs conda-forge, PyPI and a network of its own' tests/real_model.sh ollama
+    step 'a real Ollama' optional 'Ollama behind the mesh: it needs conda-forge, PyPI and a network of its own' tests/real_model/run ollama
 }
 
 part_vllm() {
     apt_tools ip:iproute2 || true # the test reports it
-    step 'real vLLM servers' optional 'a mesh with vLLM: it needs PyPI and a network of its own' tests/real_model.sh vllm
+    step 'real vLLM servers' optional 'a mesh with vLLM: it needs PyPI and a network of its own' tests/real_model/run vllm
 }
 
 test_tools() {
     apt_tools chromium curl fish ip:iproute2 iptables nginx:nginx-light promtool:prometheus redis-server unshare:util-linux zsh \
         || echo 'some tools cannot be installed; the summary names the tests that need them'
-    # For tests/monitoring.sh, which reports it if the module is missing.
+    # For tests/monitoring/run, which reports it if the module is missing.
     python3 -c 'import yaml' 2>/dev/null || pip_tool PyYAML==6.0.3 || true
 }
 

@@ -1,4 +1,4 @@
-//! Tests what a client gets if the server of a streamed answer breaks off. The model servers are mocks; `tests/real_model.sh` has real
+//! Tests what a client gets if the server of a streamed answer breaks off. The model servers are mocks; `tests/real_model/run` has real
 //! ones.
 
 mod complete_answers;

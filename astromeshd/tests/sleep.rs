@@ -1,4 +1,4 @@
-//! Tests machines that sleep. `tests/sleep.py` has some in networks of their own, which are woken.
+//! Tests machines that sleep. `tests/sleep/run` has some in networks of their own, which are woken.
 
 use crate::continuity::{ask, beginning, hear_two, in_order, provider, read, read_on, rest};
 use crate::mesh_key::{assert_never_suspected, client, node};

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 # Runs a command in a network that has only loopback, as the first process of a new process tree.
-ISOLATED = [str(Path(__file__).resolve().parents[2] / "tests/isolated.sh"), "--pid", "--mount-proc", "--kill-child"]
+ISOLATED = [str(Path(__file__).resolve().parents[2] / "tests/support/isolated.sh"), "--pid", "--mount-proc", "--kill-child"]
 
 START_TIMEOUT_SECONDS = 120
 

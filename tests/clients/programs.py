@@ -148,7 +148,7 @@ def main():
 if sys.argv[1:] == ["alone"]:
     main()
 else:
-    isolated = [f"{ROOT}/tests/isolated.sh"]
+    isolated = [f"{ROOT}/tests/support/isolated.sh"]
     try:
         subprocess.run([*isolated, "true"], check=True)
         install()

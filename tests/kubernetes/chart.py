@@ -3,7 +3,7 @@
 
     chart.py FOLDER_WITH_ASTROMESHD
 
-Needs helm, and kubernetes-validate with its PyYAML. tests/kubernetes.sh calls it.
+Needs helm, and kubernetes-validate with its PyYAML. tests/kubernetes/manifests.sh calls it.
 """
 
 import json

@@ -106,7 +106,7 @@ up() {
     [ ! -e "$KUBECONFIG" ] || fail "$CLUSTER has a cluster: run cluster.sh down first"
     mkdir -p "$CLUSTER/scripts" "$CLUSTER/shared"
     chmod 700 "$CLUSTER"
-    cp "$here"/*.py "$here/../batch_survives.py" "$here/../lab/model_server.py" "$CLUSTER/scripts/"
+    cp "$here"/*.py "$here/../containers/batch_survives.py" "$here/../lab/model_server.py" "$CLUSTER/scripts/"
     write_credentials
     find_control_groups >"$CLUSTER/control-groups"
     while read -r group; do

@@ -1,8 +1,8 @@
 """Has a real llama.cpp answer a table of 1,000 rows, through a node without any setting.
 
-    tests/isolated.sh python tests/real_model/batch.py
+    tests/support/isolated.sh python tests/real_model/batch.py
 
-Needs the packages of tests/real_model.sh, the programs in target/debug, and a network of its own: the node finds the server at its
+Needs the packages of tests/real_model/run, the programs in target/debug, and a network of its own: the node finds the server at its
 usual port.
 """
 

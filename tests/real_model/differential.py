@@ -4,7 +4,7 @@
 
 In each scene, the same clients call a real Ollama or llama.cpp twice: directly, and through nodes. The script compares counts, and no
 times. With words, it plays only the scenes that have one of them in their names. It needs the programs and the model that
-`tests/real_model.sh differential` installs, and a network of its own.
+`tests/real_model/run differential` installs, and a network of its own.
 """
 
 import argparse

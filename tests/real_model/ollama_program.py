@@ -1,6 +1,6 @@
 """Has the real program `ollama` manage a mesh of two machines, each with its own Ollama, as people do.
 
-Needs `ollama` in the PATH, the model of tests/real_model.sh, and the programs in target/debug.
+Needs `ollama` in the PATH, the model of tests/real_model/run, and the programs in target/debug.
 """
 
 import json

@@ -16,7 +16,7 @@ import threading
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
-# tests/real_model.sh puts it there.
+# tests/real_model/run puts it there.
 MODEL = ROOT / "target/smollm2"
 # More threads wait for each other in a loop, which is slow on a machine with other work.
 MODELFILE = f"FROM {MODEL}\nPARAMETER num_thread 1\n"

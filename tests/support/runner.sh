@@ -1,6 +1,6 @@
 # Runs tests, which are shell functions, and counts failures. Sourced.
 
-source "$(dirname "${BASH_SOURCE[0]}")/../not_run.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/not_run.sh"
 
 passed=0 failed=0
 

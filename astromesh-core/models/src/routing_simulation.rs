@@ -4,7 +4,7 @@
 //! Each rule that decides where a request goes has to help somebody here. This prints who is better or worse off without each of them:
 //!
 //! ```sh
-//! tests/routing_rules.py
+//! tests/checks/routing_rules.py
 //! ```
 
 mod baseline;
@@ -56,7 +56,7 @@ async fn live(
     simulation
 }
 
-/// Writes the ledgers of many scenarios into the file `SCENARIO_LEDGER`, for `tests/routing_rules.py`. `SCENARIO_ONLY=hangs|errors` selects scenarios by
+/// Writes the ledgers of many scenarios into the file `SCENARIO_LEDGER`, for `tests/checks/routing_rules.py`. `SCENARIO_ONLY=hangs|errors` selects scenarios by
 /// their names.
 #[tokio::test(start_paused = true)]
 #[ignore = "takes long, and only writes a file"]

@@ -8,7 +8,7 @@ compose_part() {
         run_test "compose $each" "$each"
     done
     rm -r "$configs"
-    run_test 'compose a_batch_survives_new_containers' env ASTROMESH_IMAGE="$image" "$recipes/../tests/recreate_containers.sh"
+    run_test 'compose a_batch_survives_new_containers' env ASTROMESH_IMAGE="$image" "$recipes/../tests/containers/recreate.sh"
     if install_checker; then
         run_test 'compose every_recipe_matches_the_specification' every_recipe_matches_the_specification
     else

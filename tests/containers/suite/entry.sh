@@ -1,4 +1,4 @@
-# Tests of the entrypoint. They run in a container (test.sh) and without one (tests/entrypoint.sh). Both source this file and
+# Tests of the entrypoint. They run in a container (test.sh) and without one (tests/containers/entrypoint.sh). Both source this file and
 # define:
 #
 #   enter [VARIABLE=value]...

@@ -70,7 +70,7 @@ impl Question {
     }
 }
 
-/// A line for `tests/routing_rules.py`.
+/// A line for `tests/checks/routing_rules.py`.
 impl fmt::Display for Question {
     fn fmt(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

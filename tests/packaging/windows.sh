@@ -2,11 +2,11 @@
 # Compiles the programs for Windows, and starts them under Wine: the tests of the command line, and a node that serves a model to a
 # gateway on Linux. Exits with 3 if this machine cannot do that.
 #
-#   tests/windows.sh [FOLDER]     FOLDER has astromeshd.exe; by default it is compiled
+#   tests/packaging/windows.sh [FOLDER]     FOLDER has astromeshd.exe; by default it is compiled
 #
 # As root, it installs Wine and a compiler with apt-get.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/support/runner.sh
 system=x86_64-pc-windows-gnu gcc=x86_64-w64-mingw32-gcc-posix
 scratch=$(mktemp -d)

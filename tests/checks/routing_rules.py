@@ -4,9 +4,9 @@
 The people live in simulated scenarios: see astromesh-core/models/src/routing_simulation.rs. The script copies the source files and puts a switch into
 each expression in the table, so that one build is enough. Runs with and without a rule have the same random numbers.
 
-    tests/routing_rules.py                 all rules: half an hour on one core, after a build
-    tests/routing_rules.py load swap       rules whose name contains "load" or "swap"
-    tests/routing_rules.py --people 5 load also the five people to whom a rule matters most
+    tests/checks/routing_rules.py                 all rules: half an hour on one core, after a build
+    tests/checks/routing_rules.py load swap       rules whose name contains "load" or "swap"
+    tests/checks/routing_rules.py --people 5 load also the five people to whom a rule matters most
 """
 
 import argparse
@@ -17,7 +17,7 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / "target/routing-rules"
 MODELS, SELECTOR = "astromesh-core/models/src/", "maia/src/selector/"
 

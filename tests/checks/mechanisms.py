@@ -5,8 +5,8 @@ The script copies the tracked files and inserts a statement at the beginning of 
 switches the mechanism off while an environment variable names it, so that one build is enough for all of them. Each test must
 pass with its mechanism and fail without it.
 
-    tests/mechanisms.py              all mechanisms
-    tests/mechanisms.py tombstones   mechanisms whose name contains "tombstones"
+    tests/checks/mechanisms.py              all mechanisms
+    tests/checks/mechanisms.py tombstones   mechanisms whose name contains "tombstones"
 """
 
 import os
@@ -266,7 +266,7 @@ def insert_switch(source: Path, mechanism: str, file: str, function: str, statem
 
 
 def main() -> int:
-    root = Path(__file__).resolve().parent.parent
+    root = Path(__file__).resolve().parents[2]
     chosen = [row for row in MECHANISMS if all(word in row[0] for word in sys.argv[1:])]
     if not chosen:
         sys.exit("no mechanism has this name")

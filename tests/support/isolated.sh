@@ -2,7 +2,7 @@
 # Runs a command in a network that has only loopback. All ports are free there, and a program that calls home reaches nobody.
 # Exit code 3: this machine cannot make such a network. Otherwise it is the exit code of the command.
 #
-#   tests/isolated.sh [OPTION...] COMMAND...
+#   tests/support/isolated.sh [OPTION...] COMMAND...
 #
 # Options go to unshare, for more namespaces. With `--pid --mount-proc --kill-child`, all programs of the command end with it.
 set -euo pipefail

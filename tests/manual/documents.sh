@@ -2,8 +2,8 @@
 # Checks the documents: their links work, the files that they name exist, their tables agree with the source, and
 # the daemon accepts their configurations. For the configurations it needs a debug build of astromeshd.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source tests/not_run.sh
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source tests/support/not_run.sh
 
 errors=0
 report_error() {

@@ -2,7 +2,7 @@
 # Tests the entrypoint of the image without a container. A temporary folder replaces /etc/astromesh. Tests that also run in a
 # container are in tests/containers/suite/entry.sh.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 root=$PWD
 source tests/support/runner.sh
 source tests/containers/suite/entry.sh

@@ -2,10 +2,10 @@
 # Runs the service under a real systemd, in containers without a network: once from `service install`, and once from the Debian
 # package. It needs root, Docker and mmdebstrap, which builds the image. Exits with 3 if this machine cannot run the test.
 #
-#   tests/systemd.sh PACKAGE
+#   tests/packaging/systemd.sh PACKAGE
 set -euo pipefail
-package=$(realpath "${1:?usage: tests/systemd.sh PACKAGE}")
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+package=$(realpath "${1:?usage: tests/packaging/systemd.sh PACKAGE}")
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/support/runner.sh
 
 if [ "$(id -u)" -ne 0 ] || ! command -v mmdebstrap >/dev/null || ! docker info >/dev/null 2>&1; then

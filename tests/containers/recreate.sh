@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Recreates the containers of a Compose project one after the other, twice, and checks that a batch survives without volumes.
 #
-#   tests/recreate_containers.sh [REQUESTS]
+#   tests/containers/recreate.sh [REQUESTS]
 #
 # Needs Docker with Compose, and the image in ASTROMESH_IMAGE (astromesh:latest). As in recipes/mesh-3node.yml, the gateway is the only seed.
 set -euo pipefail
@@ -47,11 +47,11 @@ url() {
 }
 
 compose up --detach
-batch=$("$tests/batch_survives.py" submit "$(url)" --requests "${1:-300}")
+batch=$("$tests/containers/batch_survives.py" submit "$(url)" --requests "${1:-300}")
 # The first round begins while the batch runs, and the second one when it is finished.
 for services in 'gateway worker inference' 'inference worker gateway'; do
     for service in $services; do
         compose up --detach --no-deps --force-recreate "$service"
     done
-    "$tests/batch_survives.py" verify "$(url)" "$batch"
+    "$tests/containers/batch_survives.py" verify "$(url)" "$batch"
 done

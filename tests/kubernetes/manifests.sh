@@ -2,7 +2,7 @@
 # Tests recipes/kubernetes/ without a cluster: the manifests must match the schema of Kubernetes, and the chart must render what its
 # values say. tests/kubernetes/run has the checks on a real cluster.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/support/runner.sh
 manifest=recipes/kubernetes/maia.yaml
 

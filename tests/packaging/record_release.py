@@ -2,7 +2,7 @@
 """Records what the programs of a release store, for astromeshd/tests/released_folders.rs.
 
     cargo test --workspace --no-run
-    tests/isolated.sh tests/record_release.py target/debug tests/released/VERSION
+    tests/support/isolated.sh tests/packaging/record_release.py target/debug tests/released/VERSION
 
 It writes `folders/DATE` below the second argument. The node listens on all addresses, so it needs a network of its own.
 """

@@ -15,10 +15,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lab"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lab"))
 import model_server
 
-PROGRAMS = Path(os.environ.get("BIN", Path(__file__).resolve().parents[2] / "target/debug")).resolve()
+PROGRAMS = Path(os.environ.get("BIN", Path(__file__).resolve().parents[3] / "target/debug")).resolve()
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 

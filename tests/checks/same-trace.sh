@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks that a seed gives the same simulation in debug and release builds.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 hashes() {
     cargo run --locked -q "$@" -p soak -- --print-hashes --runs 3 --from 100 --events 20000

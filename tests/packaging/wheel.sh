@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Makes the Python package, installs it into a fresh virtual environment, and runs both programs from there.
 #
-#   tests/wheel.sh [FOLDER]    FOLDER has the programs; by default they are compiled
+#   tests/packaging/wheel.sh [FOLDER]    FOLDER has the programs; by default they are compiled
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 [ $# -gt 0 ] || recipes/build.sh --static >&2

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Makes the screenshots of the dashboard: a healthy mesh under load, the same with a dead node and a failing agent, and 200 nodes.
 
-    cargo build && tests/pictures.py [FOLDER]
+    cargo build && tests/dashboard/pictures.py [FOLDER]
 
 writes each scene at the widths of a desktop and a phone to FOLDER. Without a folder, it writes them to target/pictures, and copies those of the
 manual to docs/images. It needs chromium, and takes twelve minutes, because the charts show ten. LOAD_SECONDS=30 makes it quicker.
@@ -22,7 +22,7 @@ from scenes.browser import DESKTOP, PHONE, Browser
 from scenes.invented_members import Member
 from scenes.nodes import Mesh, StandIn, request, send_requests, wait_until
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 LOAD_SECONDS = int(os.environ.get("LOAD_SECONDS", "560"))
 MANY = int(os.environ.get("MANY", "200"))
 FOR_THE_MANUAL = ["dashboard", "dashboard-phone", "dashboard-agent", "dashboard-200-nodes"]

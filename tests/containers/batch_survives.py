@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Submits a batch to a mesh, and verifies later that all its answers are there. Replace the machines between the two calls.
 
-    batch=$(tests/batch_survives.py submit http://127.0.0.1:8000)
-    tests/batch_survives.py verify http://127.0.0.1:8000 "$batch"
+    batch=$(tests/containers/batch_survives.py submit http://127.0.0.1:8000)
+    tests/containers/batch_survives.py verify http://127.0.0.1:8000 "$batch"
 
 The requests go to the model `echo`, which each node with the service `inference` has. Both calls must come from the same client: set
 ASTROMESH_TOKEN in a mesh with a key. `verify` waits until the batch is completed, and exits with 1 if anything is missing.

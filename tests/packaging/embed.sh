@@ -3,7 +3,7 @@
 # as it is published. `cargo package -p astromesh-maia` makes that package. Like any new project, it has no lock file, so it
 # gets the newest version of each dependency.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 version=$(cargo pkgid -p astromesh-maia)
 package=$PWD/target/package/astromesh-maia-${version##*[#@]}

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Runs `cargo test --workspace` beside two busy loops, and stops at the first run that fails.
 #
-#   tests/busy.sh [RUNS [ARGUMENT...]]    the arguments are for `cargo test`, such as `--test astromeshd sessions::`
+#   tests/checks/busy.sh [RUNS [ARGUMENT...]]    the arguments are for `cargo test`, such as `--test astromeshd sessions::`
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 runs=${1:-1} loops=()
 if [[ ! $runs =~ ^[1-9][0-9]*$ ]]; then
-    echo "busy.sh: RUNS must be a number from 1, not \"$runs\"; usage: tests/busy.sh [RUNS [ARGUMENT...]]" >&2
+    echo "busy.sh: RUNS must be a number from 1, not \"$runs\"; usage: tests/checks/busy.sh [RUNS [ARGUMENT...]]" >&2
     exit 2
 fi
 trap 'kill "${loops[@]}"' EXIT

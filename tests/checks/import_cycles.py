@@ -7,7 +7,7 @@ depends on the file that defines it, and also on the module through which it imp
 
 In the packages of LAYERED, the top-level modules with all their files must not import each other in a circle either.
 
-    tests/import_cycles.py
+    tests/checks/import_cycles.py
 """
 
 import re

@@ -2,7 +2,7 @@
 # Runs the commands of docs/guides/examples.md and of the guides that follow it, as they are extracted from the pages. Each test has an empty folder,
 # and free ports replace those of the pages. Needs the debug builds of `cargo test --workspace --no-run`, and compiles nothing.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/support/runner.sh
 source tests/support/blocks.sh
 root=$PWD

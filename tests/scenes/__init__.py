@@ -1,1 +1,0 @@
-"""What `tests/pictures.py` needs to stage a mesh and to photograph its dashboard."""
