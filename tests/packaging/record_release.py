@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records what the programs of a release store, for astromeshd/tests/released_folders.rs.
+"""Records what the programs of a release store, for astromeshd/tests/operations/released_folders.rs.
 
     cargo test --workspace --no-run
     tests/support/isolated.sh tests/packaging/record_release.py target/debug tests/released/VERSION

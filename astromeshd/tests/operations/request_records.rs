@@ -1,6 +1,6 @@
 //! The record of a request says where its time went and why it went to its server, has none of its text, and is not for everybody.
 
-use crate::stalls::worker;
+use crate::models::stalls::worker;
 use crate::support::chats::{CHAT, chat, is_whole};
 use crate::support::provider_node::settings;
 use crate::support::{

@@ -2,7 +2,7 @@
 //!
 //! A node omits a metric that has no series yet. So the names come from the sources, and the test fails unless a node exports each of them.
 
-use crate::mesh_key;
+use crate::mesh::key as mesh_key;
 use crate::support::collector::collector;
 use crate::support::{eventually, get, post, settings_with, start_node, wait_for_members};
 use astromeshd::Daemon;
@@ -144,7 +144,7 @@ fn sources(folder: &Path) -> Vec<String> {
 
 /// The names under which `sources` register metrics: directly, or with a method of `Reading`.
 fn registered_names(sources: &[String]) -> BTreeSet<&str> {
-    let reading = include_str!("../../astromesh-core/telemetry/src/metrics/reading.rs");
+    let reading = include_str!("../../../astromesh-core/telemetry/src/metrics/reading.rs");
     let methods = reading.split("pub fn ").skip(1);
     let methods = methods.filter_map(|rest| rest.split(['(', '<']).next());
     let methods: Vec<_> = methods.chain(["register"]).collect();

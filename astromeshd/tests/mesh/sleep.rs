@@ -1,7 +1,9 @@
 //! Tests machines that sleep. `tests/sleep/run` has some in networks of their own, which are woken.
 
-use crate::continuity::{ask, beginning, hear_two, in_order, provider, read, read_on, rest};
-use crate::mesh_key::{assert_never_suspected, client, node};
+use crate::mesh::key::{assert_never_suspected, client, node};
+use crate::models::continuity::{
+    ask, beginning, hear_two, in_order, provider, read, read_on, rest,
+};
 use crate::support::{eventually, get, wait_for_members};
 use astromesh_core::api::{MeshStatus, ModelList, SleepAnswer, SleepRequest, SystemStatus};
 use astromesh_core::http::{Body, Client};

@@ -1,6 +1,6 @@
 //! How many requests a model server gets at once if no setting says it: what it reports, or what the node has counted.
 
-use crate::stalls::{solo, worker};
+use crate::models::stalls::{solo, worker};
 use crate::support::chats::{CHAT, ask, ask_all, chat};
 use crate::support::provider_node::{node, settings};
 use crate::support::{get, post, post_with, settle, steady_member};

@@ -1,6 +1,6 @@
 //! Tests that daemons form one mesh with nodes of release 0.40.
 
-use crate::older_node::{Behavior, OlderDaemon};
+use crate::mesh::older_node::{Behavior, OlderDaemon};
 use crate::support::{eventually, get, start_node};
 use astromeshd::Daemon;
 use maia::view::Status;

@@ -1,6 +1,6 @@
 //! Models follow the order of keys, so nothing that an agent sends to its model is sorted.
 
-use crate::agent_protocol::{WITH_MODEL, last_post, node, server};
+use crate::agents::protocol::{WITH_MODEL, last_post, node, server};
 use crate::support::{post, run};
 use lab::servers::scripted::{reply, text_response};
 

@@ -1,6 +1,6 @@
 //! The ways in which an answer of a model reaches a client.
 
-use crate::batches::{form, id_in};
+use crate::models::batches::{form, id_in};
 use crate::support::{eventually, get, post, post_with};
 use astromesh_core::model_api::ModelApi::{self, ChatCompletions, Messages, OllamaChat, Responses};
 use astromesh_core::model_api::batch_file::ENDPOINTS;

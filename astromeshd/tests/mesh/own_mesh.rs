@@ -49,7 +49,7 @@ async fn a_service_that_gets_a_mesh_has_it_after_its_next_start() {
     let folder = TempDir::new().unwrap();
     let etc = folder.path().join("etc");
     std::fs::create_dir(&etc).unwrap();
-    let of_package = include_str!("../../recipes/package/runtime.yaml");
+    let of_package = include_str!("../../../recipes/package/runtime.yaml");
     std::fs::write(etc.join("runtime.yaml"), of_package).unwrap();
     let port = free_port(&["127.0.0.1"]);
     let url = Url::new(&format!("http://127.0.0.1:{port}")).unwrap();

@@ -1,0 +1,18 @@
+//! Agents, their servers, their sessions and their tools.
+
+mod answers;
+mod channels;
+mod conversations;
+mod health_checks;
+mod https;
+mod key_order;
+mod llm;
+mod mcp;
+mod model_runs;
+mod offer;
+mod pictures;
+mod protocol;
+mod running;
+mod sessions;
+mod shared_sessions;
+mod slow_agents;

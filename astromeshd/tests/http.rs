@@ -1,0 +1,10 @@
+//! Connections, limits and access at the port of one node.
+
+mod bounds;
+mod cross_origin;
+#[cfg(unix)]
+mod foreign_page;
+mod hangups;
+mod limits;
+mod smuggling;
+mod tokens;

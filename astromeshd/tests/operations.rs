@@ -1,0 +1,25 @@
+//! What operators do and see: starts, stops, upgrades, views and metrics.
+
+#[cfg(unix)]
+mod browser_waits;
+#[cfg(unix)]
+mod containers;
+mod deletion;
+mod events;
+mod health;
+mod maintenance;
+mod metrics;
+mod metrics_reference;
+#[cfg(unix)]
+mod page;
+#[cfg(unix)]
+mod process;
+mod readiness;
+mod released;
+mod released_folders;
+mod reload;
+mod request_records;
+mod rolling;
+mod stopping;
+mod targets;
+mod traces;
