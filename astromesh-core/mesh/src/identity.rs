@@ -96,9 +96,10 @@ impl Times {
         times.unwrap_or_default()
     }
 
-    /// Whether a node with these times takes one with the `other` times for dead. [`Config::check`] has the same rule for one node.
+    /// Whether a node with these times suspects a healthy one with the `other` times. The library gives a member three of its intervals,
+    /// but at most ten times the timeout.
     pub(crate) fn suspects(&self, other: &Self) -> bool {
-        self.failure_timeout < other.gossip_interval.saturating_mul(3)
+        self.failure_timeout.saturating_mul(10) < other.gossip_interval.saturating_mul(3)
     }
 }
 
@@ -126,10 +127,10 @@ mod tests {
             gossip_interval: Duration::from_secs(round),
             failure_timeout: Duration::from_secs(silence),
         };
-        let (usual, slow) = (Times::default(), times(30, 90));
+        let (usual, slow) = (Times::default(), times(51, 160));
         assert_eq!(usual, times(2, 15));
         assert!(usual.suspects(&slow) && !slow.suspects(&usual));
-        assert!(!usual.suspects(&times(5, 15)));
-        assert_eq!(slow.to_string(), "30000/90000");
+        assert!(!usual.suspects(&times(50, 150)));
+        assert_eq!(slow.to_string(), "51000/160000");
     }
 }
