@@ -364,3 +364,17 @@ async fn without_a_key_a_caller_on_another_machine_sees_no_records() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_open_node_with_a_key_shows_no_records_to_a_caller_on_another_machine() {
+    let key = maia::key::Key::generate().expose();
+    let variables = [("ASTROMESH_KEY", key.as_str()), ("ASTROMESH_OPEN", "true")];
+    let node = settings("solo", "mesh: {enabled: true}", &variables);
+    let node = Daemon::start(node).await.unwrap();
+    assert_eq!(get(&node, "/v1/mesh/requests").await.status, 200);
+
+    let request = Request::get("/v1/mesh/requests").header("x-forwarded-for", "10.0.0.7");
+    let request = request.body(empty()).unwrap();
+    let answer = client().send_request(&node.url(), request).await.unwrap();
+    assert_eq!(answer.status, 403, "{}", answer.detail());
+}

@@ -67,6 +67,18 @@ fn the_status_of_a_node_comes_before_what_it_last_said() {
 }
 
 #[test]
+fn a_replica_is_marked_if_it_is_avoided_for_its_own_agent() {
+    for (reason, is_marked) in [("agent \"coder\": 429", true), ("agent \"x\": 429", false)] {
+        let routing =
+            json!({"routing": {"state": "ejected", "failures": 5, "ejected_for": [reason]}});
+        let mesh = mesh(vec![member("a", &routing)]);
+        let health = assess(&[node("a", Healthy)], &[], Some(&mesh));
+        let avoided = &health.services[0].replicas[0].avoided;
+        assert_eq!(avoided.is_some(), is_marked, "{reason}");
+    }
+}
+
+#[test]
 fn a_dead_node_adds_neither_slots_nor_requests() {
     let dead = json!({"status": "dead"});
     let mesh = mesh(vec![member("a", &json!({})), member("b", &dead)]);
