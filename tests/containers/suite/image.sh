@@ -2,7 +2,12 @@
 
 image_part() {
     local each
-    for each in the_image_is_small the_image_is_labelled the_binaries_are_static the_image_runs_as_user_65532 \
+    if [[ -n $built_image ]]; then
+        run_test 'image the_image_is_small' the_image_is_small
+    else
+        not_run 'the limit of the size: it is for the optimized build, and ASTROMESH_IMAGE may have the quick one'
+    fi
+    for each in the_image_is_labelled the_binaries_are_static the_image_runs_as_user_65532 \
         the_root_file_system_can_be_read_only any_user_can_run_the_image \
         the_configuration_can_be_printed the_health_check_needs_no_curl \
         a_mounted_configuration_is_used a_missing_mounted_file_is_reported \
