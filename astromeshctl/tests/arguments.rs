@@ -256,7 +256,10 @@ fn a_query_after_two_dashes_may_look_like_an_option() {
     daemon.run_cli("run echo -- --help");
     assert_eq!(
         daemon.requests(),
-        [r#"POST /v1/agents/echo/run {"query":"--help","stream":false}"#]
+        [
+            "GET /v1/agents",
+            r#"POST /v1/agents/echo/run {"query":"--help","stream":false}"#
+        ]
     );
 }
 

@@ -672,7 +672,7 @@ fn run_reads_the_query_from_standard_input() {
         assert_eq!((output.code, output.stdout.as_str()), (0, "yes\n"));
     }
     let request = r#"POST /v1/agents/echo/run {"query":"  one\ntwo","stream":false}"#;
-    assert_eq!(daemon.requests(), [request, request]);
+    assert_eq!(daemon.requests(), ["GET /v1/agents", request].repeat(2));
 }
 
 #[test]

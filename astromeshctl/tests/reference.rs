@@ -237,6 +237,7 @@ fn the_help_names_each_default_timeout() {
     for command in all_commands().iter().filter(|it| it.words.len() > 1) {
         let file = match command.words[1..] {
             ["yield"] => "yield_machine".to_owned(),
+            ["key", "revoke"] => "key/revoke".to_owned(),
             // These groups have one file.
             [group @ ("agents" | "key" | "service"), _] => group.to_owned(),
             _ => command.words[1..].join("/").replace('-', "_"),

@@ -30,10 +30,8 @@ async fn only_a_drain_that_persists_outlasts_a_restart_and_only_undrain_ends_it(
             is_drained,
             "{commands:?}: {status}"
         );
-        assert_eq!(
-            run_cli_at(&local_url(&node), "run echo hi").await.code != 0,
-            is_drained
-        );
+        let agents = run_cli_at(&local_url(&node), "agents").await.stdout;
+        assert_eq!(agents.contains("down"), is_drained, "{agents}");
         node.kill().await;
     }
 }

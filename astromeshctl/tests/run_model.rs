@@ -48,6 +48,29 @@ async fn a_model_is_asked_without_a_failed_run_and_with_a_token_for_models_alone
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_model_answers_for_an_agent_of_the_same_name_on_a_drained_node() {
+    let node = start_member("models", "inference", &[]).await;
+    let worker = start_member("worker", "worker", &[&node]).await;
+    let run = async |node, line| run_cli_at(&local_url(node), line).await;
+    eventually("the agent is known", async || {
+        let output = run(&node, "agents").await;
+        ok_if(output.stdout.contains("healthy"), output)
+    })
+    .await;
+    assert_eq!(run(&worker, "mesh drain").await.code, 0);
+    eventually("the agent is down", async || {
+        let output = run(&node, "agents").await;
+        ok_if(output.stdout.contains("down"), output)
+    })
+    .await;
+    let output = run(&node, "run echo hi").await;
+    assert!(
+        output.code == 1 && output.stderr.contains("worker"),
+        "{output:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn doctor_names_the_url_of_a_model_server_that_is_down_on_another_node() {
     let gateway = start_member("gateway", "gateway", &[]).await;
     let url = format!("http://{}/v1", lab::free_address());

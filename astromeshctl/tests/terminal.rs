@@ -108,7 +108,7 @@ fn run_asks_for_the_query_on_a_terminal() {
     let hint = "Type the query, then Enter and Ctrl-D\n";
     assert!(output.stderr.starts_with(hint), "{output:?}");
     let request = r#"POST /v1/agents/echo/run {"query":"hello","stream":false}"#;
-    assert_eq!(daemon.requests(), [request]);
+    assert_eq!(daemon.requests(), ["GET /v1/agents", request]);
 }
 
 /// Runs `run m hello` on a terminal. `seen` gets all that is on it after each change.
@@ -218,10 +218,17 @@ fn run_shows_what_came_before_an_answer_broke_off() {
     }
 }
 
+/// A node with the agent `m`, whose runs are streams of these `events`.
+fn with_agent(events: &'static str) -> FakeDaemon {
+    FakeDaemon::new(move |call| match call {
+        "GET /v1/agents" => crate::stage::http(200, br#"{"agents":[{"name":"m"}]}"#),
+        _ => [EVENTS, events.as_bytes()].concat(),
+    })
+}
+
 #[test]
 fn run_shows_the_steps_of_an_agent_between_its_words() {
-    let daemon = FakeDaemon::new(|_| {
-        let events = "\
+    let events = "\
 data: {\"delta\":\"I look.\"}
 
 data: {\"step\":{\"tool\":\"weather\",\"arguments\":{},\"ms\":7}}
@@ -235,20 +242,19 @@ data: {\"answer\":\"It rains\",\"node\":\"mini\",\"steps\":[{\"tool\":\"weather\
 data: [DONE]
 
 ";
-        [EVENTS, events.as_bytes()].concat()
-    });
+    let daemon = with_agent(events);
     let output = run_on_terminal(&daemon, "", |_| {});
     assert_eq!((output.code, &*output.stdout), (0, "I look.\nIt rains\n"));
     assert_eq!(output.stderr, "called weather {} (7 ms)\nmini ran it\n");
     let request = r#"POST /v1/agents/m/run {"query":"hello","stream":true}"#;
-    assert_eq!(daemon.requests(), [request]);
+    assert_eq!(daemon.requests(), ["GET /v1/agents", request]);
 }
 
 /// The node passes on what the server of an agent sends.
 #[test]
 fn run_shows_a_stream_in_another_form_as_it_is() {
     let events = "data: {\"token\":\"Hel\"}\n\ndata: {\"token\":\"lo\"}\n\ndata: [DONE]\n\n";
-    let daemon = FakeDaemon::new(|_| [EVENTS, events.as_bytes()].concat());
+    let daemon = with_agent(events);
     let output = run_on_terminal(&daemon, "", |_| {});
     let expected = "{\"token\":\"Hel\"}\n{\"token\":\"lo\"}\n";
     assert_eq!((output.code, &*output.stdout), (0, expected));
@@ -362,6 +368,7 @@ fn a_conversation_with_an_agent_is_one_session() {
         daemon.requests(),
         [
             "GET /v1/agents",
+            "GET /v1/agents",
             r#"POST /v1/agents/m/run {"query":"a","stream":true}"#,
             r#"POST /v1/agents/m/run {"query":"b","session_id":"7","stream":true}"#,
         ]
@@ -369,7 +376,7 @@ fn a_conversation_with_an_agent_is_one_session() {
     let (_, output) = converse(&daemon, "--session 9", &["c\n", "/bye\n"]);
     assert_eq!(output.code, 0, "{output:?}");
     let last = r#"POST /v1/agents/m/run {"query":"c","session_id":"9","stream":true}"#;
-    assert_eq!(daemon.requests()[4], last);
+    assert_eq!(daemon.requests()[5], last);
 }
 
 #[test]

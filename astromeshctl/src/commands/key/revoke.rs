@@ -16,7 +16,7 @@ use std::time::{Duration, UNIX_EPOCH};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `key client` works without a node, so it does not wait long for one.
-const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT_FOR_WARNING: Duration = Duration::from_secs(1);
 
 const AFTER_RESTART: &str = "After a restart of all nodes, this holds only if one of them has kept its folder. The Helm chart has no volume by default: there, also name the client in spec.api.revoked";
 
@@ -143,7 +143,7 @@ pub(super) async fn list(context: &Context) -> CommandResult {
 
 /// Says that a new token of this client will be rejected. `None` if it will not, or no node can be asked.
 pub(super) async fn warning(client: &str, context: &Context) -> Option<String> {
-    let daemon = context.client(WARNING_TIMEOUT).ok()?;
+    let daemon = context.client(TIMEOUT_FOR_WARNING).ok()?;
     let receipt = daemon
         .revocations(&RevocationRequest::default())
         .await

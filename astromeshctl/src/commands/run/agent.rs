@@ -7,7 +7,7 @@ use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonClient, QueryResponse, Response};
 use astromesh_client::error::ClientError;
 use astromesh_core::api::{
-    AGENT_SERVER_HEADER, AgentList, ROUTED_TO_HEADER, RunAnswer, RunRequest,
+    AGENT_SERVER_HEADER, AgentList, ROUTED_TO_HEADER, RunAnswer, RunRequest, ServiceKind,
 };
 use astromesh_core::report::mesh_summary::count;
 use astromesh_core::text::{excerpt, one_line, printable};
@@ -74,7 +74,7 @@ pub(super) async fn ask(
         detail,
         ..
     })) = &mut result
-        && let Some(no_model) = &no_model
+        && let Some(no_model) = no_model.as_ref().filter(|text| *text != detail)
     {
         *detail = format!("{no_model}\nas an agent: {detail}");
     }
@@ -135,7 +135,14 @@ pub(super) fn names(agents: &AgentList) -> Vec<&str> {
 /// Whether the node knows no agent with this name, or the token permits none.
 async fn is_no_agent(name: &str, daemon: &DaemonClient) -> bool {
     match daemon.agents().await.and_then(|list| list.parse()) {
-        Ok(agents) => !names(&agents).contains(&name),
+        Ok(agents) if names(&agents).contains(&name) => false,
+        // The list lacks the agents of drained and dead nodes, and no model may answer in their place.
+        Ok(_) => {
+            let services = daemon.service_health().await.services;
+            !services
+                .iter()
+                .any(|it| it.kind == ServiceKind::Agent && it.name == name)
+        }
         Err(error) => matches!(error, ClientError::Refused { status: 403, .. }),
     }
 }
