@@ -28,26 +28,29 @@ pub struct TokenCounts {
 impl TokenCounts {
     /// Reads an object with token counts. Fields that are no counts are ignored, and other JSON has no counts.
     pub fn read(usage: &Value) -> Self {
-        let count = |names: &[&str]| names.iter().filter_map(|name| number(&usage[name])).max();
-        let details = ["prompt_tokens_details", "input_tokens_details"];
-        let in_details = details.map(|name| number(&usage[name]["cached_tokens"]));
-        // The names of Ollama, of the `timings` of llama.cpp, and of DeepSeek.
-        let cached = count(&[
-            "prompt_eval_cached_count",
-            "cache_n",
-            "prompt_cache_hit_tokens",
-        ]);
-        Self {
-            prompt: count(&["prompt_tokens", "prompt_eval_count"]),
-            input: count(&["input_tokens"]),
-            cache_creation: count(&["cache_creation_input_tokens"]),
-            cache_read: count(&["cache_read_input_tokens"]),
-            cached: in_details.into_iter().fold(cached, Ord::max),
-            output: count(&["completion_tokens", "output_tokens", "eval_count"]),
-            total: count(&["total_tokens"]),
-            timed_input: count(&["prompt_n"]),
-            timed_output: count(&["predicted_n"]),
+        let mut counts = Self::default();
+        for (name, value) in usage.as_object().into_iter().flatten() {
+            let (count, value) = match name.as_str() {
+                "prompt_tokens" | "prompt_eval_count" => (&mut counts.prompt, value),
+                "input_tokens" => (&mut counts.input, value),
+                "cache_creation_input_tokens" => (&mut counts.cache_creation, value),
+                "cache_read_input_tokens" => (&mut counts.cache_read, value),
+                "prompt_tokens_details" | "input_tokens_details" => {
+                    (&mut counts.cached, &value["cached_tokens"])
+                }
+                // The names of Ollama, of the `timings` of llama.cpp, and of DeepSeek.
+                "prompt_eval_cached_count" | "cache_n" | "prompt_cache_hit_tokens" => {
+                    (&mut counts.cached, value)
+                }
+                "completion_tokens" | "output_tokens" | "eval_count" => (&mut counts.output, value),
+                "total_tokens" => (&mut counts.total, value),
+                "prompt_n" => (&mut counts.timed_input, value),
+                "predicted_n" => (&mut counts.timed_output, value),
+                _ => continue,
+            };
+            *count = number(value).max(*count);
         }
+        counts
     }
 
     /// Whether the server has reported nothing.

@@ -244,12 +244,12 @@ impl OpenRequests {
 
 /// About how many tokens a body has. Words have few, but each digit or sign may be one, and so may each byte of another script.
 fn estimate_tokens(body: &[u8]) -> usize {
-    let step = body.len() / SAMPLE_BYTES + 1;
-    let sample = body.iter().step_by(step);
-    let letters = step
-        * sample
-            .filter(|byte| byte.is_ascii_alphabetic() || **byte == b' ')
-            .count();
+    let is_letter = |byte: &&u8| byte.is_ascii_alphabetic() || **byte == b' ';
+    let letters = match body.len() / SAMPLE_BYTES + 1 {
+        // Without steps, the compiler counts many bytes at once.
+        1 => body.iter().filter(is_letter).count(),
+        step => step * body.iter().step_by(step).filter(is_letter).count(),
+    };
     body.len().saturating_sub(letters) + letters / LETTERS_PER_TOKEN
 }
 

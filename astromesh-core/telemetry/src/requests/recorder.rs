@@ -340,6 +340,10 @@ impl Drop for WaitGuard {
 }
 
 fn cut(text: &str) -> String {
+    // Almost all names are short, and need no counting.
+    if text.len() <= MAX_NAME_CHARS {
+        return text.to_owned();
+    }
     match text.char_indices().nth(MAX_NAME_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),

@@ -141,6 +141,9 @@ impl Providers {
         if request.conversation.is_shared(&self.servers.conversations) {
             return None;
         }
+        if !self.providers.iter().any(|it| it.slot_weight().is_known) {
+            return None;
+        }
         let mut quotes = Vec::new();
         for candidate in available() {
             // A server that is in doubt has none. It looks idle, and would draw conversations from busy ones.
