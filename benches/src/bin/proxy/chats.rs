@@ -39,8 +39,14 @@ struct Turn {
     first_byte_ms: Vec<f64>,
 }
 
-/// Measures HAProxy and each of the named `programs` in so many rounds. Returns Markdown tables.
-pub(crate) fn measure(haproxy: &Path, programs: &[(&str, &Path)], rounds: usize) -> String {
+/// Measures HAProxy and each of the named `programs` in so many rounds. Returns Markdown tables. With `only`, it measures nothing but the
+/// processor time of the workloads whose name has this text.
+pub(crate) fn measure(
+    haproxy: &Path,
+    programs: &[(&str, &Path)],
+    rounds: usize,
+    only: Option<&str>,
+) -> String {
     let behaviour = Behaviour {
         events: TOKENS,
         pause: TOKEN_INTERVAL,
@@ -54,7 +60,10 @@ pub(crate) fn measure(haproxy: &Path, programs: &[(&str, &Path)], rounds: usize)
         let node = through_node(program, String::new(), &servers);
         routes.push(through_gateway(program, format!("a gateway{build}"), node));
     }
-    let cpu = processor_time(&routes, rounds);
+    let cpu = processor_time(&routes, rounds, only.unwrap_or_default());
+    if only.is_some() {
+        return cpu;
+    }
 
     // These show what the machine itself adds to the latency of none and of two hops.
     let behind = through_haproxy(haproxy, "", &servers);
@@ -74,9 +83,9 @@ pub(crate) fn measure(haproxy: &Path, programs: &[(&str, &Path)], rounds: usize)
     )
 }
 
-fn processor_time(routes: &[Route], rounds: usize) -> String {
+fn processor_time(routes: &[Route], rounds: usize, only: &str) -> String {
     let mut table = heading("processor time for each request", routes);
-    for workload in &WORKLOADS {
+    for workload in WORKLOADS.iter().filter(|it| it.name.contains(only)) {
         let turns = take_turns(routes, workload, rounds);
         let (haproxy, others) = turns.split_first().expect("HAProxy is the first");
         let micros: Vec<f64> = haproxy.iter().map(|turn| turn.cpu_us).collect();

@@ -30,6 +30,9 @@ struct Options {
     /// chats: number of rounds (7)
     #[argh(option, default = "7")]
     chat_rounds: usize,
+    /// chats: measure only the processor time of the requests whose name has this text, such as `stream`
+    #[argh(option)]
+    chat_request: Option<String>,
     /// chats: another build of astromeshd, which is measured in the same rounds
     #[argh(option)]
     other: Option<PathBuf>,
@@ -111,7 +114,12 @@ fn main() -> ExitCode {
         );
         println!(
             "{}",
-            chats::measure(&haproxy, &programs, options.chat_rounds)
+            chats::measure(
+                &haproxy,
+                &programs,
+                options.chat_rounds,
+                options.chat_request.as_deref()
+            )
         );
     }
     if options.only != Some(Part::Chats) {
