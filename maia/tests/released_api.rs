@@ -93,5 +93,9 @@ require! {
     [Shared + Copy + Ord + Hash] Capability<'static>, KeyId, Scope, Status, Trust;
     [Shared + Display] Event, KeyId, MeshNames, Reason, Scope, Status;
     [Shared + AsyncRead + AsyncWrite + HttpConnection + From<TcpStream>] Connection;
+    [Shared + Clone + Eq + std::error::Error] maia::types::MetadataError, maia::key::TokenError;
+    [Serialize] Event, Member, Metadata, View;
+    [DeserializeOwned] Config, Metadata;
+    [IntoIterator] Metadata, &'static Metadata;
     [Debug + Send] Driver<HttpTransport, SystemClock>;
 }

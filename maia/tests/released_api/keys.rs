@@ -9,7 +9,7 @@ use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use maia::key::{self, ClientToken, Key, Keys, Scope};
+use maia::key::{self, ClientToken, Key, Keys, Scope, TokenError};
 use maia::tokio::{Connection, Connector, HttpTransport, Mesh, SystemClock, Tls, identity};
 use maia::wire::Peer;
 use maia::{Config, Driver, Rng};
@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::{TcpListener, TcpStream};
 use tower_service::Service;
 
@@ -26,6 +26,8 @@ use tower_service::Service;
 const KEY: &str = "amk1-a4dqobyha4dqobyha4dqobyha4dqobyha4dqobyha4dqobyha4duxmdp";
 const TOKEN: &str =
     "amc.ci.run-models.7abe3c5d.kawadwtomiyfvrpepbk2e3zqanzb6aiuta45wee3c6l5atqctsfa";
+const EXPIRING_TOKEN: &str =
+    "amc.ci.run.7abe3c5d.1800000000.46iidcbzvh5ivrkb2jfsyx2db4intt2za2ajtt6gwxawcvekfnaq";
 
 #[test]
 fn stored_keys_and_tokens_stay_valid() -> Result {
@@ -46,6 +48,30 @@ fn stored_keys_and_tokens_stay_valid() -> Result {
     let both: Keys = format!("{KEY},{}", Key::generate().expose()).parse()?;
     assert!(both.ids().count() == 2 && both.expose().starts_with(KEY));
     assert!(both.id_list().starts_with("7abe3c5d,"));
+    Ok(())
+}
+
+#[test]
+fn a_stored_token_with_an_end_is_valid_until_then() -> Result {
+    let keys: Keys = KEY.parse()?;
+    let end = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
+    assert_eq!(
+        keys.sign_expiring_token("ci", [Scope::Run], end)?,
+        EXPIRING_TOKEN
+    );
+    assert_eq!(
+        keys.verify_token_at(EXPIRING_TOKEN, UNIX_EPOCH)?.expires,
+        Some(end)
+    );
+    assert_eq!(
+        keys.verify_token_at(EXPIRING_TOKEN, end),
+        Err(TokenError::Expired(end))
+    );
+    assert_eq!(
+        keys.verify_token_at("amc.ci", end),
+        Err(TokenError::NotSigned)
+    );
+    assert_eq!(keys.verify_token(EXPIRING_TOKEN), None);
     Ok(())
 }
 

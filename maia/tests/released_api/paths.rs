@@ -9,8 +9,18 @@ use maia::rules::{
 use maia::runtime::{
     Clock, Driver, DriverBuilder, Handle, Instant, Request, Response, Rng, Transport, UnixTime,
 };
+use maia::selector::llm::{
+    Conversation, CostEstimate, LowestCost, PrefixAges, Prompt, PromptCache, Quote,
+};
+use maia::selector::parts::{
+    Candidates, Changes, ConcurrencyLimit, Failures, HeldSlots, LatencyBaseline, LimitOffer,
+    LoadTracker, MAX_GRANT, MAX_SLOTS, Outcome, Permit, QueueFull, QueueKey, ReplicaRequest,
+    ReplicaStatus, Replicas, RequestGuard, Reservation, RoutingTable, Running, Selection,
+    WaitingList,
+};
 use maia::types::{
     BuildError, Events, FormerMember, Host, Invalid, Label, Limits, Load, MemberEvent, MeshNames,
-    Metadata, Name, NodeId, Reason, Status, Url, View, is_cable_address, may_be_called,
+    Metadata, MetadataError, Name, NodeId, Reason, Status, Url, View, is_cable_address,
+    may_be_called,
 };
 use maia::{AffinityKey, SendError};

@@ -1,5 +1,6 @@
 //! Released items that only gateways and daemons need. Other tests check what they do; this file does not compile if a signature changes.
 
+use super::spawnable;
 use maia::election::{Lease, Sticky};
 use maia::key::{Key, KeyId, Keys, MachineId, Scope};
 use maia::proto::IncomingRequest;
@@ -7,19 +8,45 @@ use maia::selector::{
     Candidate, Candidates, Conversation, Failures, Health, LeastConnections, LoadTracker, Outcome,
     ReplicaRequest, ReplicaStatus, Replicas, RequestInfo, Selection, Selector, Turn,
 };
-use maia::tokio::{Exchanged, HttpTransport, Lagged, SystemClock, Tls};
+use maia::tokio::{Exchanged, HttpTransport, Lagged, Mesh, SystemClock, Tls};
+use maia::types::MetadataError;
 use maia::view::{Member, View};
 use maia::wire::{Endpoint, Peer};
 use maia::{
-    AdmitAll, BuildError, Config, Driver, DriverBuilder, Handle, Identity, Instant, Invalid,
-    NodeId, Rng, UnixTime,
+    AdmitAll, BuildError, Config, Driver, DriverBuilder, Event, Handle, Identity, Instant, Invalid,
+    NodeId, Reason, Rng, UnixTime, Url,
 };
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 type Built = Result<(Driver<HttpTransport, SystemClock>, Handle), BuildError>;
 type Sealed = Vec<Vec<u8>>;
 type Opened = Option<Vec<u8>>;
+
+// Metadata, and values that serde writes and reads.
+const _: fn(SocketAddr) -> Url = Url::from;
+const _: fn(&NodeId) -> &str = NodeId::as_ref;
+const _: fn(Invalid) -> [MetadataError; 2] =
+    |it| [MetadataError::Invalid(it), MetadataError::Stopped];
+const _: [Reason; 2] = [Reason::NotAdmitted, Reason::Rejected];
+
+#[expect(dead_code, reason = "it only has to compile")]
+async fn change_metadata(mesh: Mesh, node: Handle) -> Result<(), MetadataError> {
+    spawnable(mesh.set_metadata("topology.kubernetes.io/zone", "a")).await?;
+    spawnable(mesh.remove_metadata("zone")).await?;
+    spawnable(node.set_metadata("zone", "a")).await?;
+    spawnable(node.remove_metadata("zone")).await
+}
+
+#[expect(dead_code, reason = "it only has to compile")]
+fn rejection(event: Event) -> Option<(NodeId, Url, String)> {
+    match event {
+        Event::NotAdmitted {
+            by, url, reason, ..
+        } => Some((by, url, reason)),
+        _ => None,
+    }
+}
 
 // Keys and TLS.
 const _: fn(&str) -> Key = Key::stretched;
@@ -78,9 +105,9 @@ const _: fn(&ReplicaRequest) = ReplicaRequest::cancel;
 const _: [fn(&ReplicaRequest, &str); 2] = [ReplicaRequest::failed, ReplicaRequest::refused];
 
 #[expect(dead_code, reason = "it only has to compile")]
-fn fields_of_updates(event: maia::Event) -> Option<(NodeId, maia::Url)> {
+fn fields_of_updates(event: Event) -> Option<(NodeId, Url)> {
     match event {
-        maia::Event::Updated {
+        Event::Updated {
             id,
             name,
             url,
@@ -90,7 +117,7 @@ fn fields_of_updates(event: maia::Event) -> Option<(NodeId, maia::Url)> {
             let _: (maia::Name, bool) = (name, may_have_restarted);
             Some((id, url))
         }
-        maia::Event::DuplicateId { id, url, .. } => Some((id, url)),
+        Event::DuplicateId { id, url, .. } => Some((id, url)),
         _ => None,
     }
 }

@@ -4,10 +4,10 @@ use super::spawnable;
 use http_body_util::Full;
 use hyper::body::{Body, Bytes};
 use maia::selector::{
-    Candidate, Candidates, Changes, ConcurrencyLimit, Conversation, HeldSlots, LeastConnections,
-    LimitOffer, LoadTracker, LowestCost, MAX_GRANT, MAX_SLOTS, Permit, Prompt, PromptCache,
-    QueueFull, QueueKey, Quote, ReplicaRequest, RequestInfo, Reservation, RoutingTable, SLOTS_KEY,
-    Selection, Selector, WaitingList,
+    Candidate, Candidates, Changes, ConcurrencyLimit, Conversation, CostEstimate, HeldSlots,
+    LeastConnections, LimitOffer, LoadTracker, LowestCost, MAX_GRANT, MAX_SLOTS, MemberLoad,
+    Permit, PrefixAges, Prompt, PromptCache, QueueFull, QueueKey, Quote, ReplicaRequest,
+    RequestInfo, Reservation, RoutingTable, SLOTS_KEY, Selection, Selector, WaitingList,
 };
 use maia::tokio::{LimitedBody, LimitedService, Mesh, SystemClock};
 use maia::view::Member;
@@ -19,7 +19,22 @@ use tower_service::Service;
 type Limit = Arc<ConcurrencyLimit>;
 type Quotes = Vec<(NodeId, Quote)>;
 
+// What servers report of their caches.
+const _: fn(&PromptCache, &[u64]) -> PrefixAges = PromptCache::ages;
+const _: fn(&mut PromptCache, &PrefixAges, usize, usize) = PromptCache::learn;
+const _: fn(&PrefixAges) -> usize = PrefixAges::known_bytes;
+const _: fn(&mut LowestCost, NodeId, usize, Duration) = LowestCost::set_replaced;
+const _: fn(&mut LowestCost, NodeId) = LowestCost::avoid;
+const _: fn(&mut LowestCost) = LowestCost::prefer_known;
+const _: fn(&LowestCost, &NodeId) -> bool = LowestCost::knows;
+const _: fn(&LowestCost, &[Candidate<'_>]) -> Vec<CostEstimate> = LowestCost::estimates;
+const _: fn(CostEstimate) -> [usize; 3] =
+    |it| [it.cached_bytes, it.backlog_bytes, it.replaced_bytes];
+const _: fn(CostEstimate) -> (u32, bool, [f64; 2]) =
+    |it| (it.load, it.is_avoided, [it.bytes_per_second, it.seconds]);
+
 // Slots.
+const _: fn(&MemberLoad) -> u32 = MemberLoad::sent_from_here;
 const _: (u32, &str) = (MAX_SLOTS, SLOTS_KEY);
 const _: fn(usize, usize, SystemClock) -> Limit = ConcurrencyLimit::new;
 const _: fn(&Handle, u32, usize) -> Limit = Handle::limit;
