@@ -680,12 +680,13 @@ fn a_node_continues_if_nobody_reads_its_log() {
         std::io::Write::write_all(&mut stream, request.as_bytes()).unwrap();
         std::io::read_to_string(stream).unwrap()
     };
-    // A long name makes long lines, which soon fill the pipe and the queue.
-    let run = format!("POST /v1/agents/{}/run", "x".repeat(10_000));
+    // A long name makes long lines, which fill the pipe and the queue sooner.
+    let run = format!("POST /v1/agents/{}/run", "x".repeat(200));
     let start = std::time::Instant::now();
     while ask("GET /metrics").contains("astromesh_log_lines_lost_total 0\n") {
         assert!(start.elapsed() < PATIENCE, "the log is never full");
-        ask(&run);
+        // The metrics cost far more than these.
+        (0..100).for_each(|_| drop(ask(&run)));
     }
     assert!(lines.any(|line| line.contains(" of the log lost: ")));
 
