@@ -6,6 +6,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// For so long a slot is not taken for unused after a prompt without an answer.
+const DOUBT: Duration = Duration::from_secs(10 * 60);
+
 /// The prompts in the slots of one model.
 #[derive(Debug, Default)]
 pub(super) struct LastPrompts(Vec<LastPrompt>);
@@ -16,6 +19,7 @@ struct LastPrompt {
     sent: Instant,
     /// Exists while its request is open.
     request: Weak<Instant>,
+    is_unanswered: bool,
 }
 
 /// What a prompt would find in its slot.
@@ -34,10 +38,15 @@ impl LastPrompts {
             return SlotMatch::default();
         };
         let common = last.common_blocks(prefixes);
+        let (mut blocks, mut unused_for) = (last.prefixes.len(), last.sent.elapsed());
+        // The slot of a server that hangs always looks empty, and would draw each prompt without a cache. So it counts as just filled.
+        if last.is_unanswered && unused_for < DOUBT {
+            (blocks, unused_for) = (blocks.max(prefixes.len()), Duration::ZERO);
+        }
         SlotMatch {
             cached_bytes: common * Prompt::BLOCK_BYTES,
-            replaced_bytes: (last.prefixes.len() - common) * Prompt::BLOCK_BYTES,
-            unused_for: last.sent.elapsed(),
+            replaced_bytes: (blocks - common) * Prompt::BLOCK_BYTES,
+            unused_for,
         }
     }
 
@@ -47,6 +56,7 @@ impl LastPrompts {
             prefixes: prefixes.to_vec(),
             sent: **request,
             request: Arc::downgrade(request),
+            is_unanswered: false,
         };
         self.0.truncate(slots);
         match self.slot_for(prefixes, slots) {
@@ -59,6 +69,7 @@ impl LastPrompts {
     pub(super) fn shorten(&mut self, request: &Weak<Instant>, blocks: usize) {
         for last in self.0.iter_mut().filter(|it| it.request.ptr_eq(request)) {
             last.prefixes.truncate(blocks);
+            last.is_unanswered = true;
         }
     }
 
@@ -121,6 +132,6 @@ mod tests {
         let mut prompts = LastPrompts::default();
         let failed = send(&mut prompts, &[1, 2, 3], 1);
         prompts.shorten(&Arc::downgrade(&failed), 1);
-        assert_eq!(find(&prompts, &[1, 2, 3], 1), [1, 0]);
+        assert_eq!(find(&prompts, &[1, 2, 3], 1), [1, 2]);
     }
 }
