@@ -282,7 +282,7 @@ def main() -> int:
             # `timeout` also stops the test, not only cargo.
             command = ["timeout", str(timeout), "cargo", "test", "--locked", "--quiet", "-p", "astromesh-maia", *arguments]
             env = os.environ | {"CARGO_TARGET_DIR": str(root / "target/mechanisms"), "MECHANISM_OFF": off}
-            return subprocess.run(command, cwd=copy, env=env, text=True, **options)
+            return subprocess.run(command, cwd=copy, env=env, text=True, check=False, **options)
 
         def outcome(file: str, test: str, off: str) -> str:
             result = cargo_test(TEST_TIMEOUT, "--test", "maia", "--", "--exact", f"{file}::{test}", off=off, capture_output=True)
