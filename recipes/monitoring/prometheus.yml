@@ -12,5 +12,6 @@ scrape_configs:
     http_sd_configs:
       # The list also has the workers that --scale adds, and dead nodes. While the gateway is down, Prometheus keeps the last one.
       - url: http://gateway:8000/v1/mesh/targets
-        authorization: {credentials_file: astromesh.token}
+        # Prometheus 2.42 has no default for the type here.
+        authorization: {type: Bearer, credentials_file: astromesh.token}
         refresh_interval: 5s
