@@ -29,7 +29,7 @@ const HALF_CLOSE_DELAY_IN_RESPONSE: Duration = Duration::from_millis(100);
 /// How long a request may take that a node sent with a key which is revoked now.
 const REVOKED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a request may take to arrive before its connection is closed in place of an idle one, if there is no room for another.
+/// For so long after its opening or its last response, a connection probably has a request on its way, and is the last to make room.
 const ARRIVAL_TIME: Duration = Duration::from_secs(1);
 
 /// How many bytes a connection receives before the others have their turn. Many megabytes would otherwise delay them all.
@@ -178,8 +178,8 @@ enum Waiting {
     /// It has never had one.
     Unused,
     Idle,
-    /// It has just opened, or has just begun to receive one. Its client would lose that request.
-    Arriving,
+    /// It has just opened, begun to receive one or finished one. A request is probably on its way, and its client would lose that.
+    Recent,
 }
 
 /// What a connection is doing.
@@ -212,10 +212,7 @@ impl ConnectionState {
     fn waiting(&self, now: Instant) -> Option<Waiting> {
         match self.phase {
             ConnectionPhase::Request => None,
-            ConnectionPhase::Idle => Some(Waiting::Idle),
-            _ if now.saturating_duration_since(self.since) < ARRIVAL_TIME => {
-                Some(Waiting::Arriving)
-            }
+            _ if now.saturating_duration_since(self.since) < ARRIVAL_TIME => Some(Waiting::Recent),
             _ if self.had_request => Some(Waiting::Idle),
             _ => Some(Waiting::Unused),
         }
