@@ -47,11 +47,11 @@ url() {
 }
 
 compose up --detach
-batch=$("$tests/containers/batch_survives.py" submit "$(url)" --requests "${1:-300}")
+batch=$("$tests/batch_survives.py" submit "$(url)" --requests "${1:-300}")
 # The first round begins while the batch runs, and the second one when it is finished.
 for services in 'gateway worker inference' 'inference worker gateway'; do
     for service in $services; do
         compose up --detach --no-deps --force-recreate "$service"
     done
-    "$tests/containers/batch_survives.py" verify "$(url)" "$batch"
+    "$tests/batch_survives.py" verify "$(url)" "$batch"
 done
