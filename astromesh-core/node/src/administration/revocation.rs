@@ -210,7 +210,12 @@ async fn ask(
 
 /// Acts on further revocations at once, and stores them.
 async fn add(app: &App, more: Revocations) -> NodeRevocation {
-    for (client, revocation) in app.access.add_revocations(more).iter() {
+    let new = app.access.add_revocations(more);
+    // A node that joins before the next round must see that it has something to learn.
+    if let Some(mesh) = app.mesh.as_ref().filter(|_| !new.is_empty()) {
+        Exchange::new(HASH).publish(mesh, &app.access.revocations().hash());
+    }
+    for (client, revocation) in new.iter() {
         let state = if revocation.revoked {
             "revoked"
         } else {
