@@ -53,7 +53,7 @@ const MAX_ERROR_BYTES: usize = 64 * 1_024;
 /// A server that breaks off sooner after it has taken over ends the answer: the request may be the reason.
 const MIN_PROGRESS: usize = 20;
 
-/// How often an answer goes on after the context of its server was full. Each server teaches its node that once.
+/// How often an answer goes on after the context of its server was full. After one overflow, a node makes its requests wait for room.
 const MAX_OVERFLOWS: usize = 8;
 
 /// Lets another server finish a streamed answer if this one breaks off.

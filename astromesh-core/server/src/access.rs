@@ -180,7 +180,7 @@ impl AccessRules {
         self.revocations.read()
     }
 
-    /// Adds revocations of the mesh. Returns those that were new.
+    /// Adds revocations of the mesh, and returns the new ones.
     pub fn add_revocations(&self, more: Revocations) -> Revocations {
         self.revocations.write().merge(more)
     }

@@ -65,7 +65,7 @@ pub struct NodeRevocation {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RevokedClients {
-    /// Those that only its `spec.api.revoked` names.
+    /// The clients that only its `spec.api.revoked` names.
     pub only_in_settings: BTreeSet<String>,
     /// How many clients the mesh has revoked.
     pub in_mesh: usize,
@@ -75,7 +75,7 @@ impl Revocations {
     /// The name of their file in the folder of a node.
     pub const FILE: &str = "revoked.json";
 
-    /// A command adds no name beyond this number. Nodes drop none of those that they learn from each other.
+    /// A command adds no name beyond this number. A node still keeps every name that it learns from a member.
     pub const MAX_CLIENTS: usize = 10_000;
 
     /// Whether the tokens of this client are rejected.

@@ -78,7 +78,7 @@ impl Prompts {
         }
     }
 
-    /// The server gets a prompt now, for this open `request`. One that is too short for a hash replaces a last prompt too.
+    /// The server gets a prompt now, for this open `request`. Even a prompt that is too short for a hash replaces the slot's last one.
     pub(super) fn insert<'a>(
         self: &'a Arc<Self>,
         kind: CacheKind,

@@ -1,4 +1,4 @@
-//! Spreads a list that all nodes must have, also those that were off when it changed. Each node publishes a hash of its list in its
+//! Spreads a list that all nodes must have, even if they were off when it changed. Each node publishes a hash of its list in its
 //! metadata, and exchanges lists with a member that has another hash.
 
 use astromesh_mesh::Membership;

@@ -123,7 +123,7 @@ pub(super) async fn ask(
     Ok(output.remarking(remarks.join("\n")))
 }
 
-/// The names of all agents in a list, also of those that cannot run now.
+/// The names of all agents in a list, even if they cannot run now.
 pub(super) fn names(agents: &AgentList) -> Vec<&str> {
     let unusable = agents.withheld.iter().chain(&agents.rejected_files);
     let mut names: Vec<&str> = unusable.map(|agent| agent.name.as_str()).collect();
