@@ -110,6 +110,12 @@ async fn one_command_revokes_a_client_at_all_nodes_and_another_one_ends_that() {
         "{output:?}"
     );
 
+    let output = mesh.run_cli(&two, "key revoke apq --undo").await;
+    assert!(
+        output.code == 1 && output.stderr.contains("there is nothing to undo"),
+        "{output:?}"
+    );
+
     assert_eq!(mesh.run_cli(&two, "key revoke app --undo").await.code, 0);
     assert_eq!(
         [mesh.status_at(&one).await, mesh.status_at(&two).await],

@@ -83,6 +83,11 @@ impl Revocations {
         self.0.get(client).is_some_and(|it| it.revoked)
     }
 
+    /// Whether this client has ever been revoked.
+    pub fn contains(&self, client: &str) -> bool {
+        self.0.contains_key(client)
+    }
+
     /// The clients whose tokens are rejected.
     pub fn revoked(&self) -> impl Iterator<Item = (&str, Revocation)> {
         self.iter().filter(|(_, revocation)| revocation.revoked)

@@ -113,6 +113,9 @@ async fn decide(
             format!("client: {}", invalid.reason()),
         ));
     }
+    if !is_revoked {
+        check_was_revoked(app, client).await?;
+    }
     // A member may know a decision that was made by a clock which is ahead. The second one then comes after that.
     for _ in 0..2 {
         let decision = app.access.revocations().decide(
@@ -138,6 +141,24 @@ async fn decide(
     }
     Err(conflict(format!(
         "another command has changed the revocation of {client} meanwhile: check it with astromeshctl key revoked"
+    )))
+}
+
+/// Refuses to end a revocation that no member knows: a typing error must not look like a success.
+async fn check_was_revoked(app: &App, client: &str) -> Result<(), Response> {
+    if !app.access.revocations().contains(client) {
+        exchange(app, AskedNodes::All, client, false).await;
+    }
+    if app.access.revocations().contains(client) {
+        return Ok(());
+    }
+    let way_out = if app.access.revoked_in_settings().contains(client) {
+        "remove it from spec.api.revoked"
+    } else {
+        "astromeshctl key revoked lists the names"
+    };
+    Err(conflict(format!(
+        "no command has revoked the client {client}, so there is nothing to undo: {way_out}"
     )))
 }
 

@@ -216,7 +216,7 @@ pub(super) fn administration() -> Group {
         )
         .error(
             "409",
-            "The mesh has no key, or the list of revocations is full.",
+            "The mesh has no key, the list of revocations is full, or `undo` names a client that was never revoked.",
         ),
         operation(
             "POST /v1/mesh/sleep",
