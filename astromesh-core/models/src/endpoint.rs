@@ -18,6 +18,7 @@ use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};
 use crate::request::Wanted;
 use astromesh_core::config::settings::{self, ProviderKind};
 use astromesh_core::http::allowed_hosts::is_public;
+use astromesh_core::http::outbound::Destination;
 use astromesh_core::http::response::{Response, disable_buffering, is_event_stream};
 use astromesh_core::http::{Body, read_bounded};
 use astromesh_core::model_api::ModelApi;
@@ -50,6 +51,9 @@ pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(1_250);
 pub(crate) struct Endpoint {
     /// Without `parallel`, which can change: the slots have that.
     pub(crate) settings: settings::ProviderSettings,
+    /// The URI of each API that it offers, and its server. Reading them again would be a twentieth of the work for a short chat.
+    uris: Vec<(ModelApi, Uri)>,
+    destination: Option<Destination>,
     /// The key and the other secrets that the provider gets.
     secrets: SecretFilter,
     /// Whether it knows the option for the tokens of streams. Empty until an answer says it.
@@ -63,12 +67,19 @@ impl Endpoint {
         let key = settings.key.iter().map(ExposeSecret::expose_secret);
         let headers = settings.headers.values();
         let headers = headers.filter_map(|value| value.to_str().ok());
-        Self {
+        let mut endpoint = Self {
             secrets: SecretFilter::new(key.chain(headers)),
             settings,
+            uris: Vec::new(),
+            destination: None,
             knows_usage_option: OnceLock::new(),
             is_private: OnceLock::new(),
+        };
+        for api in endpoint.settings.apis.iter().copied() {
+            endpoint.uris.push((api, endpoint.uri(api.path(), None)));
         }
+        endpoint.destination = Destination::of(&endpoint.uri("/v1/models", None));
+        endpoint
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -174,7 +185,14 @@ impl Endpoint {
     pub(crate) fn request(&self, request: &ModelRequest, headers: &HeaderMap) -> Request<Bytes> {
         let mut forwarded = Request::new(request.body.clone());
         *forwarded.method_mut() = request.api.row().method.clone();
-        *forwarded.uri_mut() = self.uri(request.api.path(), request.query.as_deref());
+        let known = self.uris.iter().find(|(api, _)| *api == request.api);
+        *forwarded.uri_mut() = match (known, request.query.as_deref()) {
+            (Some((_, uri)), None) => uri.clone(),
+            (_, query) => self.uri(request.api.path(), query),
+        };
+        if let Some(destination) = &self.destination {
+            forwarded.extensions_mut().insert(destination.clone());
+        }
         *forwarded.headers_mut() = request_headers(headers);
         let content_type = match &request.form {
             Some(form) => form.content_type.clone(),

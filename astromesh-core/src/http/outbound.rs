@@ -18,6 +18,17 @@ pub struct OutboundClient {
     allow: Option<Arc<AllowList>>,
 }
 
+/// The server that a URI names. Callers that send many requests to one server find it once, and add it to each as an extension.
+#[derive(Clone, Debug)]
+pub struct Destination(Url);
+
+impl Destination {
+    /// `None` if no request can be sent to this URI.
+    pub fn of(uri: &Uri) -> Option<Self> {
+        place_of(uri).ok().map(Self)
+    }
+}
+
 impl OutboundClient {
     /// Makes a client for the hosts in `allow`.
     pub fn within(allow: AllowList) -> Self {
@@ -49,7 +60,7 @@ impl OutboundClient {
     /// # Errors
     /// If there is no response.
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, HttpError> {
-        let url = self.check(request.uri())?;
+        let url = self.check(&request)?;
         let local = local_address(request.extensions_mut());
         local.wait(self.pool.send(&url, request)).await
     }
@@ -64,7 +75,7 @@ impl OutboundClient {
         &self,
         request: Request<Bytes>,
     ) -> Result<Response<Body>, HttpError> {
-        let url = self.check(request.uri())?;
+        let url = self.check(&request)?;
         let (mut head, body) = request.into_parts();
         let local = local_address(&mut head.extensions);
         let send = |is_again| {
@@ -80,9 +91,14 @@ impl OutboundClient {
         }
     }
 
-    /// Returns the server that a URI names.
-    fn check(&self, uri: &Uri) -> Result<Url, HttpError> {
-        let url = match (place_of(uri), &self.allow) {
+    /// Returns the server that a request is for.
+    fn check<B>(&self, request: &Request<B>) -> Result<Url, HttpError> {
+        let uri = request.uri();
+        let url = match request.extensions().get() {
+            Some(Destination(url)) => Ok(url.clone()),
+            None => place_of(uri),
+        };
+        let url = match (url, &self.allow) {
             (Ok(url), Some(allow)) if !allow.permits(&url) => {
                 Err(format!("it may not be called; allowed are: {allow}"))
             }
