@@ -1,5 +1,6 @@
 //! The records of the requests that clients have sent to this node. They stay in memory, and have no text of a prompt, an answer or an error.
 
+mod copy;
 mod log_line;
 mod recorder;
 mod tokens;
@@ -28,8 +29,8 @@ pub struct RequestRecords(Mutex<Records>);
 struct Records {
     next: u64,
     open: BTreeMap<u64, Recorder>,
-    recent: VecDeque<(u64, Recorder)>,
-    notable: VecDeque<(u64, Recorder)>,
+    recent: VecDeque<(u64, RequestRecord)>,
+    notable: VecDeque<(u64, RequestRecord)>,
     /// The clients whose records were deleted.
     deleted: Tombstones,
 }
@@ -52,20 +53,27 @@ impl RequestRecords {
             return;
         };
         if recorder.is(is_notable) {
-            push(&mut records.notable, NOTABLE, (number, recorder.clone()));
+            keep(&mut records.notable, NOTABLE, number, &recorder);
         }
-        push(&mut records.recent, RECENT, (number, recorder));
+        keep(&mut records.recent, RECENT, number, &recorder);
     }
 
     /// The requests that pass the filter, the latest first, without its limit. `node` is the name of this node.
     pub fn list(&self, node: &str, filter: &RequestFilter) -> Vec<RequestRecord> {
-        let all: BTreeMap<u64, Recorder> = {
+        let (open, mut all): (_, BTreeMap<u64, RequestRecord>) = {
             let records = self.0.lock();
             let ended = records.recent.iter().chain(&records.notable).cloned();
-            records.open.clone().into_iter().chain(ended).collect()
+            (records.open.clone(), ended.collect())
         };
-        let requests = all.values().rev().map(|recorder| recorder.record(node));
-        requests.filter(|request| filter.matches(request)).collect()
+        for (number, recorder) in open {
+            all.insert(number, recorder.record());
+        }
+        let mut requests: Vec<_> = all.into_values().rev().collect();
+        for request in &mut requests {
+            node.clone_into(&mut request.node);
+        }
+        requests.retain(|request| filter.matches(request));
+        requests
     }
 
     /// Deletes the records of the clients whose tombstones are new to this node.
@@ -75,13 +83,12 @@ impl RequestRecords {
         if new.is_empty() {
             return;
         }
-        let stays = |recorder: &Recorder| {
-            recorder
-                .is(|request| new.number(&DataId::of_client(&request.client.as_str().into())) == 0)
+        let stays = |request: &RequestRecord| {
+            new.number(&DataId::of_client(&request.client.as_str().into())) == 0
         };
-        records.open.retain(|_, recorder| stays(recorder));
-        records.recent.retain(|(_, recorder)| stays(recorder));
-        records.notable.retain(|(_, recorder)| stays(recorder));
+        records.open.retain(|_, recorder| recorder.is(stays));
+        records.recent.retain(|(_, request)| stays(request));
+        records.notable.retain(|(_, request)| stays(request));
     }
 }
 
@@ -94,16 +101,27 @@ fn is_notable(request: &RequestRecord) -> bool {
     is_slow || request.outcome == RequestOutcome::Failed
 }
 
-fn push<T>(list: &mut VecDeque<T>, capacity: usize, item: T) {
-    if list.len() == capacity {
-        list.pop_front();
-    }
-    list.push_back(item);
+/// Adds an ended request to a list. In a full one, it takes over the memory of the oldest.
+fn keep(
+    list: &mut VecDeque<(u64, RequestRecord)>,
+    capacity: usize,
+    number: u64,
+    recorder: &Recorder,
+) {
+    let oldest = if list.len() == capacity {
+        list.pop_front()
+    } else {
+        None
+    };
+    let (_, mut request) = oldest.unwrap_or_default();
+    recorder.copy_to(&mut request);
+    list.push_back((number, request));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use astromesh_core::api::RecordedChoice;
     use std::time::Duration;
     use tokio::time::{Instant, sleep};
 
@@ -135,5 +153,32 @@ mod tests {
             add(&records, "flood", 0, RequestOutcome::Failed).await;
         }
         assert_eq!(ids().count(), RECENT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_record_keeps_nothing_of_the_one_whose_place_it_takes() {
+        let (records, node) = (RequestRecords::default(), "n".parse().expect("an id"));
+        let choice = RecordedChoice {
+            reason: "it is idle".to_owned(),
+            costs: vec![Default::default()],
+        };
+        let mut expected = Vec::new();
+        for number in 0..2 * RECENT {
+            let recorder = Recorder::new(&number.to_string(), "/", Instant::now());
+            for attempt in 0..number % 3 {
+                recorder.begin_attempt(&node, "n", None);
+                if number % 7 > attempt {
+                    recorder.set_client("ana");
+                    recorder.begin_server("vllm", (number % 11 > 4).then(|| choice.clone()));
+                    recorder.end_server("refused");
+                }
+            }
+            let place = records.open(&recorder);
+            recorder.end(RequestOutcome::Success);
+            records.close(place);
+            expected.push(recorder.record());
+        }
+        expected.reverse();
+        assert!(records.list("", &RequestFilter::default()) == expected[..RECENT]);
     }
 }

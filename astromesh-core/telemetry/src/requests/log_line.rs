@@ -13,7 +13,7 @@ use std::time::Duration;
 impl Recorder {
     /// Logs a request that has ended. It came from `address` with this `method`.
     pub fn log(&self, address: IpAddr, method: &Method) {
-        let request = self.record("");
+        let request = self.record();
         let mut fields = fields(&request);
         fields.insert("client.address".to_owned(), address.to_string().into());
         fields.insert("http.request.method".to_owned(), method.as_str().into());

@@ -1,5 +1,6 @@
 //! Writes the record of one request while it is on its way.
 
+use crate::requests::copy;
 use astromesh_core::api::{
     CandidateStatus, ChoiceReason, RecordedChoice, RequestAttempt, RequestOutcome, RequestRecord,
     RequestTokens, ServiceKind,
@@ -263,16 +264,18 @@ impl Recorder {
         }
     }
 
-    /// The record as of now. `node` is the name of this node.
-    pub fn record(&self, node: &str) -> RequestRecord {
+    /// The record as of now, without the name of this node.
+    pub(super) fn record(&self) -> RequestRecord {
+        let mut request = RequestRecord::default();
+        self.copy_to(&mut request);
+        request
+    }
+
+    /// The same in the memory of another `request`.
+    pub(super) fn copy_to(&self, request: &mut RequestRecord) {
         let state = self.0.lock();
-        let mut request = state.request.clone();
-        node.clone_into(&mut request.node);
-        request.attempts = state
-            .attempts
-            .iter()
-            .map(|attempt| attempt.recorded.clone())
-            .collect();
+        let attempts = state.attempts.iter().map(|attempt| &attempt.recorded);
+        copy::record(request, &state.request, attempts);
         let waiting = state.waiting_since.map(|since| since.elapsed());
         request.queue_ms =
             millis((state.waited + waiting.unwrap_or_default()).max(state.reported_wait));
@@ -282,7 +285,6 @@ impl Recorder {
                 request.outcome = RequestOutcome::Waiting;
             }
         }
-        request
     }
 
     /// Asks about the fields that do not change any more after the end.
