@@ -10,7 +10,7 @@ use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_core::model_api::{ModelApi, SentText};
-use astromesh_router::{RequestOrigin, Routed, WAKE_LIMIT};
+use astromesh_router::{RequestOrigin, Routed, WAKE_LIMIT, pin_in_place};
 use futures_util::future::BoxFuture;
 use hyper::{Method, Request, StatusCode, Uri};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl ModelCall {
     pub fn respond(self: Box<Self>) -> impl Future<Output = Response> + Send + use<> {
         let keep_alive = self.keep_alive;
         // In a box, which is filled before anything runs: agents call models deep in the stack.
-        let answer: BoxFuture<'static, Response> = Box::pin(self.run());
+        let answer: BoxFuture<'static, Response> = pin_in_place(|| self.run());
         kept_alive(answer, keep_alive)
     }
 

@@ -16,6 +16,7 @@ use astromesh_telemetry::traces::{Span, SpanKind};
 use astromesh_telemetry::usage::ModelUse;
 use hyper::header::HeaderMap;
 use hyper::{Request, StatusCode};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -45,11 +46,14 @@ impl LocalRunner for ModelTarget<'_> {
         let mut span = Span::start(traces, SpanKind::Client, request.headers_mut(), name);
         span.set_text("gen_ai.operation.name", operation);
         span.set_text("gen_ai.request.model", model);
-        let answer = self.dispatch(request.headers(), admission, &mut model_use);
-        let result = tokio::select! {
-            biased;
-            reason = models.halt.begun() => Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, reason).into()),
-            result = answer => result,
+        let result = {
+            // Unless it is pinned, `select!` copies this large future twice.
+            let answer = pin!(self.dispatch(request.headers(), admission, &mut model_use));
+            tokio::select! {
+                biased;
+                reason = models.halt.begun() => Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, reason).into()),
+                result = answer => result,
+            }
         };
         let response = match result {
             Ok(response) => response,

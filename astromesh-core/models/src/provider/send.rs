@@ -21,6 +21,7 @@ use astromesh_telemetry::usage::ModelUse;
 use hyper::header::HeaderMap;
 use maia::selector::RequestGuard;
 use std::borrow::Cow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -147,11 +148,14 @@ impl Provider {
         };
 
         let can_move = || !request.has_acting_tools && has_other_server();
-        let answer = tokio::select! {
-            biased;
-            answer = self.exchange(client, request, headers) => answer,
-            // The request itself may be the reason, as if it had crashed the server.
-            reason = self.health.wait_for_stall(&open.wanted, can_move) => Err(NoAnswer::new(NoAnswerKind::Broken, reason)),
+        let answer = {
+            let answer = pin!(self.exchange(client, request, headers));
+            tokio::select! {
+                biased;
+                answer = answer => answer,
+                // The request itself may be the reason, as if it had crashed the server.
+                reason = self.health.wait_for_stall(&open.wanted, can_move) => Err(NoAnswer::new(NoAnswerKind::Broken, reason)),
+            }
         };
         match answer {
             Ok(mut response) => {

@@ -24,6 +24,7 @@ use hyper::StatusCode;
 use hyper::header::HeaderMap;
 use maia::selector::{Candidate, LowestCost, Selector};
 use maia::{NodeId, Rng};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -456,14 +457,23 @@ impl<'a> Dispatch<'a> {
                 .ready(wanted, worst)
                 .any(|(other, _)| other.name() != name)
         };
-        let answer = tokio::select! {
-            answer = provider.send(&providers.client, request, self.headers, self.model_use, claim) => answer,
-            () = providers.wait_for_warm_server(provider, wanted, worst), if has_others && server.warm_up == 0 => {
-                self.leave(provider, "has to load the model again");
-                return None;
+        let answer = {
+            let (client, headers) = (&providers.client, self.headers);
+            let answer = pin!(provider.send(client, request, headers, self.model_use, claim));
+            tokio::select! {
+                answer = answer => Ok(answer),
+                () = providers.wait_for_warm_server(provider, wanted, worst), if has_others && server.warm_up == 0 => {
+                    Err("has to load the model again")
+                }
+                () = provider.health.wait_until_lost(wanted, can_move), if has_others && !request.has_acting_tools => {
+                    Err("no longer responds")
+                }
             }
-            () = provider.health.wait_until_lost(wanted, can_move), if has_others && !request.has_acting_tools => {
-                self.leave(provider, "no longer responds");
+        };
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(reason) => {
+                self.leave(provider, reason);
                 return None;
             }
         };
