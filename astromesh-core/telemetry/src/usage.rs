@@ -380,7 +380,7 @@ impl ModelUse {
     }
 
     /// It has also reported how many tokens of the prompt it had cached.
-    pub(crate) fn set_cached(&mut self, cached: Option<u64>) {
+    pub fn set_cached(&mut self, cached: Option<u64>) {
         if let Some(tokens) = &mut self.answered {
             tokens.cached = cached;
         }

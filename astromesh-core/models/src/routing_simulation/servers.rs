@@ -74,6 +74,10 @@ pub(super) enum Trait {
     Healthy,
     /// Ollama with `OLLAMA_NUM_PARALLEL=4`.
     Parallel,
+    /// Says whether it had a prompt in its cache.
+    Reports,
+    /// Keeps only the last conversation, as Ollama 0.24 with one slot does.
+    Forgets,
     /// Takes twice as long.
     Slow,
     /// Refuses long requests: its context is too small.
@@ -125,6 +129,10 @@ pub(super) struct Task {
     /// How long the answer takes.
     pub(super) answer: u64,
 }
+
+/// An extension of a response: whether the server had the conversation in its cache.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CacheHit(pub(super) bool);
 
 /// The servers. The last byte of the host in a URL is a place in the list.
 #[derive(Debug)]
@@ -281,7 +289,11 @@ impl Servers {
         self.ledger.note(task.question, |question| {
             question.got = if is_variant { question.wanted } else { model };
         });
-        event_stream(server.answer(&task, place))
+        let mut response = event_stream(server.answer(&task, place));
+        if server.is == Trait::Reports {
+            response.extensions_mut().insert(CacheHit(is_cached));
+        }
+        response
     }
 
     /// Answers a request for one token, which needs a place as any other does.
@@ -430,6 +442,7 @@ impl Server {
     /// Whether the beginning of the conversation is in the cache. From now on it is.
     fn remember(&self, conversation: u64) -> bool {
         let most = match self.kind {
+            _ if self.is == Trait::Forgets => 1,
             Kind::Vllm | Kind::Unknown | Kind::Paid => 64,
             _ => 4,
         };
@@ -488,7 +501,10 @@ impl Server {
     fn is_free(&self, model: &str) -> bool {
         let places = self.places.get(model);
         let has_place = places.is_some_and(|places| places.available_permits() > 0);
-        let is_well = matches!(self.is, Trait::Healthy | Trait::Slow) && self.is_up();
+        let is_well = matches!(
+            self.is,
+            Trait::Healthy | Trait::Reports | Trait::Forgets | Trait::Slow
+        ) && self.is_up();
         is_well && has_place && self.state().memory.contains(&model)
     }
 
