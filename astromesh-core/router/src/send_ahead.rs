@@ -32,7 +32,7 @@ const SMOOTHING: u32 = 8;
 /// From so many windows on, those without a request are evicted.
 const MAX_WINDOWS: usize = 1_024;
 
-/// The windows of this gateway, by node and [kind](Target::kind) of request.
+/// The windows of this gateway, by node and [kind](Job::kind) of request.
 #[derive(Debug, Default)]
 pub(crate) struct Windows(Mutex<BTreeMap<(NodeId, String), Arc<Window>>>);
 

@@ -570,12 +570,12 @@ fn parse_chunk_size(received: &[u8]) -> Result<Option<(usize, u64)>, HttpError> 
     }
 }
 
-/// Removes the beginning. `Buf::advance` would keep the memory of all, also when nothing is left.
 fn find_tokens(trailers: &[httparse::Header<'_>]) -> Option<HeaderValue> {
     let field = trailers.iter().find(|field| TOKENS_TRAILER == field.name)?;
     HeaderValue::from_bytes(field.value).ok()
 }
 
+/// Removes the beginning. `Buf::advance` would keep the memory of all, also when nothing is left.
 fn skip(bytes: &mut Bytes, length: usize) {
     drop(bytes.split_to(length));
 }
