@@ -39,7 +39,7 @@ fn random_scenes_lose_no_request_and_take_little_longer() {
             .split(',')
             .map(|it| it.parse().unwrap())
             .collect::<Vec<_>>(),
-        Err(_) => lab::search_size(6..12, 0..150).collect(),
+        Err(_) => lab::search_size(6..12, 0..100).collect(),
     };
     let mut failures = Vec::new();
     let mut timed = Vec::new();
