@@ -224,7 +224,8 @@ class Chart(unittest.TestCase):
         prefixes = tuple(each["path"] + "/" for each in rule["http"]["paths"])
         table = (ROOT / "astromesh-core/node/src/api/routes.rs").read_text()
         routes = re.findall(r'\b(?:agents|model|manage|batches)\(\s*"(/[^"]*)"', table)
-        self.assertGreater(len(routes), 30)
+        routes += re.findall(r'"(/[^"]*)"', (ROOT / "astromesh-core/src/model_api/table.rs").read_text())
+        self.assertGreater(len(set(routes)), 50)
         self.assertEqual([route for route in routes if not f"{route}/".startswith(prefixes)], [])
         self.assertFalse("/v1/mesh/join".startswith(prefixes))
 

@@ -83,8 +83,18 @@ ingress:
   # The APIs for clients. The routes below /v1/mesh are for nodes and operators, and stay inside the cluster.
   paths:
     - /api
+    - /apply-template
+    - /completion
+    - /completions
+    - /detokenize
+    - /embedding
+    - /embeddings
+    - /infill
     - /mcp
+    - /props
     - /rerank
+    - /reranking
+    - /tokenize
     - /v1/agents
     - /v1/audio
     - /v1/batches
@@ -97,6 +107,7 @@ ingress:
     - /v1/messages
     - /v1/models
     - /v1/rerank
+    - /v1/reranking
     - /v1/responses
     - /v1/runs
     - /v2/rerank
