@@ -44,6 +44,7 @@ impl Scene {
             config: Some(file.clone()),
             ..Flags::default()
         };
+        lab::seed_nodes();
         let mut settings = Settings::load(&flags, &Environment::empty()).expect("settings");
         (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
         settings.environment = settings.environment.with_own_file(file);

@@ -37,6 +37,7 @@ impl Node {
             ..Flags::default()
         };
         let environment = Environment::empty().with("ASTROMESH_KEY", &key.expose());
+        lab::seed_nodes();
         let mut settings = Settings::load(&flags, &environment).expect("valid settings");
         (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
         let daemon = Daemon::start(settings).await.expect("starts");

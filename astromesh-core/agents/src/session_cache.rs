@@ -10,6 +10,7 @@ use crate::turn_list::{Turn, TurnId, TurnList};
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::random;
 use futures_util::stream::{self, StreamExt};
 use maia::NodeId;
 use moka::Expiry;
@@ -24,7 +25,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
-use uuid::Uuid;
 
 /// The memory that a message or a session takes beside its text, about.
 const OVERHEAD_BYTES: usize = 64;
@@ -146,7 +146,7 @@ impl SessionCache {
             .build();
         Self {
             limits: limits.clone(),
-            node: Uuid::new_v4().as_u64_pair().0,
+            node: random::uuid().as_u64_pair().0,
             sessions,
             copies: OnceLock::new(),
             tombstones: RwLock::default(),

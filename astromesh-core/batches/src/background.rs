@@ -15,6 +15,7 @@ use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::batch_file::BodyFields;
+use astromesh_core::random;
 use astromesh_models::ApiFormat;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{HeaderMap, Request, StatusCode};
@@ -26,7 +27,6 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use uuid::Uuid;
 
 const PATH: &str = "/v1/responses";
 
@@ -171,7 +171,7 @@ impl Batches {
             machine: self.machine_of(&owner),
             ..Head::new(owner, 1, self.choose_keepers(&[]), None, kind)
         };
-        let id = head.public_id(ListId(Uuid::new_v4().as_u128()));
+        let id = head.public_id(ListId(random::uuid().as_u128()));
         Ok((id, self.submit(&admitted, id, head, file).await?))
     }
 

@@ -9,12 +9,11 @@ use crate::former_members::FormerMembers;
 use crate::local_node::LocalNode;
 use astromesh_core::clock;
 use astromesh_core::config::settings::{FailureDetectorKind, MeshSettings};
+use astromesh_core::random;
 use maia::election::Bully;
 use maia::failure_detector::{FastFail, FixedTimeouts};
 use maia::tokio::{HttpTransport, Observer, SystemClock};
-use maia::{
-    AdmitAll, Clock, Config, Driver, Handle, Identity, Instant, Invalid, Rng, UnixTime, Url,
-};
+use maia::{AdmitAll, Clock, Config, Driver, Handle, Identity, Instant, Invalid, UnixTime, Url};
 use std::sync::Arc;
 
 /// The `Clock` of the node: that of tokio, and the time of day that the other parts of the node have.
@@ -80,5 +79,5 @@ pub(crate) fn driver(
         FailureDetectorKind::Fixed => builder.failure_detector(FixedTimeouts),
         FailureDetectorKind::FastFail => builder.failure_detector(FastFail),
     };
-    Ok(builder.build(transport, clock, Rng::random())?)
+    Ok(builder.build(transport, clock, random::rng())?)
 }

@@ -27,6 +27,7 @@ impl Node {
         let environment = Environment::empty().with_own_file(home.path().join("own/runtime.yaml"));
         let variables = variables.iter();
         let environment = variables.fold(environment, |all, (name, value)| all.with(name, value));
+        lab::seed_nodes();
         let mut settings = Settings::load(&flags, &environment).unwrap();
         (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
         let daemon = Daemon::start(settings).await.unwrap();

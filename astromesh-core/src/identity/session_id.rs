@@ -5,6 +5,7 @@
 //! If a node leaves, only its own sessions move. (Thaler and Ravishankar, “Using Name-Based Mappings to Increase Hit Rates”,
 //! 1998.)
 
+use crate::random;
 use maia::NodeId;
 use uuid::Uuid;
 
@@ -13,7 +14,7 @@ const DIGITS: usize = 12;
 
 /// Generates the id of a new session on the node `id`.
 pub fn mint(id: &NodeId) -> String {
-    format!("{}-{}", Uuid::new_v4(), digits(id))
+    format!("{}-{}", random::uuid(), digits(id))
 }
 
 /// Whether a node generated the id. Then there has been a run in this session.

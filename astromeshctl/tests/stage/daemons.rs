@@ -21,6 +21,7 @@ pub fn settings_of(environment: &Environment) -> Settings {
     let mut settings = Settings::load(&Flags::default(), environment).expect("valid variables");
     settings.api.host = Ipv4Addr::LOCALHOST.into();
     settings.api.port = lab::free_address().port();
+    lab::seed_nodes();
     lab::follow_test_clock(&mut settings);
     settings
 }

@@ -135,6 +135,7 @@ impl Node {
         settings.api.host = Ipv4Addr::LOCALHOST.into();
         settings.api.port = lab::free_address().port();
         settings.limits.stop_delay = Duration::ZERO;
+        lab::seed_nodes();
         lab::follow_test_clock(&mut settings);
         change(&mut settings);
         let daemon = Daemon::start(settings).await.expect("it starts");

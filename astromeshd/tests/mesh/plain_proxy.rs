@@ -1,6 +1,6 @@
 //! Nobody is worse off behind a mesh than behind a plain proxy. Each scene runs twice on the paused clock, with the same links and servers.
 //!
-//! `SCENE=17,40` runs only the scenes of these seeds. Nodes draw their own random numbers, so two runs of a scene may differ.
+//! `SCENE=17,40` runs only the scenes of these seeds. `TEST_SEED` decides the choices of their nodes.
 
 mod clients;
 mod comparison;
@@ -44,6 +44,7 @@ fn random_scenes_lose_no_request_and_take_little_longer() {
     let mut failures = Vec::new();
     let mut timed = Vec::new();
     for seed in seeds {
+        lab::seed_scene(seed);
         let scene = Scene::random(seed);
         let is_slow = |it: &Comparison| !scene.has_pause() && it.ratio() > MAX_SINGLE_RATIO;
         let mut comparison = compare(&scene);

@@ -84,6 +84,7 @@ async fn start(recording: &Path, home: &Path, model: &MockServer) -> Daemon {
         .with("ASTROMESH_FIND_SERVERS", "false")
         .with("OPENAI_BASE_URL", &model.url("/v1"))
         .with_own_file(file);
+    lab::seed_nodes();
     let mut settings = Settings::load(&Flags::default(), &environment).unwrap();
     (settings.api.host, settings.api.port) = (Ipv4Addr::LOCALHOST.into(), 0);
     settings.mesh.as_mut().unwrap().find_members = false;

@@ -85,7 +85,7 @@ pub(crate) fn settings_with(
     settings
 }
 
-/// Gives a node a port that no other test gets, and the clock of the test. On the real clock it has one thread or three, unless `spec` says
+/// Gives a node a port that no other test gets, and the seed and the clock of the test. On the real clock it has one thread or three, unless `spec` says
 /// how many: most meshes then have both.
 pub(crate) fn adapt_to_test(settings: &mut Settings, name: &str, spec: &str) {
     settings.api.host = Ipv4Addr::LOCALHOST.into();
@@ -101,6 +101,7 @@ pub(crate) fn adapt_to_test(settings: &mut Settings, name: &str, spec: &str) {
         // A member whose exchanges time out gets no requests, long before it is suspect.
         mesh.config.exchange_timeout = mesh.config.failure_timeout / 4;
     }
+    lab::seed_nodes();
     lab::follow_test_clock(settings);
 }
 
