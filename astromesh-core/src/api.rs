@@ -54,7 +54,7 @@ pub use mesh_status::{
     BatchReplicas, ContinuedAnswers, DepartedNode, DrainStatus, LeaderStatus, LostAnswers,
     MemberStatus, MeshStatus, MeshTimes, QuorumProblem, RoutingStatus, SeedStatus, UnreachableNode,
 };
-pub use model_name::is_same_model;
+pub use model_name::{MAX_NAME_BYTES, check_name_length, is_same_model};
 pub use models::{Model, ModelList};
 pub use node_status::{
     BatchStatus, NodeStatus, OutdatedToken, PeerStatus, ProviderStatus, RequestStatus,

@@ -1,6 +1,7 @@
 //! Reads JSON that others send, with a bound on memory. A parsed value needs up to a hundred times the bytes of its text, so the limit on
 //! the length of a body does not protect a node.
 
+use crate::text::excerpt;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
@@ -46,7 +47,19 @@ fn parse_to_depth<'a, T: Deserialize<'a>>(text: &'a [u8], depth: usize) -> serde
             "it has too many values to be read: the limit is about 250,000 values, or 20,000 objects",
         ));
     }
-    serde_json::from_slice(text)
+    serde_json::from_slice(text).map_err(shorten)
+}
+
+/// serde repeats all of a string that it does not expect, and then says what it has expected.
+fn shorten(error: serde_json::Error) -> serde_json::Error {
+    if !error.is_data() {
+        return error;
+    }
+    let message = error.to_string();
+    serde_json::Error::custom(match message.rsplit_once(", expected ") {
+        Some((found, expected)) => format!("{}, expected {}", excerpt(found), excerpt(expected)),
+        None => excerpt(&message),
+    })
 }
 
 /// About how much memory the structure of a text needs when it is parsed.

@@ -6,5 +6,6 @@ mod cross_origin;
 mod foreign_page;
 mod hangups;
 mod limits;
+mod long_texts;
 mod smuggling;
 mod tokens;

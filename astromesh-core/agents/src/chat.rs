@@ -8,6 +8,7 @@ use crate::question::{self, is_text};
 use crate::{Agents, MAX_BODY, run_request};
 use astromesh_core::http::response::Response;
 use astromesh_core::json_tree;
+use astromesh_core::text::excerpt;
 use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};
 use astromesh_router::RequestOrigin;
 use completion::ChatCompletion;
@@ -48,7 +49,7 @@ impl Agents {
         let Ok(agent) = Label::new(name) else {
             return error(
                 StatusCode::NOT_FOUND,
-                &format!("no node has an agent {name:?}"),
+                &format!("no node has an agent {:?}", excerpt(name)),
             );
         };
         let (mut run, is_stream, has_usage) = match read(body) {

@@ -1,6 +1,9 @@
 //! Names of models, as Ollama reads them: `HOST/NAMESPACE/MODEL:TAG`, where only the model is required. (ollama/ollama,
 //! `types/model/name.go`, `ParseNameBare` and `isValidPart`)
 
+use astromesh_core::api::check_name_length;
+use astromesh_core::text::excerpt;
+
 /// The longest part of a name but the host.
 const MAX_PART: usize = 80;
 
@@ -11,6 +14,7 @@ const MAX_HOST: usize = 350;
 /// # Errors
 /// Says what is wrong.
 pub(crate) fn check(name: &str) -> Result<bool, String> {
+    check_name_length("model", name)?;
     let place = name.split_once("://").map_or(name, |(_, place)| place);
     let (path, tag) = match place.rsplit_once(':') {
         Some((path, tag)) if !tag.contains('/') => (path, tag),
@@ -29,7 +33,10 @@ pub(crate) fn check(name: &str) -> Result<bool, String> {
             .all(|part| is_part(part, MAX_PART, "-_."));
     match is_valid {
         true => Ok(host.is_some()),
-        false => Err(format!("{name:?} is no name of a model, such as qwen3:8b")),
+        false => Err(format!(
+            "{:?} is no name of a model, such as qwen3:8b",
+            excerpt(name)
+        )),
     }
 }
 

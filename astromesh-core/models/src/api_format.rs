@@ -3,6 +3,7 @@
 use astromesh_core::http::response::{Response, json, retry_after};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::row::Dialect;
+use astromesh_core::text::excerpt;
 use astromesh_core::text::suggest::did_you_mean;
 use hyper::header::{ALLOW, CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use hyper::{Method, StatusCode};
@@ -54,11 +55,12 @@ impl ApiFormat {
 
     /// There is no such model. The message names the most similar one in `known`.
     pub fn model_not_found(self, model: &str, provider: Option<&str>, known: &[&str]) -> Response {
-        let mut message = match (self, provider) {
+        let shown = excerpt(model);
+        let mut message = match (self, provider.map(excerpt)) {
             // Programs for Ollama know these words.
-            (Self::Ollama, _) => format!("model '{model}' not found"),
-            (_, Some(provider)) => format!("no provider {provider:?} has a model {model:?}"),
-            (_, None) => format!("no provider has a model {model:?}"),
+            (Self::Ollama, _) => format!("model '{shown}' not found"),
+            (_, Some(provider)) => format!("no provider {provider:?} has a model {shown:?}"),
+            (_, None) => format!("no provider has a model {shown:?}"),
         };
         // `qwen3` may stand for `qwen3:8b`.
         let tagged = known.iter().find(|name| {
@@ -85,6 +87,7 @@ impl ApiFormat {
 
     /// The path does not accept `method`, only `allowed`.
     pub fn method_not_allowed(self, method: &Method, allowed: &'static str) -> Response {
+        let method = excerpt(method.as_str());
         let message = format!("{method} is not possible here; use {allowed}");
         let mut response = self.error(StatusCode::METHOD_NOT_ALLOWED, &message);
         let allowed = HeaderValue::from_static(allowed);

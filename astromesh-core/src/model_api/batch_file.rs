@@ -1,6 +1,7 @@
 //! The input file of a batch: its encoding, its limits, and its requests in OpenAI's format. The command line and the node read a file
 //! with the same functions, so a mistake gets the same message at both.
 
+use crate::api::check_name_length;
 use crate::json_tree;
 use crate::text::excerpt;
 use crate::text::text_file;
@@ -290,6 +291,9 @@ fn check_body(body: &RawValue) -> Result<String, LineError> {
         );
         return Err(LineError::new(code, "body.model", message));
     }
+    if let Err(message) = check_name_length("body.model", &model) {
+        return invalid("body.model", &message);
+    }
     Ok(model)
 }
 
@@ -305,7 +309,9 @@ mod tests {
 
     #[test]
     fn each_wrong_line_is_named() {
+        let long_name = format!("{:?}", "m".repeat(1_025));
         for (change, code) in [
+            ((r#""m""#, long_name.as_str()), "invalid_request"),
             ((r#""custom_id""#, r#""id""#), "invalid_json_line"),
             (("POST", "GET"), "invalid_method"),
             (("/v1/embeddings", "/v1/responses"), "mismatched_endpoint"),

@@ -23,6 +23,11 @@ pub fn did_you_mean(word: &str, known: &[&str]) -> String {
 pub(crate) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     // Names that have nothing to do with each other, such as `port` and `host`, reach 0.5.
     const SIMILAR: f64 = 0.6;
+    const MAX_WORD_BYTES: usize = 256;
+    // A comparison needs memory for the product of both lengths.
+    if word.len() > MAX_WORD_BYTES {
+        return None;
+    }
     let word = word.to_ascii_lowercase();
     let similarity =
         |name: &str| strsim::normalized_damerau_levenshtein(&word, &name.to_ascii_lowercase());
@@ -43,5 +48,11 @@ mod tests {
         assert_eq!(nearest("gosip_interval", &known), Some("gossip_interval"));
         assert_eq!(nearest("SEED", &known), Some("seeds"));
         assert_eq!(nearest("zebra", &known), None);
+    }
+
+    #[test]
+    fn a_long_text_is_not_compared() {
+        let text = "a".repeat(257);
+        assert_eq!(nearest(&text, &[&text[1..]]), None);
     }
 }

@@ -9,6 +9,7 @@ use astromesh_core::api::{AGENT_SERVER_HEADER, AgentStatus, RunAnswer, Trouble};
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{empty, read_bounded};
 use astromesh_core::json_tree;
+use astromesh_core::text::excerpt;
 use astromesh_telemetry::traces::TraceHeaders;
 use hyper::StatusCode;
 use hyper::body::Bytes;
@@ -147,6 +148,7 @@ impl McpRequest {
                 Err(json(StatusCode::OK, &pong))
             }
             method => {
+                let method = excerpt(method);
                 let reason = format!("there is no method {method:?}: this server has only tools");
                 let status = match is_latest {
                     true => StatusCode::NOT_FOUND,
@@ -324,7 +326,7 @@ fn check_version(headers: &HeaderMap) -> Result<(), Value> {
 
 fn unsupported(version: &str) -> Value {
     let mut failure = rpc_error(UNSUPPORTED_VERSION, "unsupported protocol version");
-    failure["data"] = value!({"supported": versions(), "requested": version});
+    failure["data"] = value!({"supported": versions(), "requested": excerpt(version)});
     failure
 }
 

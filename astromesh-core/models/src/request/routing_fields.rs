@@ -5,6 +5,8 @@ use super::conversation::ConversationKeys;
 use super::json_reader::{InvalidJson, JsonReader};
 use super::messages::Messages;
 use super::prompt_text::PromptText;
+use astromesh_core::api::MAX_NAME_BYTES;
+use astromesh_core::identity::session_id::hash;
 use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::row::Completion;
@@ -271,7 +273,7 @@ impl<'a> RoutingFields<'a> {
     /// The voice by its name, or by the id in an object.
     pub(super) fn voice(&self) -> Option<String> {
         let name = self.voice.as_str().or(self.voice["id"].as_str())?;
-        Some(name.to_owned())
+        Some(name_or_hash(name))
     }
 
     /// What the model must be able to do beside text.
@@ -299,7 +301,7 @@ impl<'a> RoutingFields<'a> {
             has_tools.then(|| TOOLS.to_owned()),
             self.dimensions.is_u64().then(|| "dimensions".to_owned()),
             voice.map(|voice| format!("voice {voice}")),
-            format.map(|format| format!("format {format}")),
+            format.map(|format| format!("format {}", name_or_hash(format))),
             is_batch.then(|| "many texts".to_owned()),
         ];
         needs.into_iter().flatten().collect()
@@ -339,6 +341,15 @@ impl<'a> RoutingFields<'a> {
         let has_servers = self.mcp_servers.as_array().is_some_and(|it| !it.is_empty());
         has_servers || self.tools.summary
     }
+}
+
+/// What the tables of a node keep of a name. A long one is not refused, because only the server
+/// knows what it means: a voice could be a whole recording.
+fn name_or_hash(name: &str) -> String {
+    if name.len() > MAX_NAME_BYTES {
+        return format!("{:016x}", hash(name, 0));
+    }
+    name.to_owned()
 }
 
 /// Reads the value of the field `name`, or its outline if it is long.

@@ -10,6 +10,7 @@ use crate::app::App;
 use astromesh_core::api::{KeyChange, RemainingMachine, Removal, RemovalRequest};
 use astromesh_core::http::response::{json, mesh_off};
 use astromesh_core::http::{CallError, Client};
+use astromesh_core::text::excerpt;
 use astromesh_mesh::Membership;
 use astromesh_mesh::known_machines::{is_alive, machine_of};
 use futures_util::future::join_all;
@@ -178,7 +179,8 @@ fn find(app: &App, mesh: &Membership, view: &View, who: &str) -> Result<Lost, St
     let machines: Vec<String> = known.chain(of_members.map(|id| id.to_string())).collect();
     match named.first() {
         None if machines.is_empty() => Err(format!(
-            "no other machine is called {who}: astromeshctl mesh nodes lists the machines that are on"
+            "no other machine is called {}: astromeshctl mesh nodes lists the machines that are on",
+            excerpt(who)
         )),
         member => Ok(Lost {
             name: member

@@ -8,6 +8,7 @@ use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::text::excerpt;
 use astromesh_models::{ApiFormat, ListRequest, ModelCall, ModelsRequest, Sender};
 use astromesh_router::RequestOrigin;
 use hyper::{Request, StatusCode};
@@ -97,7 +98,7 @@ async fn begin_in_background(app: &App, call: &ModelCall) -> HandlerResult {
 
 async fn chat_with_agent(app: &App, agent: String, call: Box<ModelCall>) -> HandlerResult {
     if !call.sender.may_run_agents {
-        let model = &call.request.model;
+        let model = excerpt(&call.request.model);
         let message = format!("{model}: the token does not permit to run agents");
         let format = ApiFormat::of(call.request.api);
         let refusal = format.error(StatusCode::FORBIDDEN, &message);

@@ -7,6 +7,7 @@ use crate::power::suspend::suspend;
 use astromesh_core::api::{SleepAnswer, SleepRequest, WakeRequest};
 use astromesh_core::clock;
 use astromesh_core::http::response::{Response, error_response, json, mesh_off};
+use astromesh_core::text::excerpt;
 use astromesh_mesh::{Membership, Phase, wake_on_lan};
 use astromesh_models::HaltCause;
 use hyper::StatusCode;
@@ -80,6 +81,7 @@ pub(crate) async fn wake(call: Call<'_>) -> HandlerResult {
         let mesh = app.mesh.as_ref().ok_or_else(mesh_off)?;
         let mut known = mesh.machines.all().into_iter();
         let Some((machine, _)) = known.find(|(_, machine)| machine.name == name) else {
+            let name = excerpt(&name);
             let detail = format!(
                 "this node knows no machine {name}: astromeshctl mesh status lists the machines that are asleep"
             );
