@@ -22,9 +22,10 @@ use std::sync::LazyLock;
 /// Types of tools that change nothing outside of the conversation, or that the client runs, by the beginning of their names. Others run
 /// at the provider and may act there: `mcp`, for example, can send a mail. (`types/responses/*tool*.py` in openai-python, and
 /// `types/*tool*.py` in anthropic-sdk-python)
-const HARMLESS_TOOLS: [&str; 16] = [
+const HARMLESS_TOOLS: [&str; 19] = [
     "apply_patch",
     "bash_",
+    "browser_toolset_",
     "clock",
     "code_",
     "computer",
@@ -38,6 +39,8 @@ const HARMLESS_TOOLS: [&str; 16] = [
     "programmatic_",
     "text_editor_",
     "tool_search",
+    "video_read",
+    "wait_",
     "web_",
 ];
 
@@ -379,18 +382,38 @@ fn count_texts(reader: &mut JsonReader<'_>) -> Result<usize, InvalidJson> {
 
 /// Whether a list has a tool that is not known to be harmless.
 fn has_acting_tool(reader: &mut JsonReader<'_>) -> Result<bool, InvalidJson> {
-    let is_harmless = |kind: &str| HARMLESS_TOOLS.iter().any(|start| kind.starts_with(start));
     let mut acts = false;
     reader.array(|reader| {
-        reader.object(|reader, name| {
-            match name {
-                "type" => acts |= !reader.optional_string()?.is_none_or(is_harmless),
-                _ => reader.skip()?,
-            }
-            Ok(())
-        })
+        acts |= is_acting_tool(reader)?;
+        Ok(())
     })?;
     Ok(acts)
+}
+
+fn is_acting_tool(reader: &mut JsonReader<'_>) -> Result<bool, InvalidJson> {
+    let mut is_unknown = false;
+    let mut is_shell = false;
+    let mut is_local = false;
+    reader.object(|reader, name| {
+        match name {
+            "type" => match reader.optional_string()? {
+                Some("shell") => is_shell = true,
+                Some(kind) => {
+                    is_unknown |= !HARMLESS_TOOLS.iter().any(|start| kind.starts_with(start))
+                }
+                None => {}
+            },
+            "environment" => {
+                let (_, environment) = reader.attempt(|reader| value(reader, name))?;
+                is_local = environment.unwrap_or_default()["type"] == "local";
+            }
+            _ => reader.skip()?,
+        }
+        Ok(())
+    })?;
+    // Any other shell may run in a container of the provider, which can have a network.
+    let is_hosted_shell = is_shell && !is_local;
+    Ok(is_unknown || is_hosted_shell)
 }
 
 /// Whether a type or the name of a field begins with `medium`, such as `image_url` or `input_image`. Words in a text do not count: there,
