@@ -5,6 +5,7 @@ use crate::ModelRequest;
 use crate::request::json_fields::JsonFields;
 use astromesh_core::model_api::ModelApi;
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 /// Adds the text so far as the last message of the model. If the client has begun the answer itself, it is the end of the client's last
 /// message: llama.cpp rejects two messages of the model at the end, and Ollama puts an empty line between them.
@@ -101,8 +102,11 @@ pub(super) fn request(
                 fields.set("input", &[json!({"role": "user", "content": question})]);
             }
             let part = json!({"type": "output_text", "text": text, "annotations": []});
+            // OpenAI's type requires an id, and older releases of vLLM check that.
+            let id = format!("msg_{}", Uuid::new_v4().simple());
             let answer = json!({
-                "type": "message", "role": "assistant", "status": "incomplete", "content": [part],
+                "type": "message", "id": id, "role": "assistant", "status": "incomplete",
+                "content": [part],
             });
             add_answer(&mut fields, "input", answer, text);
         }
@@ -157,6 +161,8 @@ mod tests {
         let found = found.expect("it can go on");
         assert_eq!(found["input"][0]["content"], "Count");
         assert_eq!(found["input"][1]["content"][0]["text"], "One");
+        let id = found["input"][1]["id"].as_str().expect("it has an id");
+        assert!(id.starts_with("msg_"), "{id}");
         let found = rest(
             ModelApi::Completions,
             r#"{"model":"m","prompt":"Count: "}"#,
