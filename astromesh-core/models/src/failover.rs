@@ -433,6 +433,7 @@ impl ContinuedAnswer {
     fn lose(&mut self, ending: Ending, reason: &str) -> Option<Result<Frame<Bytes>, BoxError>> {
         self.is_over = true;
         let (source, tokens) = (&self.source, self.sent.tokens);
+        let limit = self.reached_limit();
         let (events, outcome) = match ending {
             Ending::Failed(mut events) => {
                 let outcome = self.of_server.outcome();
@@ -442,9 +443,14 @@ impl ContinuedAnswer {
                 (events, outcome)
             }
             Ending::Broken => {
-                let message = format!(
-                    "{source} broke off this answer, and no other server can finish it: {reason}; try again"
-                );
+                let message = match &limit {
+                    Some(limit) => format!(
+                        "this answer of {source} has reached a limit: {limit}; no other server can finish it: {reason}"
+                    ),
+                    None => format!(
+                        "{source} broke off this answer, and no other server can finish it: {reason}; try again"
+                    ),
+                };
                 (
                     self.sent.error_event(&message),
                     AnswerOutcome::Failed(message.into()),
@@ -457,11 +463,22 @@ impl ContinuedAnswer {
             log_decision(&call.head.headers, format_args!("is given up: {reason}"));
         }
         if outcome.is_server_fault() {
-            self.models.continued.add_lost(source, reason);
+            self.models
+                .continued
+                .add_lost(source, limit.as_deref().unwrap_or(reason));
         }
         let held = self.sent.take_held();
         let events = [held.as_bytes(), &events].concat();
         Some(Ok(Frame::data(events.into())))
+    }
+
+    /// Describes the timeout at which this node has cut the stream off, if it has. Only such a
+    /// cause names a setting.
+    fn reached_limit(&self) -> Option<String> {
+        match self.of_server.outcome() {
+            AnswerOutcome::CutOff(cause) if cause.contains("limits.") => Some(cause),
+            _ => None,
+        }
     }
 
     /// Takes over what another server answers.

@@ -5,7 +5,7 @@ mod complete_answers;
 
 use crate::support::provider_node::{node, node_with, settings};
 use crate::support::{
-    PATIENCE, QUICK, eventually, folder_with_agent, get, member, open, settings_in,
+    PATIENCE, QUICK, eventually, folder_with_agent, get, member, open, settings_in, settle,
     wait_for_members,
 };
 use astromesh_core::api::SystemStatus;
@@ -568,4 +568,27 @@ async fn a_streamed_run_outlives_its_node() {
     let said = events.iter().filter_map(|event| event["delta"].as_str());
     assert_eq!(said.collect::<String>(), "One two three", "{text}");
     assert_eq!(events.last().unwrap()["answer"], "One two three");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_that_reaches_a_limit_ends_with_its_name() {
+    for limit in ["node_answer_timeout", "node_idle_timeout"] {
+        let server = Mock::with(&["m"]).await;
+        server.respond_with(beginning(Step::Hang));
+        let services = format!(
+            "inference: true}}\nproviders: [{{name: p, base_url: 'http://{}/v1', continues: false}}]\ndefaults: {{echo: false",
+            server.address
+        );
+        let worker = member("one", &[], &services).await;
+        let services = format!("inference: false}}\nlimits: {{{limit}: 6s");
+        let gateway = member("gateway", &[&worker], &services).await;
+        settle(&[&gateway, &worker]).await;
+        let error = read(ask(&gateway, &json!({})).await).await.error;
+        assert!(error.contains(&format!("6s (limits.{limit})")), "{error}");
+        assert!(
+            error.starts_with("this answer of one/p has reached a limit"),
+            "{error}"
+        );
+        assert!(!error.contains("try again"), "{error}");
+    }
 }

@@ -573,7 +573,7 @@ async fn the_log_names_the_setting_that_cut_off_a_stream() {
     let body = Some(streamed("m").into_bytes());
     let answer = node.client.send(&node.url, Method::POST, CHAT, body).await;
     let answer = String::from_utf8(answer.unwrap().body).unwrap();
-    assert!(answer.contains("broke off this answer"), "{answer}");
+    assert!(answer.contains("limits.inference_idle_timeout"), "{answer}");
     eventually("the log names the setting", async || {
         node.logged("inference_idle_timeout").len() == 1
     })
