@@ -119,9 +119,16 @@ impl Attempts<'_> {
         let mut backoff = Backoff::default();
         let (mut failures, mut timeouts, mut is_suspect) = (0, 0, false);
         let body = self.request.body();
-        let may_run_twice = !BodyFields::of(body).has_acting_tools();
+        let fields = BodyFields::of(body);
+        let may_run_twice = !fields.has_acting_tools();
         let api = self.api().filter(|_| self.log.is_none());
         let mut streamed = api.and_then(|api| streamed_request(api, body));
+        // A long stream with log probabilities has too many values to be assembled, so the request
+        // would run again. It is streamed only if the whole answer takes too long.
+        let mut after_timeout = None;
+        if fields.wants_logprobs() {
+            after_timeout = streamed.take();
+        }
         loop {
             let turn = self.throttle.turn(is_suspect).await;
             let sent = streamed.as_ref().unwrap_or(body).clone();
@@ -146,6 +153,9 @@ impl Attempts<'_> {
                     is_final
                 }
                 Verdict::TimedOut => {
+                    if after_timeout.is_some() {
+                        streamed = after_timeout.take();
+                    }
                     timeouts += usize::from(turn.is_alone());
                     // A request that timed out alone says nothing about the queue.
                     if !is_suspect {

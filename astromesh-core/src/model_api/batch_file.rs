@@ -94,6 +94,10 @@ pub struct BodyFields<'a> {
     #[serde(borrow)]
     tools: Option<&'a RawValue>,
     mcp_servers: Option<IgnoredAny>,
+    #[serde(borrow)]
+    logprobs: Option<&'a RawValue>,
+    #[serde(borrow)]
+    include: Option<&'a RawValue>,
 }
 
 impl<'a> BodyFields<'a> {
@@ -110,6 +114,21 @@ impl<'a> BodyFields<'a> {
     /// Whether the client wants a stream.
     pub fn is_stream(&self) -> bool {
         parse(self.stream) == Some(true)
+    }
+
+    /// Whether the answer has log probabilities for each token.
+    pub fn wants_logprobs(&self) -> bool {
+        // The field is a flag in Chat Completions, and a number of alternatives in Completions.
+        if self
+            .logprobs
+            .is_some_and(|logprobs| logprobs.get() != "false")
+        {
+            return true;
+        }
+        let included: Vec<String> = parse(self.include).unwrap_or_default();
+        included
+            .iter()
+            .any(|name| name == "message.output_text.logprobs")
     }
 
     /// Whether the provider calls MCP servers, whose tools may have side effects.

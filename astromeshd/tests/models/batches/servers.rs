@@ -223,3 +223,61 @@ async fn an_ollama_server_gets_one_request_of_a_batch_at_a_time() {
     assert_eq!(begun.json::<Value>().unwrap()["background"], true);
     node.kill().await;
 }
+
+/// Runs a batch of one request with these fields. Returns for each attempt whether it was a stream.
+async fn streamed_attempts(model: MockServer, url: &str, mut body: Value) -> Vec<bool> {
+    let mut mesh = Mesh::new(model);
+    mesh.spec = "limits: {inference_first_byte_timeout: 1s}".to_owned();
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    body["model"] = json!("m");
+    let line = json!({"custom_id": "1", "method": "POST", "url": url, "body": body});
+    let file = mesh.upload("ana", &node, &line.to_string()).await;
+    let batch = json!({"input_file_id": file, "endpoint": url});
+    let batch = mesh.create("ana", &node, &batch).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(state["request_counts"]["completed"], 1);
+    node.kill().await;
+    let requests = mesh.model.requests();
+    requests
+        .iter()
+        .map(|request| request.json()["stream"] == true)
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_for_log_probabilities_is_not_streamed() {
+    for (url, body, is_stream) in [
+        ("/v1/chat/completions", json!({"logprobs": true}), false),
+        ("/v1/chat/completions", json!({"logprobs": false}), true),
+        ("/v1/completions", json!({"logprobs": 0}), false),
+        ("/v1/completions", json!({"logprobs": null}), true),
+        (
+            "/v1/responses",
+            json!({"include": ["message.output_text.logprobs"]}),
+            false,
+        ),
+        (
+            "/v1/responses",
+            json!({"include": ["reasoning.encrypted_content"]}),
+            true,
+        ),
+    ] {
+        let model = MockServer::new(|_, _| text_response("yes")).await;
+        assert_eq!(
+            streamed_attempts(model, url, body.clone()).await,
+            [is_stream],
+            "{body}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_probabilities_that_time_out_as_a_whole_answer_are_streamed() {
+    let model = MockServer::new(|request, _| {
+        stream_response("yes", &[]).filter(|_| request.json()["stream"] == true)
+    });
+    let body = json!({"logprobs": true});
+    let attempts = streamed_attempts(model.await, "/v1/chat/completions", body).await;
+    assert_eq!(attempts, [false, true]);
+}
