@@ -11,6 +11,7 @@ mod llama_cpp_lists;
 mod neighbours;
 mod provider_is_node;
 mod providers;
+mod retries;
 mod routing;
 mod scheduling;
 mod server_routes;

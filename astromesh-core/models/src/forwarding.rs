@@ -1,5 +1,6 @@
 //! A request to a model goes to the best node. On that node, it goes to the [`Providers`](crate::Providers).
 
+mod fallback;
 mod presence;
 mod quotes;
 mod ranking;
@@ -17,14 +18,17 @@ use crate::routing::nodes::NodeFits;
 use crate::service::LIST_TIMEOUT;
 use crate::{ApiFormat, ModelRequest, Models, Providers};
 use astromesh_core::api::{
-    BROKEN_HEADER, CONTINUES_HEADER, DIGEST_HEADER, MATCH_HEADER, SERVER_ERROR_HEADER,
+    BROKEN_HEADER, CONTINUES_HEADER, DIGEST_HEADER, FALLBACK_HEADER, HOPS_HEADER, MATCH_HEADER,
+    PROVIDER_HEADER, SERVER_ERROR_HEADER,
 };
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::full;
 use astromesh_core::http::response::header_text;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::answer_status::AnswerStatus;
-use astromesh_router::{Job, Need, Routed, Session, can_take_over, is_server_error, log_decision};
+use astromesh_router::{
+    FailedRuns, Job, Need, Routed, Session, can_take_over, is_server_error, log_decision,
+};
 use hyper::Request;
 use hyper::header::{HeaderMap, HeaderValue, TE};
 use maia::NodeId;
@@ -37,6 +41,25 @@ use std::time::Duration;
 impl ModelCall {
     /// Has the best node run `request`. It is the request of the call, or asks for the rest of the answer.
     pub(crate) async fn route(&self, request: &ModelRequest) -> Routed {
+        let mut runs = FailedRuns::default();
+        // Also a static peer that is no member is believed: a false number harms nobody but its sender.
+        if self.head.headers.contains_key(HOPS_HEADER) {
+            runs = FailedRuns::read(&self.head.headers);
+        }
+        if request.continues.is_some() {
+            // One server has broken off already, and the request may be the reason.
+            runs = FailedRuns::default().plus_one();
+        }
+        let routed = self.route_after(request, runs).await;
+        if !self.may_use_fallback(request, &routed.response) {
+            return routed;
+        }
+        // Few requests get here, and the others need no memory for this.
+        Box::pin(self.try_fallback(request, routed)).await
+    }
+
+    /// Takes `request` through the router, after it has failed these `runs`.
+    async fn route_after(&self, request: &ModelRequest, runs: FailedRuns) -> Routed {
         let (models, origin) = (&self.models, self.sender.origin);
         let target = match self.target(request).await {
             Ok(target) => target,
@@ -54,7 +77,7 @@ impl ModelCall {
                 .expect("a plain path and the query of a URL");
         }
         if !origin.is_node() {
-            write_node_headers(request, &mut head.headers);
+            write_node_headers(request, runs, &mut head.headers);
         }
         let worst_name = target.worst_name.as_header();
         head.headers.insert(MATCH_HEADER, worst_name);
@@ -97,9 +120,7 @@ impl ModelCall {
         let forwarded = Request::from_parts(head, body);
         let routed = (models.router).route(origin, client, &job, &target, forwarded);
         let mut routed = routed.await;
-        let node = routed.answered_by().cloned();
-        target.ended(node.as_ref());
-        if let Some(node) = node {
+        if let Some(node) = target.ended(&routed) {
             if job.is_rest && !origin.is_node() {
                 models.context.outcomes.count("continued");
             }
@@ -194,7 +215,7 @@ impl ModelCall {
             cost: OnceLock::new(),
             open: Mutex::default(),
             unable: Mutex::default(),
-            first_error: OnceLock::new(),
+            errors: Mutex::default(),
             recorder: self.recorder(),
             sends_tokens: origin.is_node() && self.head.headers.contains_key(TE),
         })
@@ -230,10 +251,11 @@ impl Models {
 }
 
 /// Tells the next node what is wanted beside the request. Clients cannot set these headers.
-fn write_node_headers(request: &ModelRequest, headers: &mut HeaderMap) {
+fn write_node_headers(request: &ModelRequest, runs: FailedRuns, headers: &mut HeaderMap) {
     for name in [
         CONTINUES_HEADER,
         BROKEN_HEADER,
+        FALLBACK_HEADER,
         SERVER_ERROR_HEADER,
         DIGEST_HEADER,
     ] {
@@ -241,8 +263,12 @@ fn write_node_headers(request: &ModelRequest, headers: &mut HeaderMap) {
     }
     if let Some(tokens) = request.continues {
         headers.insert(CONTINUES_HEADER, HeaderValue::from(tokens));
-        // One server has broken off already, and the request may be the reason.
-        headers.insert(BROKEN_HEADER, HeaderValue::from(1));
+    }
+    runs.write(headers);
+    if let Some(provider) = &request.provider {
+        headers
+            .entry(PROVIDER_HEADER)
+            .or_insert_with(|| header_text(provider));
     }
     if let Some(digest) = &request.digest {
         headers.insert(DIGEST_HEADER, header_text(digest));

@@ -85,6 +85,12 @@ impl Health {
         self.record.is_in_doubt(&self.endpoint.own_request(wanted))
     }
 
+    /// The server has failed a request that another one has answered.
+    pub(crate) fn confirm_error(&self, wanted: &Wanted) {
+        self.record
+            .confirm_error(&self.endpoint.own_request(wanted));
+    }
+
     /// The server has refused a request that another one has answered.
     pub(crate) fn lacks_ability(&self, wanted: &Wanted) {
         let wanted = self.endpoint.own_request(wanted);

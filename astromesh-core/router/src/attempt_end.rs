@@ -1,7 +1,7 @@
 //! How an attempt has ended, and the retry policy: what follows from that.
 //!
 //! The next node is tried if the last one has run nothing: nothing was sent, or the node says so. If the outcome is unknown, the
-//! next node is tried only if the request may run twice.
+//! next node is tried only if the request may run twice, and `failed_runs` allows it.
 
 use crate::give_up::LostNode;
 use crate::rejection::Rejection;
@@ -19,7 +19,7 @@ pub(crate) enum AttemptEnd {
     RejectedHere(Box<Rejection>),
     /// Another node has run nothing, and has said so after this time.
     Rejected(NodeId, Box<Rejection>, Duration),
-    /// No request was begun: this node lacks the target, the other one is unverified, or earlier connections are still opening.
+    /// No request was begun: this node lacks the target, the other one is unverified or down, or earlier connections are still opening.
     Skipped(Option<UnreachableNode>),
     /// There was no connection to the node.
     NotSent(UnreachableNode),

@@ -54,7 +54,8 @@ impl Router {
         self.retry_budget.try_retry()
     }
 
-    async fn is_down(&self, lost: &LostNode) -> bool {
+    /// Whether the node is dead or refuses connections.
+    pub(crate) async fn is_down(&self, lost: &LostNode) -> bool {
         let id = match lost {
             LostNode::Silent(id) => return self.is_dead(id),
             LostNode::Closed(id) => id,

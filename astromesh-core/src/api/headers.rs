@@ -47,9 +47,11 @@ pub const CONTINUES_HEADER: HeaderName = HeaderName::from_static("x-astromesh-co
 pub const TOKENS_BEFORE_HEADER: HeaderName = HeaderName::from_static("x-astromesh-tokens-before");
 /// Trailer of a stream between nodes: its prompt, cached and answer tokens, as a JSON object. The stream itself may not have them.
 pub const TOKENS_TRAILER: HeaderName = HeaderName::from_static("x-astromesh-tokens");
-/// Request and response header between nodes: how many model servers have broken off when they got this request.
+/// Request and response header between nodes: how many model servers have taken this request and then failed.
 pub const BROKEN_HEADER: HeaderName = HeaderName::from_static("x-astromesh-broken");
-/// Response header of a 500 or 503: a model server has answered this request with 500 or broken off, so the request may be the reason.
+/// Request and response header between nodes: `used` if a fallback provider has had this request.
+pub const FALLBACK_HEADER: HeaderName = HeaderName::from_static("x-astromesh-fallback");
+/// Response header of an error: a model server has answered this request with 500 or broken off, so the request may be the reason.
 /// With the status 200, the server has not finished the answer in the body. The retry has it too, and then pauses no further server.
 pub const SERVER_ERROR_HEADER: HeaderName = HeaderName::from_static("x-astromesh-server-error");
 /// Response header: the name of the node whose provider ran the model, percent-encoded.

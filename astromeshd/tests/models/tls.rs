@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 const REQUEST: &str = r#"{"model":"m","messages":[{"role":"user","content":"hello"}]}"#;
 
 /// The certificate of a new authority in a file, and a TLS acceptor with a certificate for `localhost` from that authority.
-fn authority() -> (NamedTempFile, TlsAcceptor) {
+pub(super) fn authority() -> (NamedTempFile, TlsAcceptor) {
     let mut ca = CertificateParams::new(Vec::new()).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let issuer = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();

@@ -54,6 +54,21 @@ impl ErrorWords {
         }
     }
 
+    /// Whether the server says that it could not load the model, so that it has not run the request.
+    pub(crate) fn is_load_failure(&self, body: &[u8]) -> bool {
+        const PHRASES: [&str; 6] = [
+            "requires more system memory",
+            "unable to load model",
+            "error loading model",
+            "failed to load model",
+            "model failed to load",
+            "waiting for llama runner to start",
+        ];
+        let text = self.text(body);
+        let is_from_router = text.starts_with("model name=") && text.contains(" failed to load");
+        is_from_router || PHRASES.iter().any(|phrase| text.contains(phrase))
+    }
+
     /// Whether the server says that it lacks `model`. A 404 names the model for this: in quotes, after a colon as Anthropic does,
     /// or as `models/NAME` as Google does. llama.cpp answers 400. (`router_validate_model` and `proxy_request` in its
     /// `server-models.cpp`)

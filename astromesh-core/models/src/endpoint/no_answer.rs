@@ -1,5 +1,6 @@
 //! Why a model server has not answered a request. This stays a value until it is known that the client gets it.
 
+use crate::endpoint::error_words::ErrorWords;
 use astromesh_core::http::full;
 use astromesh_core::http::response::Response;
 use astromesh_core::model_api::size_refusal;
@@ -85,21 +86,33 @@ impl NoAnswer {
             .is_some_and(|reply| size_refusal::is_context_full(&reply.body))
     }
 
-    /// Whether it is a 500 or an incomplete answer. Neither says whether the server or the request is at fault.
-    pub(crate) fn is_server_error(&self) -> bool {
+    /// Whether the client gets the reply if no server does better: a 500 with a message, or an incomplete answer.
+    pub(crate) fn is_for_client(&self) -> bool {
         match &self.kind {
-            NoAnswerKind::Error(reply) => reply.status == StatusCode::INTERNAL_SERVER_ERROR,
+            NoAnswerKind::Error(reply) => {
+                reply.status == StatusCode::INTERNAL_SERVER_ERROR && reply.has_message()
+            }
             kind => matches!(kind, NoAnswerKind::Incomplete(_)),
         }
     }
 
-    /// Whether the server failed after it had accepted the request, which may be the reason.
+    /// Whether the server has failed in a way that does not say whether it or the request is at fault.
     pub(crate) fn may_be_caused_by_request(&self) -> bool {
-        self.is_server_error() || matches!(self.kind, NoAnswerKind::Broken | NoAnswerKind::Aborted)
+        match &self.kind {
+            NoAnswerKind::Error(reply) => reply.status == StatusCode::INTERNAL_SERVER_ERROR,
+            kind => matches!(
+                kind,
+                NoAnswerKind::Incomplete(_) | NoAnswerKind::Broken | NoAnswerKind::Aborted
+            ),
+        }
     }
 }
 
 impl ServerReply {
+    pub(crate) fn has_message(&self) -> bool {
+        !ErrorWords::read(&self.body).message.is_empty()
+    }
+
     /// The response for the client.
     pub(crate) fn to_response(&self) -> Response {
         let mut response = Response::new(full(self.body.clone()));

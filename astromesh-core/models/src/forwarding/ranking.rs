@@ -10,7 +10,7 @@ use astromesh_core::api::{PROVIDER_HEADER, PauseScope, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::session_id;
 use astromesh_core::model_api::answer_status::AnswerStatus;
-use astromesh_router::{Ranking, Reason, Rejection, Session};
+use astromesh_router::{Ranking, Reason, Rejection, Routed, Session};
 use hyper::StatusCode;
 use maia::NodeId;
 use maia::selector::{Candidate, LowestCost, Selector};
@@ -84,9 +84,7 @@ impl Ranking for ModelTarget<'_> {
         let history = self.models.nodes.history(member);
         let headers = &rejection.headers;
         let pause = match rejection.status {
-            // A bad request goes to each node, and must not pause them all.
-            _ if has_server_error && !self.record_server_error(member) => return true,
-            _ if has_server_error => history.after_error(self.new_pause(0, WITHOUT_SERVER)),
+            _ if has_server_error => NewPause::of_api(&self.wanted, Cause::Error, WITHOUT_SERVER),
             // Without the name of a provider, it is about the node.
             StatusCode::TOO_MANY_REQUESTS if headers.contains_key(PROVIDER_HEADER) => {
                 let wait = retry_after(headers).unwrap_or(verdict::FAILURE);
@@ -101,6 +99,9 @@ impl Ranking for ModelTarget<'_> {
         let lasts = pause.lasts;
         history.pause(pause, String::new(), Instant::now());
         announce_pause(self.models.context.loads.changes(), lasts);
+        if has_server_error {
+            self.record_server_error(member);
+        }
         true
     }
 }
@@ -140,16 +141,27 @@ impl ModelTarget<'_> {
         })
     }
 
-    /// The request is over. `answered` is the node whose model answers.
-    pub(super) fn ended(&self, answered: Option<&NodeId>) {
+    /// The request is over. Returns the node whose model answers.
+    pub(super) fn ended(&self, routed: &Routed) -> Option<NodeId> {
         *self.open.lock() = None;
-        if let Some(node) = answered {
-            let (nodes, now) = (&self.models.nodes, Instant::now());
-            nodes.history(node).answered(&self.wanted, now);
-            for unable in &*self.unable.lock() {
-                nodes.history(unable).lacks_ability(&self.wanted, now);
+        if routed.response.headers().contains_key(SERVER_ERROR_HEADER) {
+            self.record_server_error(routed.node.as_ref()?);
+            return None;
+        }
+        let node = routed.answered_by()?;
+        let (nodes, now) = (&self.models.nodes, Instant::now());
+        nodes.history(node).answered(&self.wanted, now);
+        for unable in &*self.unable.lock() {
+            nodes.history(unable).lacks_ability(&self.wanted, now);
+        }
+        for failed in &*self.errors.lock() {
+            if *failed == self.models.context.node.id {
+                self.providers().confirm_errors(&self.wanted);
+            } else {
+                nodes.history(failed).confirm_error(&self.wanted);
             }
         }
+        Some(node.clone())
     }
 
     /// If this answer of another node fails, the request for its rest and the next ones go elsewhere first. The pause of the server itself
@@ -169,22 +181,26 @@ impl ModelTarget<'_> {
         }
     }
 
-    /// Records that a server of `node` has failed the request, and returns whether that is the first node. After a second one, the first
-    /// need not be avoided any longer.
-    pub(super) fn record_server_error(&self, node: &NodeId) -> bool {
-        let first = self.first_error.get_or_init(|| node.clone());
-        if first == node {
-            return true;
+    /// Records that a server of `node` has failed the request. A bad request fails at each node, so from the second one on none of them is
+    /// avoided for it.
+    pub(super) fn record_server_error(&self, node: &NodeId) {
+        let mut errors = self.errors.lock();
+        if !errors.contains(node) {
+            errors.push(node.clone());
+        }
+        if errors.len() < 2 {
+            return;
         }
         let context = &self.models.context;
-        if *first == context.node.id {
-            self.providers().excuse_errors(&self.wanted);
-        } else {
-            let history = self.models.nodes.history(first);
-            history.excuse_error(&self.wanted, Instant::now());
-            context.loads.changes().notify();
+        for failed in &*errors {
+            if *failed == context.node.id {
+                self.providers().excuse_errors(&self.wanted);
+            } else {
+                let history = self.models.nodes.history(failed);
+                history.excuse_error(&self.wanted, Instant::now());
+            }
         }
-        false
+        context.loads.changes().notify();
     }
 
     /// A pause for such requests from this length on.

@@ -9,7 +9,9 @@ use astromesh_core::api::{INFERENCE_NODE_HEADER, PROVIDER_HEADER, SERVER_ERROR_H
 use astromesh_core::http::Body;
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
-use astromesh_router::{Admission, FindQueues, LocalRunner, NotRun, Rejection, queue_time};
+use astromesh_router::{
+    Admission, FailedRuns, FindQueues, LocalRunner, NotRun, Rejection, queue_time,
+};
 use astromesh_telemetry::metrics::ObservedRequest;
 use astromesh_telemetry::requests::Recorder;
 use astromesh_telemetry::traces::{Span, SpanKind};
@@ -46,9 +48,12 @@ impl LocalRunner for ModelTarget<'_> {
         let mut span = Span::start(traces, SpanKind::Client, request.headers_mut(), name);
         span.set_text("gen_ai.operation.name", operation);
         span.set_text("gen_ai.request.model", model);
+        let runs_before = FailedRuns::read(request.headers());
+        let mut runs = runs_before;
         let result = {
             // Unless it is pinned, `select!` copies this large future twice.
-            let answer = pin!(self.dispatch(request.headers(), admission, &mut model_use));
+            let answer =
+                pin!(self.dispatch(request.headers(), admission, &mut runs, &mut model_use));
             tokio::select! {
                 biased;
                 reason = models.halt.begun() => Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, reason).into()),
@@ -61,7 +66,10 @@ impl LocalRunner for ModelTarget<'_> {
                 span.discard();
                 return Err(NotRun::Declined);
             }
-            Err(NotRun::Rejected(rejection)) => {
+            Err(NotRun::Rejected(mut rejection)) => {
+                if runs != runs_before {
+                    runs.write(&mut rejection.headers);
+                }
                 if rejection.headers.contains_key(SERVER_ERROR_HEADER) {
                     self.record_server_error(&models.context.node.id);
                 }
@@ -105,6 +113,7 @@ impl ModelTarget<'_> {
         &self,
         headers: &HeaderMap,
         mut admission: Admission,
+        runs: &mut FailedRuns,
         model_use: &mut ModelUse,
     ) -> Result<Response, NotRun> {
         let models = self.models;
@@ -118,6 +127,7 @@ impl ModelTarget<'_> {
                 worst: self.worst_name,
                 admission,
                 queued,
+                runs,
                 recorder: self.recorder,
                 lifecycle: &models.context.lifecycle,
                 is_in_mesh: models.context.mesh.is_some(),
@@ -131,7 +141,9 @@ impl ModelTarget<'_> {
                 .await
             {
                 Ok(response) => return Ok(response),
-                Err(NoProvider::Replaced) if !may_decline => {}
+                // A gateway learns nothing from a node that declines.
+                Err(NoProvider::Replaced) if !may_decline || *runs != FailedRuns::read(headers) => {
+                }
                 Err(NoProvider::Declined | NoProvider::Replaced) => return Err(NotRun::Declined),
                 Err(NoProvider::Rejected(rejection)) => return Err(NotRun::Rejected(rejection)),
             }

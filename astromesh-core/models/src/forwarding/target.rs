@@ -34,8 +34,8 @@ pub(super) struct ModelTarget<'a> {
     pub(super) open: Mutex<Option<(NodeId, Instant)>>,
     /// The nodes whose models may lack an ability that the request needs.
     pub(super) unable: Mutex<Vec<NodeId>>,
-    /// The first node whose server has failed the request in a way for which the request may be the reason.
-    pub(super) first_error: OnceLock<NodeId>,
+    /// The nodes whose servers have failed the request in a way for which the request may be the reason.
+    pub(super) errors: Mutex<Vec<NodeId>>,
     pub(super) recorder: Option<&'a Recorder>,
     /// Whether the node that has forwarded the request wants its tokens in a trailer.
     pub(super) sends_tokens: bool,

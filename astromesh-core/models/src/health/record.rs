@@ -31,6 +31,9 @@ const SHORT: Duration = Duration::from_secs(5);
 /// They wait so long for a pause that the server has not asked for, whose length is only a guess.
 const GUESSED_WAIT: Duration = Duration::from_secs(1);
 
+/// The pause after the first error that is known to be the fault of the server.
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+
 /// A server that takes longer for another model than before has loaded it.
 const LOADING: Duration = Duration::from_secs(2);
 
@@ -85,8 +88,9 @@ pub(crate) enum Cause {
     Unreachable,
     /// It failed, or is being tested.
     Failure,
-    /// It has answered one request with 500. Other servers come first, but no request waits for the end of the pause.
-    SingleError,
+    /// It has answered with 500, or has not finished an answer. The request may be the reason, so other servers come first, but no request
+    /// waits for the end of the pause. See [`HealthRecord::confirm_error`] and [`HealthRecord::excuse_error`].
+    Error,
     /// Its engine sends no tokens, and has not answered a probe yet.
     Silent,
     /// That has lasted so long that the engine counts as hanging.
@@ -144,8 +148,18 @@ struct Pause {
     until: Instant,
     /// How many requests in a row were refused, if that is the cause.
     refusals: u32,
+    /// Set if its error is known to be the fault of the server.
+    backoff: Option<Backoff>,
     /// What people are told.
     reason: String,
+}
+
+/// The growing pause of a server that fails requests which others answer.
+#[derive(Clone, Copy, Debug)]
+struct Backoff {
+    lasts: Duration,
+    /// Whether a request has tested the server after a pause of this length. Requests that fail together double it only once.
+    is_tested: bool,
 }
 
 impl LeftClient {
@@ -182,7 +196,7 @@ impl Cause {
     }
 
     fn is_failure(self) -> bool {
-        matches!(self, Self::Failure | Self::SingleError) || self.excludes()
+        matches!(self, Self::Failure | Self::Error) || self.excludes()
     }
 
     /// Whether only the stall detector ends the pause. The front of a server begins an answer also without its engine.
@@ -202,6 +216,7 @@ impl Pause {
             first: now,
             until: now + new.lasts,
             refusals: 0,
+            backoff: None,
             reason: String::new(),
         }
     }
@@ -217,7 +232,7 @@ impl Pause {
         if self.cause.excludes() {
             return left;
         }
-        if self.cause == Cause::SingleError {
+        if self.cause == Cause::Error {
             return Duration::ZERO;
         }
         left.saturating_sub(self.lasts.saturating_sub(GUESSED_WAIT))
@@ -306,6 +321,9 @@ impl HealthRecord {
                 continue;
             }
             pause.until = now + pause.lasts;
+            if let Some(backoff) = &mut pause.backoff {
+                backoff.is_tested = true;
+            }
             if pause.cause.excludes() {
                 pause.cause = Cause::Failure;
             }
@@ -351,18 +369,24 @@ impl HealthRecord {
     }
 
     /// A request has failed for this reason. Returns whether this is the first failure that people are told of.
-    pub(crate) fn pause(&self, new: NewPause, reason: String, now: Instant) -> bool {
+    pub(crate) fn pause(&self, mut new: NewPause, reason: String, now: Instant) -> bool {
         let mut state = self.state.lock();
         let was_failing = state.failure().is_some();
         let is_same =
             |old: &Pause| old.scope == new.scope && old.needs.is_empty() && !old.cause.is_stall();
         let same = state.pauses.iter().position(is_same);
-        let (mut refusals, mut first) = (0, now);
+        let (mut refusals, mut first, mut backoff) = (0, now, None);
         if let Some(old) = same.map(|same| state.pauses.remove(same)) {
             refusals = old.refusals;
             if old.cause != Cause::Refusal {
                 first = old.first;
             }
+            if new.cause == Cause::Error {
+                backoff = old.backoff;
+            }
+        }
+        if let Some(backoff) = backoff {
+            new.lasts = new.lasts.max(backoff.lasts);
         }
         if new.cause == Cause::Unreachable {
             self.outages.notify_waiters();
@@ -371,25 +395,34 @@ impl HealthRecord {
             reason,
             refusals,
             first,
+            backoff,
             ..Pause::new(new, now)
         });
         !was_failing && state.failure().is_some()
     }
 
-    /// The pause after a 500. Servers answer so for some bad requests too, so the first one in a row is only a [`Cause::SingleError`].
-    pub(crate) fn after_error(&self, mut pause: NewPause) -> NewPause {
-        let has_failed = |old: &Pause| old.scope == pause.scope && old.cause != Cause::Refusal;
-        if !self.state.lock().pauses.iter().any(has_failed) {
-            pause.cause = Cause::SingleError;
+    /// Another server has answered a request that has failed here, so this server is at fault. Its pause doubles with each test that ends so.
+    pub(crate) fn confirm_error(&self, wanted: &Wanted) {
+        for pause in self.state.lock().errors(wanted) {
+            let lasts = match pause.backoff {
+                None => FIRST_BACKOFF,
+                Some(backoff) if backoff.is_tested => LONGEST.min(2 * backoff.lasts),
+                Some(backoff) => backoff.lasts,
+            };
+            pause.backoff = Some(Backoff {
+                lasts,
+                is_tested: false,
+            });
+            pause.lasts = pause.lasts.max(lasts);
+            pause.until = pause.until.max(pause.since + lasts);
         }
-        pause
     }
 
-    /// Such a request has failed at a second server too, so it was probably the reason of a single error here.
+    /// Such a request has failed at two servers, so it was probably the reason. A pause for an error ends, unless that is confirmed.
     pub(crate) fn excuse_error(&self, wanted: &Wanted, now: Instant) {
-        for pause in &mut self.state.lock().pauses {
-            if pause.cause == Cause::SingleError && pause.covers(wanted) {
-                // It stays in the record, because another error would be the second one in a row.
+        for pause in self.state.lock().errors(wanted) {
+            if pause.backoff.is_none() {
+                // It stays in the record, because the server has not worked since.
                 pause.lasts = Duration::ZERO;
                 pause.until = now;
             }
@@ -533,7 +566,12 @@ impl HealthRecord {
         state
             .pauses
             .retain(|pause| pause.cause != Cause::Unreachable);
-        state.pauses.len() < before
+        let is_back = state.pauses.len() < before;
+        if is_back {
+            // A restart is the usual remedy for errors.
+            state.pauses.retain(|pause| pause.backoff.is_none());
+        }
+        is_back
     }
 
     /// Whether the server could not be reached last time.
@@ -622,6 +660,12 @@ impl State {
             self.pauses.remove(oldest);
         }
         self.pauses.push(pause);
+    }
+
+    /// The pauses for errors of such requests.
+    fn errors(&mut self, wanted: &Wanted) -> impl Iterator<Item = &mut Pause> {
+        let pauses = self.pauses.iter_mut();
+        pauses.filter(|pause| pause.cause == Cause::Error && pause.covers(wanted))
     }
 
     fn has_model(&self, model: &str) -> bool {

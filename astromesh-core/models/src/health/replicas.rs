@@ -1,7 +1,7 @@
 //! The health of each model of one server, by how its requests have ended.
 
 use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
-use crate::health::verdict::{CallOutcome, Retry, Verdict};
+use crate::health::verdict::{CallOutcome, Verdict};
 use crate::names::{self, NameMatch};
 use astromesh_core::api::{ModelServer, ReplicaReport};
 use astromesh_telemetry::replica_log::{ReplicaLog, ReplicaRun, RunEnding};
@@ -62,7 +62,9 @@ pub(crate) fn end_run(
         .is_some_and(|count| count != "0");
     run.end(match no_answer.kind {
         NoAnswerKind::NotSent => RunEnding::NotSent(reason),
-        _ if verdict.retry == Retry::NextOrError && is_retry => RunEnding::FailedAgain(reason),
+        _ if verdict.is_failure() && no_answer.is_for_client() && is_retry => {
+            RunEnding::FailedAgain(reason)
+        }
         _ if verdict.is_failure() => RunEnding::Failed(reason),
         // A mistyped name is no replica.
         _ if verdict.outcome == CallOutcome::LacksModel => return,

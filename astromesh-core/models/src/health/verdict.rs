@@ -3,10 +3,11 @@
 //! An answer is about its own request, unless it says that it is about the account or the server.
 
 use crate::endpoint::error_words::ErrorWords;
-use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
+use crate::endpoint::no_answer::{NoAnswerKind, ServerReply};
 use crate::health::record::{Cause, LONGEST, NewPause};
 use crate::request::ModelRequest;
 use astromesh_core::api::PauseScope;
+use astromesh_core::json_tree;
 use astromesh_core::model_api::size_refusal;
 use hyper::StatusCode;
 use std::time::Duration;
@@ -17,14 +18,26 @@ pub(crate) const FAILURE: Duration = Duration::from_secs(5);
 /// The same after an error, which may be about the request.
 const ERROR: Duration = Duration::from_secs(1);
 
-/// What follows from a [`NoAnswer`].
+/// What follows from a [`NoAnswerKind`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    pub(crate) retry: Retry,
+    pub(crate) next: NextStep,
     /// Later requests that go elsewhere first.
     pub(crate) pause: Option<NewPause>,
     /// How the provider counts it.
     pub(crate) outcome: CallOutcome,
+}
+
+/// What is known of a failed call beside its result.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CallFacts {
+    pub(crate) took: Duration,
+    /// Whether the server lists the model.
+    pub(crate) is_listed: bool,
+    /// Whether such requests had failed at the server before this one began, and not worked since.
+    pub(crate) was_failing: bool,
+    /// Whether other requests had filled the context of the server, so that later ones wait for room.
+    pub(crate) has_overflowed: bool,
 }
 
 /// How a request to a server has ended.
@@ -56,21 +69,20 @@ impl CallOutcome {
 
 /// What happens to the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retry {
+pub(crate) enum NextStep {
     /// The client gets the answer.
     Deliver,
     /// The next server gets the request. If all refuse it, the client gets this answer.
     NextOrDeliver,
-    /// The next server gets the request. The answer is not for the client, because it is about the server or this node.
+    /// The next server gets the request. This one has not run it.
     Next,
-    /// The next server gets the request. If none does better, the client gets this error of the server.
-    NextOrError,
     /// Any server gets the request when it has room in its context, also this one. Other requests had filled that.
     WithRoom,
     /// The next server that offers the API gets the request.
     NextWithApi,
-    /// One more server gets the request, which may itself be the reason.
-    OneMore,
+    /// The server has taken the request and failed. The next one gets it if its [`FailedRuns`](astromesh_router::FailedRuns) allow that.
+    /// The failure `counts` unless the server is known to be its reason.
+    Limited { counts: bool },
     /// No other server gets the request: it would take as long there.
     Late,
     /// No other server gets the request: its tools may have acted.
@@ -84,6 +96,8 @@ enum ErrorSubject {
     Account,
     /// The model, which the server lacks.
     Model,
+    /// The model, which the server could not load.
+    Loading,
     /// An earlier response or conversation, or thoughts that only the account can read which they are of. Another server may.
     Conversation,
     /// The size of the request, or of the answer that it asks for. Another server may have higher limits.
@@ -99,15 +113,13 @@ enum ErrorSubject {
 }
 
 impl Verdict {
-    /// Judges how a request ended after so long. `is_listed` says whether the server lists the model.
-    pub(crate) fn of(
-        kind: &NoAnswerKind,
-        request: &ModelRequest,
-        is_listed: bool,
-        took: Duration,
-    ) -> Self {
+    /// Judges how a request has ended.
+    pub(crate) fn of(kind: &NoAnswerKind, request: &ModelRequest, facts: CallFacts) -> Self {
         use CallOutcome::{Answered, Failed, LacksApi, LacksModel, RateLimited, Refused};
-        use Retry::{Acted, Deliver, Late, Next, NextOrDeliver, NextOrError, NextWithApi, OneMore};
+        use NextStep::{Acted, Deliver, Late, Limited, Next, NextOrDeliver, NextWithApi, WithRoom};
+        let CallFacts {
+            took, is_listed, ..
+        } = facts;
         let wanted = request.wanted();
         let everything = PauseScope::default();
         let model = PauseScope {
@@ -127,19 +139,19 @@ impl Verdict {
             })
         };
         // The server may have run the request, or a part of it.
-        let after_run = |retry| {
+        let after_run = |next| {
             if request.has_acting_tools {
                 Acted
             } else {
-                retry
+                next
             }
         };
-        let (status, subject, wait) = match kind {
-            NoAnswerKind::Error(reply) => (
-                reply.status.as_u16(),
-                ErrorSubject::of(reply.status, &reply.body, request),
-                reply.retry_after,
-            ),
+        let failed_run = after_run(Limited {
+            counts: !facts.was_failing,
+        });
+        let late = || (Late, pause(&same, Cause::Failure, LONGEST), Failed);
+        let reply = match kind {
+            NoAnswerKind::Error(reply) => reply,
             NoAnswerKind::LacksApi => return Self::new(NextWithApi, None, LacksApi),
             NoAnswerKind::Unavailable => return Self::new(Next, None, Failed),
             NoAnswerKind::TooManyRequests(_) => return Self::new(NextOrDeliver, None, RateLimited),
@@ -149,30 +161,28 @@ impl Verdict {
             }
             NoAnswerKind::Broken => {
                 let pause = pause(&same, Cause::Failure, ERROR);
-                return Self::new(after_run(OneMore), pause, Failed);
+                return Self::new(failed_run, pause, Failed);
             }
-            NoAnswerKind::Aborted => {
-                let pause = pause(&model, Cause::Failure, FAILURE);
-                return Self::new(after_run(Next), pause, Failed);
+            NoAnswerKind::Incomplete(_) if request.has_acting_tools => {
+                return Self::new(Deliver, pause(&same, Cause::Error, ERROR), Failed);
             }
-            NoAnswerKind::Incomplete(_) => {
-                let retry = if request.has_acting_tools {
-                    Deliver
-                } else {
-                    NextOrError
-                };
-                return Self::new(retry, pause(&same, Cause::Failure, ERROR), Failed);
+            NoAnswerKind::Aborted | NoAnswerKind::Incomplete(_) => {
+                return Self::new(failed_run, pause(&same, Cause::Error, ERROR), Failed);
             }
-            NoAnswerKind::Late => (504, ErrorSubject::Unknown, None),
+            NoAnswerKind::Late => {
+                let (next, pause, outcome) = late();
+                return Self::new(next, pause, outcome);
+            }
         };
-        let has_message = matches!(kind, NoAnswerKind::Error(reply) if !ErrorWords::read(&reply.body).message.is_empty());
+        let (status, wait) = (reply.status.as_u16(), reply.retry_after);
+        let subject = ErrorSubject::of(reply.status, &reply.body, request);
         let until = |cause| {
             (
                 wait.map_or(Cause::Failure, |_| cause),
                 wait.unwrap_or(FAILURE),
             )
         };
-        let (retry, pause, outcome) = match (status, subject) {
+        let (next, pause, outcome) = match (status, subject) {
             (200..=299, _) => (Deliver, None, Answered),
             (_, ErrorSubject::Route) => {
                 (NextWithApi, pause(&same, Cause::Unfit, LONGEST), LacksApi)
@@ -189,12 +199,13 @@ impl Verdict {
                 pause(&model, Cause::Unfit, FAILURE),
                 LacksModel,
             ),
-            (500.., ErrorSubject::Size) => (after_run(NextOrDeliver), None, Refused),
+            (500.., ErrorSubject::Size) if request.has_acting_tools => (Acted, None, Refused),
+            (_, ErrorSubject::Size) if facts.has_overflowed => (WithRoom, None, Refused),
             (_, ErrorSubject::Size | ErrorSubject::Conversation | ErrorSubject::Ability) => {
                 (NextOrDeliver, None, Refused)
             }
             // llama.cpp names the option that it lacks.
-            (501, _) if has_message && is_listed => {
+            (501, _) if reply.has_message() && is_listed => {
                 (NextOrDeliver, pause(&same, Cause::Unfit, LONGEST), LacksApi)
             }
             (404, ErrorSubject::Unknown) | (405 | 501, _) => {
@@ -211,48 +222,47 @@ impl Verdict {
             }
             (503 | 529, _) => {
                 let (cause, lasts) = until(Cause::Overloaded);
-                (Next, pause(&same, cause, lasts), Failed)
+                let next = if is_from_proxy(reply) {
+                    failed_run
+                } else {
+                    Next
+                };
+                (next, pause(&same, cause, lasts), Failed)
             }
             // The next one would take as long. Some servers answer 408 at once, for a connection that was idle.
-            (504 | 524, _) | (408, _) if status != 408 || took > Duration::from_secs(1) => {
-                (Late, pause(&same, Cause::Failure, LONGEST), Failed)
+            (504 | 524, _) | (408, _) if status != 408 || took > Duration::from_secs(1) => late(),
+            (500.., ErrorSubject::Loading) => {
+                (after_run(Next), pause(&same, Cause::Error, ERROR), Failed)
             }
             // Ollama and llama.cpp answer so for bad requests, too.
-            (500, _) if has_message => (
-                after_run(NextOrError),
-                pause(&same, Cause::Failure, ERROR),
-                Failed,
-            ),
+            (500, _) => (failed_run, pause(&same, Cause::Error, ERROR), Failed),
+            (502.., _) => (failed_run, pause(&same, Cause::Failure, ERROR), Failed),
             (400..=407 | 409..=499, _) => (Deliver, None, Refused),
-            _ => {
-                let pause = pause(&same, Cause::Failure, ERROR);
-                (after_run(Next), pause, Failed)
-            }
+            _ => (after_run(Next), pause(&same, Cause::Failure, ERROR), Failed),
         };
-        Self::new(retry, pause, outcome)
+        Self::new(next, pause, outcome)
     }
 
-    fn new(retry: Retry, pause: Option<NewPause>, outcome: CallOutcome) -> Self {
+    fn new(next: NextStep, pause: Option<NewPause>, outcome: CallOutcome) -> Self {
         Self {
-            retry,
+            next,
             pause,
             outcome,
         }
-    }
-
-    /// Whether the server is paused for an error for which the request may be the reason.
-    pub(crate) fn may_be_bad_request(&self, no_answer: &NoAnswer) -> bool {
-        no_answer.is_server_error()
-            && self
-                .pause
-                .as_ref()
-                .is_some_and(|pause| pause.lasts == ERROR)
     }
 
     /// Whether the server failed, in contrast to a request that it refused.
     pub(crate) fn is_failure(&self) -> bool {
         self.outcome == CallOutcome::Failed
     }
+}
+
+/// Whether this may be the 503 with which a proxy reports that its server broke off during the request. A server that refuses a request
+/// says why, or until when.
+fn is_from_proxy(reply: &ServerReply) -> bool {
+    reply.status == StatusCode::SERVICE_UNAVAILABLE
+        && reply.retry_after.is_none()
+        && json_tree::outline(&reply.body).is_err()
 }
 
 impl ErrorSubject {
@@ -319,6 +329,8 @@ impl ErrorSubject {
             Self::Account
         } else if size_refusal::is_refused(status, &error.text(body)) {
             Self::Size
+        } else if status.is_server_error() && error.is_load_failure(body) {
+            Self::Loading
         } else if is_about_ability && !error.lacks_model(status, &request.model) {
             Self::Ability
         } else if !matches!(status.as_u16(), 400 | 404) {
@@ -340,7 +352,6 @@ impl ErrorSubject {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoint::no_answer::ServerReply;
     use astromesh_core::model_api::ModelApi;
     use hyper::HeaderMap;
     use hyper::body::Bytes;
@@ -356,7 +367,7 @@ mod tests {
 
     /// A verdict in one line: what happens now, the outcome, and the pause with its scope.
     fn describe(verdict: &Verdict) -> String {
-        let mut text = format!("{:?} {}", verdict.retry, verdict.outcome.name());
+        let mut text = format!("{:?} {}", verdict.next, verdict.outcome.name());
         if let Some(NewPause {
             scope,
             cause,
@@ -395,6 +406,13 @@ mod tests {
         let no_model = "NextOrDeliver lacks_model, Unfit for 5s: m";
         let no_api = "NextWithApi lacks_api, Unfit for 60s: responses m";
         let failed = "Next failed, Failure for 1s: responses m";
+        let broken = "Limited { counts: true } failed, Failure for 1s: responses m";
+        let server_error = "Limited { counts: true } failed, Error for 1s: responses m";
+        let facts = |is_listed| CallFacts {
+            took: second,
+            is_listed,
+            ..CallFacts::default()
+        };
         let busy = "Next failed, Failure for 5s: responses m";
         let late = "Late failed, Failure for 60s: responses m";
         let limited = "NextOrDeliver rate_limited, Failure for 5s: responses m from 32";
@@ -500,13 +518,19 @@ mod tests {
             (503, error("Loading model"), busy),
             (302, String::new(), failed),
             (408, String::new(), failed),
+            (500, error("out of memory"), server_error),
+            (500, String::new(), server_error),
             (
                 500,
-                error("out of memory"),
-                "NextOrError failed, Failure for 1s: responses m",
+                error("Failed to load image or audio file"),
+                server_error,
             ),
-            (500, String::new(), failed),
-            (502, String::new(), failed),
+            (
+                500,
+                error("model name=m failed to load"),
+                "Next failed, Error for 1s: responses m",
+            ),
+            (502, String::new(), broken),
             (
                 400,
                 r#"{"error":{"code":"invalid_encrypted_content","message":"no"}}"#.into(),
@@ -517,7 +541,7 @@ mod tests {
         ] {
             let code = StatusCode::from_u16(status).expect("a status");
             let result = error_with(code, body.clone().into(), None);
-            let verdict = Verdict::of(&result, &request, true, second);
+            let verdict = Verdict::of(&result, &request, facts(true));
             assert_eq!(describe(&verdict), expected, "{status} {body}");
         }
         let wait = Some(40 * second);
@@ -537,13 +561,10 @@ mod tests {
                 no_model,
             ),
             (NoAnswerKind::NotSent, "Next failed, Unreachable for 5s:"),
-            (
-                NoAnswerKind::Broken,
-                "OneMore failed, Failure for 1s: responses m",
-            ),
+            (NoAnswerKind::Broken, broken),
             (NoAnswerKind::Late, late),
         ] {
-            let verdict = Verdict::of(&result, &request, false, second);
+            let verdict = Verdict::of(&result, &request, facts(false));
             assert_eq!(describe(&verdict), expected);
         }
     }

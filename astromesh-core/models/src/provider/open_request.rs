@@ -2,7 +2,7 @@
 
 use crate::health::give_up::HasOtherServer;
 use crate::health::record::{Cause, NewPause, PauseState, announce_pause};
-use crate::health::verdict::{self, Retry, Verdict};
+use crate::health::verdict::{self, NextStep, Verdict};
 use crate::provider::Provider;
 use crate::provider::prefill::Prefill;
 use crate::request::Wanted;
@@ -108,7 +108,7 @@ impl OpenRequest {
     /// The answer has ended early. The next requests for the model go elsewhere first, by each API: the rest may be asked for by another.
     fn broke_off(&mut self) {
         (self.is_over, self.progress) = (true, None);
-        let pause = NewPause::of_model(&self.wanted, Cause::Failure, verdict::FAILURE);
+        let pause = NewPause::of_model(&self.wanted, Cause::Error, verdict::FAILURE);
         self.provider
             .health
             .pause(pause, "broke off an answer".to_owned());
@@ -118,13 +118,13 @@ impl OpenRequest {
     /// The model has not answered. If that is a failure, people are told the reason.
     pub(crate) fn failed(mut self, verdict: &Verdict, reason: &str) {
         self.is_over = true;
-        if verdict.retry != Retry::Late {
+        if verdict.next != NextStep::Late {
             // The server has ended the request itself.
             self.progress = None;
         }
         let is_busy = || self.provider.health.record.has_answered_since(*self.start);
         if let Some(pause) = &verdict.pause
-            && !(verdict.retry == Retry::Late && is_busy())
+            && !(verdict.next == NextStep::Late && is_busy())
         {
             let reason = if verdict.is_failure() { reason } else { "" };
             self.provider.health.pause(pause.clone(), reason.to_owned());

@@ -6,7 +6,7 @@ use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use crate::health::give_up::HasOtherServer;
 use crate::health::record::Cause;
 use crate::health::replicas::end_run;
-use crate::health::verdict::{CallOutcome, Retry, Verdict};
+use crate::health::verdict::{CallFacts, CallOutcome, NextStep, Verdict};
 use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::answer_body::AnswerBody;
@@ -37,8 +37,6 @@ pub(crate) struct Claim {
     pub(crate) queued: Duration,
     /// Whether its prompt is hashed and remembered.
     pub(crate) remembers_prompt: bool,
-    /// Whether another server has failed it, so that it may be at fault itself.
-    pub(crate) has_failed_elsewhere: bool,
     pub(crate) in_flight: RequestGuard,
     pub(crate) has_other_server: HasOtherServer,
 }
@@ -96,7 +94,7 @@ impl Provider {
         headers: &HeaderMap,
         model_use: &mut ModelUse,
         mut claim: Claim,
-    ) -> Result<Response, (Retry, NoAnswer)> {
+    ) -> Result<Response, (NextStep, NoAnswer)> {
         model_use.begin();
         let now = Instant::now();
         let late = (claim.queued >= LONG_WAIT).then(|| client.after(claim.queued));
@@ -120,11 +118,11 @@ impl Provider {
         let wanted = Arc::new(request.wanted());
         if let Some(no_answer) = self.exclusion(&wanted, has_other_server, now) {
             return Err((
-                Verdict::of(&no_answer.kind, request, is_listed, Duration::ZERO).retry,
+                Verdict::of(&no_answer.kind, request, CallFacts::default()).next,
                 no_answer,
             ));
         }
-        let had_failed = self.health.record.begin(&wanted, now);
+        let was_failing = self.health.record.begin(&wanted, now);
         if must_load {
             self.record_loading(&wanted);
         }
@@ -175,23 +173,17 @@ impl Provider {
                 ))
             }
             Err(no_answer) => {
-                let verdict = Verdict::of(&no_answer.kind, request, is_listed, now.elapsed());
-                let verdict = self.sparing_server(verdict, &no_answer, &claim);
+                let facts = CallFacts {
+                    took: now.elapsed(),
+                    is_listed,
+                    was_failing,
+                    has_overflowed: no_answer.is_context_full() && open.record_overflow(),
+                };
+                let verdict = Verdict::of(&no_answer.kind, request, facts);
                 self.counters.count(verdict.outcome.name());
                 end_run(run, headers, &no_answer, &verdict);
-                let has_overflowed = no_answer.is_context_full() && open.record_overflow();
                 open.failed(&verdict, &no_answer.reason);
-                let retry = match (verdict.retry, &no_answer.kind) {
-                    (Retry::NextOrDeliver, _) if has_overflowed => Retry::WithRoom,
-                    // Each attempt takes as long as an answer, and the model itself may end in this way.
-                    (_, NoAnswerKind::Incomplete(_)) if claim.has_failed_elsewhere => {
-                        Retry::Deliver
-                    }
-                    // The server is the reason.
-                    (Retry::OneMore, _) if had_failed => Retry::Next,
-                    (retry, _) => retry,
-                };
-                Err((retry, no_answer))
+                Err((verdict.next, no_answer))
             }
         }
     }
@@ -253,15 +245,6 @@ impl Provider {
                 );
         }
         Some(sent)
-    }
-
-    /// A bad request goes to each server, and must not pause them all.
-    fn sparing_server(&self, mut verdict: Verdict, no_answer: &NoAnswer, claim: &Claim) -> Verdict {
-        if verdict.may_be_bad_request(no_answer) {
-            let pause = verdict.pause.filter(|_| !claim.has_failed_elsewhere);
-            verdict.pause = pause.map(|pause| self.health.record.after_error(pause));
-        }
-        verdict
     }
 
     /// The server loads the model for this request.

@@ -249,6 +249,13 @@ impl Providers {
         self.client.changes.notify();
     }
 
+    /// Another node has answered a request that these servers have failed.
+    pub(crate) fn confirm_errors(&self, wanted: &Wanted) {
+        for provider in &self.providers {
+            provider.health.confirm_error(wanted);
+        }
+    }
+
     /// The servers that are ready for a request.
     fn ready(
         &self,

@@ -96,12 +96,14 @@ impl Simulation {
         let mut model_use = self.usage.begin(client, &request.model);
         let (admission, all) = (Admission::Queue, Arc::clone(gateway));
         let lifecycle = &astromesh_mesh::Lifecycle::default();
+        let runs = &mut astromesh_router::FailedRuns::default();
         let answer = gateway.forward(
             &request,
             DispatchOptions {
                 worst,
                 admission,
                 queued: Duration::ZERO,
+                runs,
                 recorder: None,
                 lifecycle,
                 is_in_mesh: false,

@@ -117,7 +117,7 @@ pub(super) static HEADERS: &[Header] = &[
         .response("The URL of the agent's own server, if the response is an error from that server."),
     header("X-Astromesh-Server-Error")
         .request("Only nodes send it: a model server has failed this request before.")
-        .response("In a 500 or 503: a model server has answered this request with 500 or has closed the connection, so the request may be the cause. In a 200: the model server has not finished this answer, and no other one has done better."),
+        .response("In a 5xx response: a model server has answered this request with 500 or has closed the connection, so the request may be the cause. In a 200: the model server has not finished this answer, and no other one has done better."),
     header("X-Astromesh-Node-Id")
         .request("Only nodes send it: the id of the sender.")
         .response("The id of the responding node, if it has a mesh."),
@@ -160,9 +160,12 @@ pub(super) static HEADERS: &[Header] = &[
     internal("X-Astromesh-Tokens")
         .response("A trailer of a stream, if the request has `TE: trailers`: its tokens as JSON, for the record of the request."),
     internal("X-Astromesh-Broken")
-        .request("How many model servers have closed the connection when they got this request.")
+        .request("How many model servers have taken this request and then failed.")
         .response("The same number, after the attempts of the responding node.")
         .of("integer"),
+    internal("X-Astromesh-Fallback")
+        .request("`used` if a fallback provider has had this request.")
+        .response("The same, after the attempts of the responding node."),
     internal("X-Astromesh-Slot")
         .request("`if-free` if the request may not wait for a slot, or the number of the slot that the node has reserved for it.")
         .response("`declined` in a 429 without a body: no slot was free, and the request waits at its gateway."),

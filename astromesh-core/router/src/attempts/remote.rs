@@ -19,8 +19,9 @@ use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, TE};
 use hyper::http::request::Parts;
-use maia::Url;
 use maia::selector::Candidate;
+use maia::view::Status;
+use maia::{NodeId, Url};
 use std::time::Duration;
 
 impl<T: Target> Attempts<'_, T> {
@@ -33,6 +34,12 @@ impl<T: Target> Attempts<'_, T> {
             replica,
             window_slot,
         } = choice;
+        let node = find(&candidates, &id);
+        // Nodes often fail together, and a proxy before a dead node accepts the request. Such a node must not count as its last run.
+        if self.is_last_run(&id) && self.is_down(&id).await {
+            replica.cancel();
+            return AttemptEnd::Skipped(Some(self.skip_down(&node)));
+        }
         let body = match self.start() {
             Ok(body) => body,
             Err(end) => {
@@ -41,7 +48,6 @@ impl<T: Target> Attempts<'_, T> {
             }
         };
         self.target.sent(&id);
-        let node = find(&candidates, &id);
         let mut record = self.begin_record(&id, Some(replica));
         record.span = self.span(node.url());
         record.window_slot = window_slot;
@@ -138,8 +144,10 @@ impl<T: Target> Attempts<'_, T> {
         let again = || (is_only && may_repeat).then(|| request.start())?;
         in_flight.set_connection(&connection, may_repeat);
         let (router, job, target, ended) = (self.router, self.job, self.target, &self.ended);
+        let is_last_run = self.is_last_run(&id);
         let try_move = || {
-            request.can_start()
+            !is_last_run
+                && request.can_start()
                 && router
                     .has_other_node(job, target, |other| *other != id && !ended.contains(other))
                 && router.retry_budget.try_retry()
@@ -175,6 +183,9 @@ impl<T: Target> Attempts<'_, T> {
                 self.judge_no_response(node, record, status, detail).await
             }
             Forwarded::Moved(detail) => {
+                if let Some(runs) = self.runs_after_loss(&id) {
+                    runs.write(&mut self.request.head.headers);
+                }
                 self.end(&mut record, node.name(), Outcome::Silent);
                 let response = self.target.error(StatusCode::BAD_GATEWAY, detail);
                 AttemptEnd::Silent(id, Routed::rejected(response, "broken"))
@@ -183,6 +194,28 @@ impl<T: Target> Attempts<'_, T> {
                 record_connect_error(node.load, &cause);
                 AttemptEnd::NotSent(self.end_unsent(&mut record, node, &cause))
             }
+        }
+    }
+
+    async fn is_down(&self, node: &NodeId) -> bool {
+        // Few requests get here, and the others need no memory for this.
+        Box::pin(self.router.is_down(&LostNode::Closed(node.clone()))).await
+    }
+
+    /// Whether a node that has closed a connection has died. It may also have closed a stale one, or have stopped gracefully.
+    async fn has_died(&self, node: &NodeId) -> bool {
+        let member = self.router.member(node);
+        let has_stopped = member.is_some_and(|it| it.status == Status::Left || it.is_draining());
+        !has_stopped && self.is_down(node).await
+    }
+
+    fn skip_down(&self, node: &Candidate<'_>) -> UnreachableNode {
+        let outcome = Outcome::NotSent("it accepts no connections".to_owned());
+        self.skip(node, &outcome);
+        UnreachableNode {
+            id: node.id().clone(),
+            reason: format!("{}: {outcome}", node.name()),
+            has_moved: false,
         }
     }
 
@@ -213,6 +246,7 @@ impl<T: Target> Attempts<'_, T> {
             StatusCode::GATEWAY_TIMEOUT => Outcome::Timeout("no response in time"),
             _ => Outcome::RequestBrokeOff,
         };
+        let runs = self.runs_after_loss(node.id());
         self.end(&mut record, node.name(), outcome);
         drop(record);
         let mut unknown = Routed::rejected(self.target.error(status, detail), "broken");
@@ -220,6 +254,15 @@ impl<T: Target> Attempts<'_, T> {
             return AttemptEnd::Responded(unknown);
         }
         unknown.lost = Some(LostNode::Closed(node.id().clone()));
+        if let Some(runs) = runs
+            && self.has_died(node.id()).await
+        {
+            if !runs.allow_retry() {
+                runs.end(&mut unknown.response);
+                return AttemptEnd::Responded(unknown);
+            }
+            runs.write(&mut self.request.head.headers);
+        }
         let has_moved = self.router.has_moved(node);
         if !self.may_run_twice() {
             self.router.ask_peers().await;

@@ -4,7 +4,7 @@ use crate::ModelRequest;
 use crate::answer::response_id;
 use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use crate::health::give_up::HasOtherServer;
-use crate::health::verdict::Retry;
+use crate::health::verdict::NextStep;
 use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::send::Claim;
@@ -17,7 +17,9 @@ use crate::slots::{Places, Slot};
 use astromesh_core::api::{RecordedChoice, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
-use astromesh_router::{Admission, Rejection, add_queue_time, candidate_costs, log_decision};
+use astromesh_router::{
+    Admission, FailedRuns, Rejection, add_queue_time, candidate_costs, log_decision,
+};
 use astromesh_telemetry::requests::Recorder;
 use astromesh_telemetry::usage::ModelUse;
 use hyper::StatusCode;
@@ -45,6 +47,8 @@ pub(crate) struct DispatchOptions<'a> {
     pub(crate) admission: Admission,
     /// How long it has waited for providers that were replaced since.
     pub(crate) queued: Duration,
+    /// Those of all nodes so far. The failures of these providers are added.
+    pub(crate) runs: &'a mut FailedRuns,
     /// The record of the request, if it has one on this node.
     pub(crate) recorder: Option<&'a Recorder>,
     /// Says when no request may wait any longer.
@@ -150,7 +154,7 @@ impl Providers {
             headers,
             model_use,
             options,
-            failed: FailedAttempts::new(headers),
+            failed: FailedAttempts::default(),
             overflows: 0,
         };
         match dispatch.try_each(rng).await? {
@@ -202,7 +206,10 @@ impl<'a> Dispatch<'a> {
                 if let Some(recorder) = self.options.recorder {
                     recorder.begin_server(provider.name(), None);
                 }
-                self.leave(provider, "no longer responds");
+                let no_answer = NoAnswer::new(NoAnswerKind::Unavailable, "no longer responds");
+                self.record_failure(&no_answer);
+                self.failed
+                    .add(FailedAttempt::new(provider, NextStep::Next, no_answer));
                 self.choices.tried.push(server.id().clone());
                 continue;
             }
@@ -357,8 +364,7 @@ impl<'a> Dispatch<'a> {
         let result = waiting.await;
         self.options.queued += start.elapsed();
         if matches!(result, Err(NoSlot::TimedOut)) {
-            self.failed
-                .add(request, too_busy(chosen.provider, &slot.places));
+            self.failed.add(too_busy(chosen.provider, &slot.places));
         }
         result.map(|()| chosen)
     }
@@ -402,7 +408,7 @@ impl<'a> Dispatch<'a> {
             () = self.options.lifecycle.queues_closed() => return Err(NoSlot::Left(stopped())),
             first = wait.acquire(offers, available) => first,
             () = sleep(providers.client.queue_timeout(wait.client, wait.age)) => {
-                self.failed.add(request, too_busy(chosen.provider, places));
+                self.failed.add(too_busy(chosen.provider, places));
                 return Err(NoSlot::TimedOut);
             }
         };
@@ -441,14 +447,11 @@ impl<'a> Dispatch<'a> {
         } = self.choices;
         let name = provider.name();
         let has_others = providers.providers.len() > 1;
-        let has_failed_elsewhere =
-            self.failed.has_server_error() || self.headers.contains_key(SERVER_ERROR_HEADER);
         let claim = Claim {
             slot,
             queued: self.options.queued,
             // With one server and no mesh, nothing depends on the cache.
             remembers_prompt: self.options.is_in_mesh || has_others,
-            has_failed_elsewhere,
             in_flight: server.load.begin(),
             has_other_server: Arc::clone(&self.options.has_other_server),
         };
@@ -457,71 +460,80 @@ impl<'a> Dispatch<'a> {
                 .ready(wanted, worst)
                 .any(|(other, _)| other.name() != name)
         };
+        let was_reachable = has_others && !provider.health.record.is_unreachable();
         let answer = {
             let (client, headers) = (&providers.client, self.headers);
             let answer = pin!(provider.send(client, request, headers, self.model_use, claim));
             tokio::select! {
-                answer = answer => Ok(answer),
+                answer = answer => answer,
                 () = providers.wait_for_warm_server(provider, wanted, worst), if has_others && server.warm_up == 0 => {
-                    Err("has to load the model again")
+                    Err((NextStep::Next, NoAnswer::new(NoAnswerKind::Unavailable, "has to load the model again")))
                 }
                 () = provider.health.wait_until_lost(wanted, can_move), if has_others && !request.has_acting_tools => {
-                    Err("no longer responds")
+                    Err((NextStep::Limited { counts: was_reachable }, NoAnswer::new(NoAnswerKind::Unavailable, "no longer responds")))
                 }
             }
         };
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(reason) => {
-                self.leave(provider, reason);
-                return None;
-            }
-        };
-        let (retry, no_answer) = match answer {
+        let (next, no_answer) = match answer {
             Ok(response) => return Some(self.deliver(server.id(), provider, response)),
-            Err((Retry::WithRoom, no_answer)) if self.overflows < MAX_OVERFLOWS => {
+            Err((NextStep::WithRoom, no_answer)) if self.overflows < MAX_OVERFLOWS => {
                 self.overflows += 1;
                 self.choices.tried.pop();
                 self.record_failure(&no_answer);
                 return None;
             }
-            Err((Retry::WithRoom, no_answer)) => (Retry::NextOrDeliver, no_answer),
+            Err((NextStep::WithRoom, no_answer)) => (NextStep::NextOrDeliver, no_answer),
             Err(failure) => failure,
         };
-        if retry != Retry::Deliver {
-            log_decision(
-                self.headers,
-                format_args!("gets no answer from provider {name}"),
-            );
-            if no_answer.may_be_caused_by_request() && has_failed_elsewhere {
-                providers.excuse_errors(wanted);
-            }
-        } else if let Some(reply) = no_answer.reply()
+        if next == NextStep::Deliver
+            && let Some(reply) = no_answer.reply()
             && !self.doubts(provider, reply.status)
         {
             return Some(self.deliver(server.id(), provider, reply.to_response()));
         }
-        self.record_failure(&no_answer);
-        let provider = Arc::clone(provider);
-        self.failed.add(
-            request,
-            FailedAttempt {
-                provider,
-                retry,
-                no_answer,
-            },
-        )
+        self.fail(FailedAttempt::new(provider, next, no_answer))
     }
 
-    /// The request does not wait for this provider.
-    fn leave(&mut self, provider: &Arc<Provider>, reason: &str) {
-        let attempt = FailedAttempt {
-            provider: Arc::clone(provider),
-            retry: Retry::Next,
-            no_answer: NoAnswer::new(NoAnswerKind::Unavailable, reason),
-        };
+    /// Records an attempt without an answer. Returns the response if the request ends with it.
+    fn fail(&mut self, attempt: FailedAttempt) -> Option<Response> {
+        let Choices {
+            providers,
+            request,
+            ref wanted,
+            ..
+        } = self.choices;
+        let name = attempt.provider.name();
+        log_decision(
+            self.headers,
+            format_args!("gets no answer from provider {name}"),
+        );
         self.record_failure(&attempt.no_answer);
-        self.failed.add(self.choices.request, attempt);
+        // A bad request fails at each server, and must not pause them.
+        if attempt.no_answer.may_be_caused_by_request()
+            && (self.failed.has_server_error() || self.headers.contains_key(SERVER_ERROR_HEADER))
+        {
+            providers.excuse_errors(wanted);
+        }
+        let runs = &mut *self.options.runs;
+        let is_over = match attempt.next {
+            NextStep::Late | NextStep::Acted => true,
+            NextStep::Limited { counts } => {
+                if counts {
+                    *runs = runs.plus_one();
+                }
+                runs.has_used_fallback |= providers.is_fallback(&attempt.provider);
+                !runs.allow_retry()
+            }
+            _ => false,
+        };
+        if !is_over {
+            self.failed.add(attempt);
+            return None;
+        }
+        let mut response = attempt.final_response(request);
+        runs.end(&mut response);
+        self.failed.add_causes(&mut response);
+        Some(response)
     }
 
     /// Adds to the record how the attempt at the present server has ended.
@@ -599,7 +611,7 @@ fn too_busy(provider: &Arc<Provider>, places: &Places) -> FailedAttempt {
     );
     FailedAttempt {
         provider: Arc::clone(provider),
-        retry: Retry::NextOrDeliver,
+        next: NextStep::NextOrDeliver,
         no_answer: NoAnswer::new(
             NoAnswerKind::TooManyRequests(places.limit.retry_after()),
             message,

@@ -2,20 +2,20 @@
 
 use crate::endpoint::error_words::ErrorWords;
 use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};
-use crate::health::verdict::Retry;
+use crate::health::verdict::NextStep;
 use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::request::Wanted;
 use crate::routing::providers::echo::ECHO;
 use crate::{ApiFormat, ModelRequest};
-use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
+use astromesh_core::api::{PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::full;
-use astromesh_core::http::response::{Response, forbid_retry, header_text};
+use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::text::excerpt;
 use astromesh_router::Rejection;
 use hyper::StatusCode;
-use hyper::header::{HeaderMap, HeaderValue};
+use hyper::header::HeaderValue;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -23,97 +23,57 @@ use tokio::time::Instant;
 /// When clients may retry if all providers of a model fail.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// How many servers one request may break, before it counts as the reason.
-const MAX_BROKEN: u32 = 2;
-
 /// Why the earlier attempts at other providers have failed. It is an extension of the response.
 #[derive(Clone, Debug)]
 pub(crate) struct RetryCauses(pub(crate) Vec<String>);
 
 /// The failed attempts of one request, in their order.
+#[derive(Default)]
 pub(crate) struct FailedAttempts {
     all: Vec<FailedAttempt>,
-    /// How many servers have broken off before, on other nodes.
-    broken_elsewhere: u32,
 }
 
 /// A provider that has not answered.
 pub(crate) struct FailedAttempt {
     pub(crate) provider: Arc<Provider>,
-    /// With [`Retry::Deliver`], the provider keeps refusing such requests, and a second one is to show which of them is at fault.
-    pub(crate) retry: Retry,
+    /// With [`NextStep::Deliver`], the provider keeps refusing such requests, and a second one is to show which of them is at fault.
+    pub(crate) next: NextStep,
     pub(crate) no_answer: NoAnswer,
 }
 
 impl FailedAttempts {
-    /// Those of a request with these headers.
-    pub(crate) fn new(headers: &HeaderMap) -> Self {
-        let broken = headers.get(BROKEN_HEADER);
-        let broken = broken.and_then(|broken| broken.to_str().ok()?.parse().ok());
-        Self {
-            all: Vec::new(),
-            broken_elsewhere: broken.unwrap_or(0),
-        }
-    }
-
-    /// Adds an attempt. Returns the response if no other provider should get the request.
-    pub(crate) fn add(
-        &mut self,
-        request: &ModelRequest,
-        attempt: FailedAttempt,
-    ) -> Option<Response> {
-        let (name, reason) = (attempt.provider.name(), &attempt.no_answer.reason);
-        let is_broken = attempt.retry == Retry::OneMore;
-        let broken = self.broken().saturating_add(u32::from(is_broken));
-        let error = |status, more: &str| {
-            let message = format!("provider {name} {reason}{more}");
-            Some(with_provider(name, final_error(request, status, &message)))
-        };
-        let response = match attempt.retry {
-            Retry::OneMore if broken >= MAX_BROKEN => {
-                let message = format!(
-                    "{broken} model servers broke off when they got this request, which may be the reason: {name} {reason}"
-                );
-                Some(final_error(request, StatusCode::BAD_GATEWAY, &message))
-            }
-            Retry::Late => error(StatusCode::GATEWAY_TIMEOUT, ""),
-            Retry::Acted => error(
-                StatusCode::BAD_GATEWAY,
-                "; tools of the request may have acted",
-            ),
-            _ => None,
-        };
+    pub(crate) fn add(&mut self, attempt: FailedAttempt) {
         self.all.push(attempt);
-        response
     }
 
-    fn with(&self, retry: Retry) -> impl Iterator<Item = &FailedAttempt> {
-        self.all
-            .iter()
-            .filter(move |attempt| attempt.retry == retry)
+    fn with(&self, next: NextStep) -> impl Iterator<Item = &FailedAttempt> {
+        self.all.iter().filter(move |attempt| attempt.next == next)
     }
 
-    /// How many servers broke off when they got the request, on all nodes.
-    fn broken(&self) -> u32 {
-        self.broken_elsewhere
-            .saturating_add(self.with(Retry::OneMore).count() as u32)
+    /// The attempts at which the provider has failed, in contrast to a refusal.
+    fn failed(&self) -> impl Iterator<Item = &FailedAttempt> {
+        let attempts = self.all.iter();
+        attempts.filter(|it| matches!(it.next, NextStep::Next | NextStep::Limited { .. }))
     }
 
-    /// Whether a server has answered 500, or has broken off for other requests as well.
+    /// Whether a server has answered 500, or has broken off.
     pub(crate) fn has_server_error(&self) -> bool {
-        let mut attempts = self.with(Retry::NextOrError).chain(self.with(Retry::Next));
-        attempts.any(|attempt| attempt.no_answer.may_be_caused_by_request())
+        self.failed()
+            .any(|attempt| attempt.no_answer.may_be_caused_by_request())
     }
 
     /// The refusal that a second provider is to confirm, and the provider that has sent it.
     pub(crate) fn doubted_refusal(&self) -> Option<(&Provider, &ServerReply)> {
-        let attempt = self.with(Retry::Deliver).next()?;
+        let attempt = self.with(NextStep::Deliver).next()?;
         Some((&attempt.provider, attempt.no_answer.reply()?))
     }
 
-    /// Records that the provider `name` has answered. Providers that refused the same request are paused for requests of its kind.
+    /// Records that the provider `name` has answered. Providers that failed or refused the same request are paused for requests of its kind.
     pub(crate) fn answered_by(&self, name: &str, request: &ModelRequest, wanted: &Wanted) {
-        for attempt in self.with(Retry::NextOrDeliver) {
+        for attempt in self.failed() {
+            attempt.provider.health.confirm_error(wanted);
+        }
+        for attempt in self.with(NextStep::NextOrDeliver) {
             if may_lack_ability(request, attempt.status()) {
                 attempt.provider.health.lacks_ability(wanted);
             }
@@ -125,11 +85,7 @@ impl FailedAttempts {
 
     /// Each provider that has failed, with its reason.
     fn failures(&self) -> Vec<String> {
-        let failed = self
-            .all
-            .iter()
-            .filter(|it| matches!(it.retry, Retry::Next | Retry::NextOrError | Retry::OneMore));
-        failed
+        self.failed()
             .map(|it| format!("{} {}", it.provider.name(), it.no_answer.reason))
             .collect()
     }
@@ -139,7 +95,7 @@ impl FailedAttempts {
         let refused = self
             .all
             .iter()
-            .filter(|it| matches!(it.retry, Retry::Deliver | Retry::NextOrDeliver));
+            .filter(|it| matches!(it.next, NextStep::Deliver | NextStep::NextOrDeliver));
         // The words of a refusal may quote the request.
         let refusals = refused.map(|it| format!("{} answered {}", it.provider.name(), it.status()));
         let causes = self.failures().into_iter().chain(refusals);
@@ -153,7 +109,7 @@ impl FailedAttempts {
 
     /// Why this node has not run the request. `is_echo` says whether that is for the built-in model, which lacks its API.
     pub(crate) fn rejection(&self, request: &ModelRequest, is_echo: bool) -> Rejection {
-        let mut refusals = self.with(Retry::NextOrDeliver);
+        let mut refusals = self.with(NextStep::NextOrDeliver);
         if let Some(limited) = refusals.find(|it| it.status() == StatusCode::TOO_MANY_REQUESTS) {
             return limited.rejection();
         }
@@ -161,7 +117,7 @@ impl FailedAttempts {
         if !failures.is_empty() {
             return self.rejection_for_failures(request, &failures.join("; "));
         }
-        let refusal = self.with(Retry::NextOrDeliver).next();
+        let refusal = self.with(NextStep::NextOrDeliver).next();
         if let Some(refusal) = refusal.filter(|it| it.status() == StatusCode::NOT_IMPLEMENTED) {
             return refusal.rejection();
         }
@@ -178,7 +134,7 @@ impl FailedAttempts {
     }
 
     fn rejection_for_failures(&self, request: &ModelRequest, reasons: &str) -> Rejection {
-        let mut rejection = match self.with(Retry::NextOrError).next() {
+        let mut rejection = match self.failed().find(|it| it.no_answer.is_for_client()) {
             Some(server_error) => server_error.rejection(),
             None => {
                 let missing = match request.model.as_str() {
@@ -190,11 +146,6 @@ impl FailedAttempts {
                     .with_retry_after(RETRY_AFTER)
             }
         };
-        if self.broken() > 0 {
-            rejection
-                .headers
-                .insert(BROKEN_HEADER, self.broken().into());
-        }
         if self.has_server_error() {
             rejection
                 .headers
@@ -213,7 +164,7 @@ impl FailedAttempts {
                 .is_some_and(|fit| fit.name != NameMatch::Unlisted)
         };
         let providers: Vec<_> = self
-            .with(Retry::NextWithApi)
+            .with(NextStep::NextWithApi)
             .map(|it| &it.provider)
             .filter(has_model)
             .collect();
@@ -244,6 +195,39 @@ impl FailedAttempts {
 }
 
 impl FailedAttempt {
+    pub(crate) fn new(provider: &Arc<Provider>, next: NextStep, no_answer: NoAnswer) -> Self {
+        Self {
+            provider: Arc::clone(provider),
+            next,
+            no_answer,
+        }
+    }
+
+    /// What the client gets if no other server may get its request.
+    pub(crate) fn final_response(&self, request: &ModelRequest) -> Response {
+        let (name, reason) = (self.provider.name(), &self.no_answer.reason);
+        let error = |status, more: &str| {
+            ApiFormat::of(request.api).error(status, &format!("provider {name} {reason}{more}"))
+        };
+        let mut response = match (self.next, self.no_answer.reply()) {
+            (NextStep::Late, _) => error(StatusCode::GATEWAY_TIMEOUT, ""),
+            (NextStep::Acted, _) => error(
+                StatusCode::BAD_GATEWAY,
+                "; tools of the request may have acted",
+            ),
+            (_, Some(reply)) => reply.to_response(),
+            (_, None) => error(
+                StatusCode::BAD_GATEWAY,
+                "; another model server has failed with this request too, which may be the reason",
+            ),
+        };
+        if self.no_answer.may_be_caused_by_request() {
+            let headers = response.headers_mut();
+            headers.insert(SERVER_ERROR_HEADER, HeaderValue::from_static("true"));
+        }
+        with_provider(name, response)
+    }
+
     /// The status of a refusal. Without a reply of the server, this node has held the request back.
     fn status(&self) -> StatusCode {
         self.no_answer
@@ -269,15 +253,6 @@ impl FailedAttempt {
             .insert(PROVIDER_HEADER, header_text(self.provider.name()));
         rejection
     }
-}
-
-/// An error after which nobody should send the request again. It says nothing about the health of this node.
-fn final_error(request: &ModelRequest, status: StatusCode, message: &str) -> Response {
-    let mut response = ApiFormat::of(request.api).error(status, message);
-    forbid_retry(&mut response);
-    let headers = response.headers_mut();
-    headers.insert(BROKEN_HEADER, HeaderValue::from(MAX_BROKEN));
-    response
 }
 
 /// Whether a refusal with this status can mean that the model lacks an ability.

@@ -1,0 +1,97 @@
+//! The one attempt that a request gets beyond the limit of its [`FailedRuns`]. A fallback provider is another kind of server, and is
+//! configured for this case.
+//!
+//! The node that the client has called makes this attempt, because only it can choose among the fallbacks of all nodes.
+
+use crate::call::ModelCall;
+use crate::fit::ServerFit;
+use crate::health::record::PauseState;
+use crate::names::NameMatch;
+use crate::{ApiFormat, ModelRequest};
+use astromesh_core::api::ATTEMPTS_HEADER;
+use astromesh_core::http::response::Response;
+use astromesh_core::http::{empty, full, read_bounded};
+use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
+use astromesh_router::{FailedRuns, Routed};
+use hyper::StatusCode;
+use std::mem::replace;
+
+/// The longest body with which a node ends a request: an unfinished answer that it has held, and the last part of it.
+const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
+
+impl ModelCall {
+    /// Whether only the limit has ended the request with this `response`, and no fallback has had it.
+    pub(super) fn may_use_fallback(&self, request: &ModelRequest, response: &Response) -> bool {
+        let runs = FailedRuns::read(response.headers());
+        !runs.allow_retry()
+            && !runs.has_used_fallback
+            && !self.sender.origin.is_node()
+            && !request.has_acting_tools
+            && response.status() != StatusCode::GATEWAY_TIMEOUT
+    }
+
+    /// Returns the result of a fallback provider, or the `failure` if none runs the request.
+    pub(super) async fn try_fallback(&self, request: &ModelRequest, mut failure: Routed) -> Routed {
+        let Some(provider) = self.best_fallback(request) else {
+            return failure;
+        };
+        let runs = FailedRuns::read(failure.response.headers());
+        let earlier_attempts = attempts(&failure.response);
+        // The body holds a slot of its node, which the next attempt may need.
+        let body = replace(failure.response.body_mut(), empty());
+        match read_bounded(body, MAX_FAILURE_BYTES).await {
+            Ok(body) => *failure.response.body_mut() = full(body),
+            Err(error) => {
+                let message =
+                    format!("two model servers have failed, and the last error is lost: {error}");
+                failure.response =
+                    ApiFormat::of(request.api).error(StatusCode::BAD_GATEWAY, &message);
+                runs.end(&mut failure.response);
+            }
+        }
+        let (target, cause) = (
+            format!("model {:?}", request.model),
+            "two model servers have failed",
+        );
+        self.models
+            .router
+            .log_retry(&self.head.headers, &target, cause, false);
+
+        let mut request = request.clone();
+        request.provider = Some(provider);
+        let mut routed = self.route_after(&request, runs).await;
+        let all_attempts = attempts(&routed.response).saturating_add(earlier_attempts);
+        let has_failed = !FailedRuns::read(routed.response.headers()).allow_retry();
+        if !routed.response.status().is_success() && !has_failed {
+            routed = failure;
+        }
+        routed
+            .response
+            .headers_mut()
+            .insert(ATTEMPTS_HEADER, all_attempts.into());
+        routed
+    }
+
+    /// The name of the fallback provider that fits the request best, on any node.
+    fn best_fallback(&self, request: &ModelRequest) -> Option<String> {
+        let wanted = request.wanted();
+        let own = self.models.providers_for(self.sender.is_local).servers();
+        let others = self.models.router.inventory.others();
+        let others = others.lists().flat_map(|(_, node, _)| &node.models);
+        let fallbacks = own.iter().chain(others).filter(|server| server.fallback);
+        let fits = fallbacks.filter_map(|server| Some((ServerFit::of(server, &wanted)?, server)));
+        // A server that does not list the model would answer with another one.
+        let usable = fits
+            .filter(|(fit, _)| fit.name == NameMatch::Listed && fit.pause != PauseState::Excluded);
+        let (_, best) = usable.min_by_key(|(fit, _)| *fit)?;
+        Some(best.name.clone())
+    }
+}
+
+/// How many nodes were tried for a response.
+fn attempts(response: &Response) -> u32 {
+    let count = response.headers().get(ATTEMPTS_HEADER);
+    count
+        .and_then(|count| count.to_str().ok()?.parse().ok())
+        .unwrap_or(0)
+}

@@ -1,0 +1,107 @@
+//! How often a request for a model runs, and how long a failing server is avoided.
+
+mod fallback;
+mod pauses;
+mod table;
+
+use crate::support::chats::CHAT;
+use crate::support::{STEADY, post, settle, start_node};
+use astromesh_core::http::Answer;
+use astromeshd::Daemon;
+use lab::servers::raw::{Mock, Step, answer};
+
+const WHOLE: &str = r#"{"model":"m","messages":[{"role":"user","content":"hello"}]}"#;
+const GOOD: &str = r#"{"choices":[{"message":{"content":"hi"},"finish_reason":"stop"}]}"#;
+const UNFINISHED: &str = r#"{"choices":[{"message":{"content":"half"},"finish_reason":null}]}"#;
+const ENGINE_DIED: &str = r#"{"error":{"message":"the engine has died"}}"#;
+
+#[derive(Clone, Copy, Debug)]
+enum Layout {
+    /// The node that the client calls has all servers.
+    OneNode,
+    /// Each server has its own node behind a gateway.
+    Mesh,
+}
+
+const LAYOUTS: [Layout; 2] = [Layout::OneNode, Layout::Mesh];
+
+/// Servers with one slot each, which answer until a test gives them another script.
+struct Fleet {
+    gateway: Daemon,
+    nodes: Vec<Daemon>,
+    servers: Vec<Mock>,
+}
+
+impl Fleet {
+    async fn start(layout: Layout, count: usize) -> Self {
+        let (mut servers, mut providers) = (Vec::new(), Vec::new());
+        for number in 0..count {
+            let server = Mock::with(&["m"]).await;
+            server.respond_with(vec![answer(200, GOOD)]);
+            server.has_loaded(vec![answer(200, r#"{"models":[{"name":"m"}]}"#)]);
+            providers.push(format!(
+                "{{name: s{number}, type: ollama, base_url: 'http://{}/v1', models: [m], parallel: 1}}",
+                server.address
+            ));
+            servers.push(server);
+        }
+        let spec = match layout {
+            Layout::OneNode => format!("providers: [{}]", providers.join(", ")),
+            Layout::Mesh => {
+                format!("mesh: {{enabled: true, {STEADY}}}\nservices: {{inference: false}}")
+            }
+        };
+        let gateway = start_node("gateway", &spec).await;
+        let mut nodes = Vec::new();
+        if matches!(layout, Layout::Mesh) {
+            let mesh = format!(
+                "mesh: {{enabled: true, {STEADY}, seeds: [{}]}}",
+                gateway.url()
+            );
+            for (number, provider) in providers.iter().enumerate() {
+                let spec = format!("{mesh}\nproviders: [{provider}]");
+                nodes.push(start_node(&format!("gpu-{number}"), &spec).await);
+            }
+            settle(&nodes.iter().chain([&gateway]).collect::<Vec<_>>()).await;
+        }
+        Self {
+            gateway,
+            nodes,
+            servers,
+        }
+    }
+
+    fn respond_with(&self, steps: &[Step]) {
+        for server in &self.servers {
+            server.respond_with(steps.to_vec());
+        }
+    }
+
+    async fn ask(&self, body: &str) -> Answer {
+        post(&self.gateway, CHAT, body).await
+    }
+
+    /// How many servers have got a request.
+    fn reached(&self) -> usize {
+        self.servers
+            .iter()
+            .filter(|server| runs(server) > 0)
+            .count()
+    }
+
+    async fn stop(self) {
+        for node in self.nodes.into_iter().chain([self.gateway]) {
+            node.kill().await;
+        }
+    }
+}
+
+fn runs(server: &Mock) -> usize {
+    let requests = server.requests();
+    requests.iter().filter(|it| !it.body.is_empty()).count()
+}
+
+/// The first turn of a conversation of its own.
+fn question(number: usize) -> String {
+    WHOLE.replace("hello", &format!("question {number}"))
+}
