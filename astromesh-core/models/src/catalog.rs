@@ -67,7 +67,9 @@ impl Catalog {
             ..ModelServer::default()
         };
         if self.known_models.leads_back() {
-            server.models.clear();
+            server
+                .models
+                .retain(|model| self.endpoint.own_name(&model.id) != model.id);
             server.prefixes.clear();
             (server.incomplete, server.only_listed) = (false, true);
         }

@@ -5,6 +5,7 @@ pub(crate) mod client;
 pub(crate) mod error_words;
 mod header_allowlist;
 pub(crate) mod hold;
+mod loop_mark;
 pub(crate) mod no_answer;
 pub(crate) mod own_mesh;
 pub(crate) mod properties;
@@ -14,6 +15,7 @@ use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage, without_optio
 use crate::endpoint::client::ProviderClient;
 use crate::endpoint::error_words::{error_message, retry_after};
 use crate::endpoint::header_allowlist::{request_headers, response_headers};
+use crate::endpoint::loop_mark::LoopMark;
 use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};
 use crate::request::Wanted;
 use astromesh_core::config::settings::{self, ProviderKind};
@@ -54,6 +56,7 @@ pub(crate) struct Endpoint {
     /// The URI of each API that it offers, and its server. Reading them again would be a twentieth of the work for a short chat.
     uris: Vec<(ModelApi, Uri)>,
     destination: Option<Destination>,
+    pub(crate) loop_mark: LoopMark,
     /// The key and the other secrets that the provider gets.
     secrets: SecretFilter,
     /// Whether it knows the option for the tokens of streams. Empty until an answer says it.
@@ -72,6 +75,7 @@ impl Endpoint {
             settings,
             uris: Vec::new(),
             destination: None,
+            loop_mark: LoopMark::new(),
             knows_usage_option: OnceLock::new(),
             is_private: OnceLock::new(),
         };
@@ -194,6 +198,7 @@ impl Endpoint {
             forwarded.extensions_mut().insert(destination.clone());
         }
         *forwarded.headers_mut() = request_headers(headers);
+        self.loop_mark.append(headers, forwarded.headers_mut());
         let content_type = match &request.form {
             Some(form) => form.content_type.clone(),
             None => HeaderValue::from_static("application/json"),

@@ -6,6 +6,7 @@ use astromesh_core::api::ServerList;
 use astromeshd::Daemon;
 use lab::ok_if;
 use lab::servers::engine::{Kind, Server};
+use lab::servers::raw::{Mock, answer};
 use serde_json::json;
 
 async fn member(name: &str, mesh: &str, seed: Option<&Daemon>, provider: &str) -> Daemon {
@@ -67,4 +68,51 @@ async fn a_node_without_a_mesh_does_not_send_requests_to_itself() {
     let node = Daemon::start(settings).await.unwrap();
     wait_for_report(&node, "solo").await;
     assert_eq!(chat_status(&node).await, 404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_provider_can_rename_a_model_through_a_member() {
+    let server = Server::start(Kind::Vllm, 4).await;
+    let gpu = member("gpu", "ours", None, &server.provider("real", "")).await;
+    let provider = format!(
+        "{{name: names, base_url: '{}/v1', models: [m, gpt-4o: m]}}",
+        gpu.url()
+    );
+    let renaming = member("renaming", "ours", Some(&gpu), &provider).await;
+    eventually("the provider has only the new name", async || {
+        let list: ServerList = get(&renaming, "/v1/mesh/servers").await.json().unwrap();
+        let mut servers = list.nodes.into_iter().flat_map(|node| node.models);
+        let server = servers.find(|it| it.name == "names").unwrap();
+        let names: Vec<_> = server.models.iter().map(|it| it.id.clone()).collect();
+        ok_if(names == ["gpt-4o"] && server.trouble.is_none(), server)
+    })
+    .await;
+    let body = json!({"model": "gpt-4o", "messages": [], "test": {"seconds": 0}});
+    assert_eq!(post(&gpu, CHAT, &body.to_string()).await.status, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_passes_each_provider_once_between_nodes_that_name_each_other() {
+    let server = Mock::with(&["m"]).await;
+    let too_long = r#"{"error":{"message":"the maximum context length is 8"}}"#;
+    server.respond_with(vec![answer(400, too_long)]);
+    let (one, other) = (lab::free_address(), lab::free_address());
+    let mut nodes = Vec::new();
+    for (own, next) in [(one, other), (other, one)] {
+        let provider = |name, address| {
+            format!("{{name: {name}, base_url: 'http://{address}/v1', models: [m]}}")
+        };
+        let providers = [provider("own", server.address), provider("site", next)];
+        let mut settings = settings("site", &format!("providers: [{}]", providers.join(", ")));
+        settings.api.port = own.port();
+        nodes.push(Daemon::start(settings).await.unwrap());
+    }
+    assert_eq!(chat_status(&nodes[0]).await, 400);
+    let requests = server.requests();
+    let marks = requests
+        .iter()
+        .map(|it| it.headers["cdn-loop"].split(',').count());
+    let mut marks: Vec<_> = marks.collect();
+    marks.sort_unstable();
+    assert_eq!(marks, [1, 2, 3]);
 }

@@ -32,7 +32,7 @@ pub(crate) enum ListError {
     Unavailable(String),
     /// The server did not answer, or is not ready, and why.
     Unreachable(String),
-    /// The address belongs to a node of this mesh, so the provider gets no requests. The text names that node.
+    /// The address belongs to a node of this mesh, so the provider gets requests only for the models that it renames. The text names that node.
     LeadsBack(String),
 }
 

@@ -1,4 +1,4 @@
-//! Recognises a provider that is a node of this mesh. Requests would circle through it.
+//! Recognises a provider that is a node of this mesh. It can rename a model, but is no further replica.
 
 use astromesh_mesh::NodeContext;
 use hyper::HeaderMap;

@@ -11,7 +11,9 @@ impl Provider {
     fn trouble(&self, is_recent: bool) -> Option<String> {
         let (models, error) = self.catalog.known_models.models();
         let list_error = match error {
-            Some(ListError::LeadsBack(reason)) => return Some(reason),
+            Some(ListError::LeadsBack(reason)) if self.catalog.server.load().models.is_empty() => {
+                return Some(reason);
+            }
             Some(ListError::Unavailable(reason) | ListError::Unreachable(reason)) => Some(reason),
             _ => None,
         };

@@ -131,7 +131,7 @@ impl Providers {
             wanted,
             worst,
             home: None,
-            tried: Vec::new(),
+            tried: self.passed_by(headers),
         };
         let cost = self.lowest_cost(request, || choices.available());
         choices.home = self.home_of_voice(request, &choices.wanted, worst, &model_use.client);
@@ -161,6 +161,16 @@ impl Providers {
             Some(response) => Ok(response),
             None => dispatch.without_server(),
         }
+    }
+
+    /// The providers through which a request with these headers would loop.
+    fn passed_by(&self, headers: &HeaderMap) -> Vec<NodeId> {
+        let would_loop = |id: &&NodeId| {
+            self.provider(id)
+                .is_some_and(|it| it.endpoint.loop_mark.would_loop(headers))
+        };
+        let ids = self.servers.all.iter().map(|server| server.member.id());
+        ids.filter(would_loop).cloned().collect()
     }
 }
 
