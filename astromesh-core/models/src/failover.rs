@@ -9,7 +9,7 @@ use crate::call::ModelCall;
 use crate::endpoint::error_words::error_message;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::{
-    BROKEN_HEADER, CONTINUES_HEADER, INFERENCE_NODE_HEADER, PROVIDER_HEADER, TOKENS_BEFORE_HEADER,
+    CONTINUES_HEADER, INFERENCE_NODE_HEADER, PROVIDER_HEADER, TOKENS_BEFORE_HEADER,
 };
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::{Body, BoxError, empty, read_bounded};
@@ -17,7 +17,7 @@ use astromesh_core::model_api::SentText;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
-use astromesh_router::{BudgetExemption, LostNode, StreamWatch, log_decision};
+use astromesh_router::{BudgetExemption, FailedRuns, LostNode, StreamWatch, log_decision};
 use futures_util::stream;
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
@@ -232,8 +232,8 @@ impl Search {
         }
     }
 
-    /// Whether a later look may succeed after one with this status. `is_blamed` says that the request may have broken servers.
-    fn goes_on(&mut self, status: StatusCode, is_blamed: bool) -> bool {
+    /// Whether a later look may succeed after one with this status.
+    fn goes_on(&mut self, status: StatusCode) -> bool {
         let elapsed = self.start.elapsed();
         let may_succeed = match status {
             StatusCode::INTERNAL_SERVER_ERROR
@@ -242,9 +242,9 @@ impl Search {
             // A node that starts again has nothing at first, and may be back before the first look.
             StatusCode::NOT_FOUND if !self.was_known => return elapsed < LISTING,
             StatusCode::NOT_FOUND => true,
-            // The first time, the node may have died with its connections. If another one breaks, or a model server, the request may be
+            // The first time, the node may have died with its connections. If another one breaks, the request may be
             // the reason, and would break the next one as well.
-            StatusCode::BAD_GATEWAY => !std::mem::replace(&mut self.has_broken, true) && !is_blamed,
+            StatusCode::BAD_GATEWAY => !std::mem::replace(&mut self.has_broken, true),
             _ => false,
         };
         self.was_known |= may_succeed;
@@ -275,7 +275,7 @@ impl ModelCall {
             if status.is_success() {
                 return Ok(response);
             }
-            if !search.goes_on(status, response.headers().contains_key(BROKEN_HEADER)) {
+            if !FailedRuns::read(response.headers()).allow_retry() || !search.goes_on(status) {
                 return Err(match status {
                     StatusCode::NOT_FOUND => {
                         format!("none that has {:?} can continue an answer", request.model)

@@ -166,7 +166,15 @@ impl Verdict {
             NoAnswerKind::Incomplete(_) if request.has_acting_tools => {
                 return Self::new(Deliver, pause(&same, Cause::Error, ERROR), Failed);
             }
-            NoAnswerKind::Aborted | NoAnswerKind::Incomplete(_) => {
+            // Each attempt takes as long as an answer, and a model that repeats itself ends many answers in this way.
+            NoAnswerKind::Incomplete(_) => {
+                return Self::new(
+                    Limited { counts: true },
+                    pause(&same, Cause::Error, ERROR),
+                    Failed,
+                );
+            }
+            NoAnswerKind::Aborted => {
                 return Self::new(failed_run, pause(&same, Cause::Error, ERROR), Failed);
             }
             NoAnswerKind::Late => {
