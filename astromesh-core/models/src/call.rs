@@ -15,6 +15,7 @@ use astromesh_core::http::response::{Response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::row::Stream;
 use astromesh_core::model_api::{ModelApi, SentText};
+use astromesh_core::text::excerpt;
 use astromesh_core::text::text_file::plain_json;
 use astromesh_router::{RequestOrigin, assign_request_id};
 use astromesh_telemetry::requests::Recorder;
@@ -114,7 +115,7 @@ impl Models {
         let api = ModelApi::at(path);
         let format = ApiFormat::at(path, request.headers());
         if !self.has(Service::Api) && !sender.origin.is_node() {
-            let message = format!("there is nothing at {path}");
+            let message = format!("there is nothing at {}", excerpt(path));
             return Err(format.error(StatusCode::NOT_FOUND, &message));
         }
         let Some(api) = api else {

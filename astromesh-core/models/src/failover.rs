@@ -17,6 +17,7 @@ use astromesh_core::model_api::SentText;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_core::text::excerpt;
 use astromesh_router::{BudgetExemption, FailedRuns, LostNode, StreamWatch, log_decision};
 use futures_util::stream;
 use hyper::StatusCode;
@@ -278,7 +279,10 @@ impl ModelCall {
             if !FailedRuns::read(response.headers()).allow_retry() || !search.goes_on(status) {
                 return Err(match status {
                     StatusCode::NOT_FOUND => {
-                        format!("none that has {:?} can continue an answer", request.model)
+                        format!(
+                            "none that has {:?} can continue an answer",
+                            excerpt(&request.model)
+                        )
                     }
                     _ => reason(response).await,
                 });
@@ -511,7 +515,7 @@ mod tests {
         loop {
             let status = statuses[looks.min(statuses.len() - 1)];
             let code = StatusCode::from_u16(status).expect("a status");
-            if code.is_success() || !search.goes_on(code, false) {
+            if code.is_success() || !search.goes_on(code) {
                 return (status, search.start.elapsed().as_secs());
             }
             search.pause().await;

@@ -12,6 +12,7 @@ use astromesh_core::api::ATTEMPTS_HEADER;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
+use astromesh_core::text::excerpt;
 use astromesh_router::{FailedRuns, Routed};
 use hyper::StatusCode;
 use std::mem::replace;
@@ -50,7 +51,7 @@ impl ModelCall {
             }
         }
         let (target, cause) = (
-            format!("model {:?}", request.model),
+            format!("model {:?}", excerpt(&request.model)),
             "two model servers have failed",
         );
         self.models

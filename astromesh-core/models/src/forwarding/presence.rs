@@ -6,6 +6,7 @@ use crate::names::NameMatch;
 use crate::request::Wanted;
 use crate::{ApiFormat, Models};
 use astromesh_core::http::response::Response;
+use astromesh_core::text::excerpt;
 use astromesh_router::Need;
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ impl ModelCall {
         if reasons.is_empty() {
             return Err(request.not_found(&models.names(&providers)));
         }
-        let (model, reasons) = (&request.model, reasons.join("; "));
+        let (model, reasons) = (excerpt(&request.model), reasons.join("; "));
         let message = format!("no available node has the model {model:?} ({reasons}): ask again");
         Err(ApiFormat::of(request.api).unavailable(&message, RETRY_AFTER))
     }

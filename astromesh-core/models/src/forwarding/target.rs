@@ -7,6 +7,7 @@ use crate::routing::nodes::NodeFits;
 use crate::{ApiFormat, ModelRequest, Models, Providers};
 use astromesh_core::api::SlotTarget;
 use astromesh_core::http::response::{Response, forbid_retry};
+use astromesh_core::text::excerpt;
 use astromesh_router::{ErrorResponses, Target};
 use astromesh_telemetry::requests::Recorder;
 use hyper::StatusCode;
@@ -44,7 +45,7 @@ pub(super) struct ModelTarget<'a> {
 impl ModelTarget<'_> {
     /// Names it in messages.
     pub(super) fn description(&self) -> String {
-        format!("model {:?}", self.request.model)
+        format!("model {:?}", excerpt(&self.request.model))
     }
 
     /// The servers of this node that the client may use. A reload may replace them while the request waits.

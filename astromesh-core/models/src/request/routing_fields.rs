@@ -399,7 +399,7 @@ fn is_acting_tool(reader: &mut JsonReader<'_>) -> Result<bool, InvalidJson> {
             "type" => match reader.optional_string()? {
                 Some("shell") => is_shell = true,
                 Some(kind) => {
-                    is_unknown |= !HARMLESS_TOOLS.iter().any(|start| kind.starts_with(start))
+                    is_unknown |= !HARMLESS_TOOLS.iter().any(|start| kind.starts_with(start));
                 }
                 None => {}
             },

@@ -128,7 +128,7 @@ impl FailedAttempts {
             Some(refusal) => refusal.rejection(),
             None => Rejection::new(
                 StatusCode::NOT_FOUND,
-                format!("no provider has a model {:?}", request.model),
+                format!("no provider has a model {:?}", excerpt(&request.model)),
             ),
         }
     }
@@ -139,7 +139,7 @@ impl FailedAttempts {
             None => {
                 let missing = match request.model.as_str() {
                     "" => format!("answers {}", request.api.path()),
-                    model => format!("has model {model:?}"),
+                    model => format!("has model {:?}", excerpt(model)),
                 };
                 let message = format!("No available provider {missing} ({reasons})");
                 Rejection::new(StatusCode::SERVICE_UNAVAILABLE, message)
@@ -187,7 +187,7 @@ impl FailedAttempts {
         };
         Some(format!(
             "model {:?} is not available by {}: its providers ({}) do not offer that API{way_out}",
-            request.model,
+            excerpt(&request.model),
             request.api.path(),
             names.join(", ")
         ))
