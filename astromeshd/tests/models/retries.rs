@@ -5,7 +5,7 @@ mod pauses;
 mod table;
 
 use crate::support::chats::CHAT;
-use crate::support::{STEADY, post, settle, start_node};
+use crate::support::{STEADY, eventually, post, settle, start_node};
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use lab::servers::raw::{Mock, Step, answer};
@@ -63,6 +63,12 @@ impl Fleet {
                 nodes.push(start_node(&format!("gpu-{number}"), &spec).await);
             }
             settle(&nodes.iter().chain([&gateway]).collect::<Vec<_>>()).await;
+        } else {
+            // The first health check finds out that a server can continue answers.
+            eventually("the servers are checked", || {
+                servers.iter().all(|it| it.listed() > 0)
+            })
+            .await;
         }
         Self {
             gateway,

@@ -4,6 +4,7 @@
 use crate::names::{self, NameMatch};
 use crate::request::Wanted;
 use astromesh_core::api::ModelServer;
+use astromesh_core::text::excerpt;
 use std::collections::BTreeSet;
 
 /// What the servers in the mesh have under the name in a request for vectors.
@@ -56,6 +57,7 @@ impl VectorSources {
     pub(crate) fn obstacle(&self, model: &str, best: NameMatch) -> Option<String> {
         let is_uncertain = best == NameMatch::Unlisted && self.without_list.len() > 1;
         is_uncertain.then(|| {
+            let model = excerpt(model);
             let servers = Vec::from_iter(self.without_list.iter().map(String::as_str)).join(", ");
             format!(
                 "no server lists the model {model:?}, and several without a list could answer ({servers}), whose vectors cannot be compared: set `models` of these providers in spec.providers"

@@ -99,9 +99,8 @@ rows! {
         => ["2: 500 final", "2: 200", "1: 502 final"];
     an_aborted_answer: in_answer(ABORTED), ["MALFORMED_FUNCTION_CALL", "error"]
         => ["2: 502 final", "2: 200", "1: 502 final"];
-    // These servers cannot continue a stream that has text.
     an_unfinished_answer: in_answer(UNFINISHED), ["half", "error"]
-        => ["2: 200 final", "1: 200", "1: 200"];
+        => ["2: 200 final", "2: 200", "1: 200"];
     a_timeout: error(504, "timed out"), ["timed out"; 2]
         => ["1: 504 final"; 3];
 
