@@ -1,13 +1,12 @@
 //! Channels: other programs, such as chat services, send signed messages, and each message runs an agent.
 
-mod answer;
-mod callback;
-mod chat_services;
-mod signature;
+pub(crate) mod callback;
+pub(crate) mod chat_services;
+pub(crate) mod signature;
 
 pub use signature::is_signed;
 
-use crate::run_request;
+use crate::run::run_request;
 use arc_swap::ArcSwap;
 use astromesh_core::api::RunRequest;
 use astromesh_core::config::settings::{Channel, ChannelSettings, Settings};
@@ -35,17 +34,17 @@ pub struct Channels {
     /// They can change.
     open: ArcSwap<BTreeMap<Label, Arc<OpenChannel>>>,
     /// One for each delivery that may be in progress.
-    permits: Arc<Semaphore>,
+    pub(crate) permits: Arc<Semaphore>,
     /// The last events of chat services that are answered or in progress, each after the name of its channel.
     events: Cache<(Label, String), ()>,
 }
 
 /// A channel, with the client for its callback.
 #[derive(Debug)]
-struct OpenChannel {
-    name: Label,
-    settings: Channel,
-    callback: Option<Callback>,
+pub(crate) struct OpenChannel {
+    pub(crate) name: Label,
+    pub(crate) settings: Channel,
+    pub(crate) callback: Option<Callback>,
 }
 
 impl Channels {
@@ -78,7 +77,7 @@ impl Channels {
         self.open.store(Arc::new(open.collect()));
     }
 
-    fn get(&self, name: &Label) -> Option<Arc<OpenChannel>> {
+    pub(crate) fn get(&self, name: &Label) -> Option<Arc<OpenChannel>> {
         self.open.load().get(name).cloned()
     }
 
@@ -89,13 +88,13 @@ impl Channels {
     }
 
     /// Remembers an event of a chat service. Returns whether it is neither answered nor in progress.
-    fn is_new(&self, channel: &Label, id: &str) -> bool {
+    pub(crate) fn is_new(&self, channel: &Label, id: &str) -> bool {
         let event = self.events.entry((channel.clone(), id.to_owned()));
         event.or_insert(()).is_fresh()
     }
 
     /// Forgets an event without an answer, so that it runs the agent if the service sends it again.
-    fn forget(&self, channel: &Label, id: &str) {
+    pub(crate) fn forget(&self, channel: &Label, id: &str) {
         self.events.invalidate(&(channel.clone(), id.to_owned()));
     }
 }
@@ -103,7 +102,7 @@ impl Channels {
 impl OpenChannel {
     /// Returns the question in a message, and its session. JSON pointers in the settings say where they are. An error names the field
     /// that is missing or has the wrong type.
-    fn question(&self, message: &Value) -> Result<(String, Option<String>), String> {
+    pub(crate) fn question(&self, message: &Value) -> Result<(String, Option<String>), String> {
         // The empty pointer is the whole body.
         let invalid = |pointer: &str, reason: &str| match pointer {
             "" => format!("body: {reason}"),
@@ -123,7 +122,7 @@ impl OpenChannel {
     }
 
     /// The request for a run of the channel's agent, in a session of the channel. The agent gets a part of the message as the context.
-    fn request(
+    pub(crate) fn request(
         &self,
         head: Parts,
         message: &Value,

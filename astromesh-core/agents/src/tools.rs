@@ -3,15 +3,17 @@
 //! To add a tool, add a variant to [`ToolKind`] in `astromesh_core::config::agent::tool` and to `ToolBackend` here, and a file in `tools/`
 //! with its description, parameters and call.
 
+pub(crate) mod call_context;
 mod datetime;
 pub(crate) mod endpoint;
 mod http_request;
+pub(crate) mod mcp;
 mod schema;
-pub(crate) mod text;
+pub(crate) mod tool_names;
 
-use crate::mcp::client::{McpServer, McpTool};
-use crate::tool_headers::{ToolCallContext, ToolCaller};
-use crate::tool_names;
+use crate::run::text::{STEP_CHARS, excerpt};
+use crate::tools::call_context::{ToolCallContext, ToolCaller};
+use crate::tools::mcp::client::{McpServer, McpTool};
 use astromesh_core::config::agent::tool::{ToolKind, ToolSpec};
 use astromesh_core::config::settings::Environment;
 use astromesh_core::http::outbound::OutboundClient;
@@ -26,7 +28,6 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use text::{STEP_CHARS, excerpt};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 

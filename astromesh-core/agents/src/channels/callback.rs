@@ -29,14 +29,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The URL that gets the answers of a channel.
 #[derive(Debug)]
-pub(super) struct Callback {
+pub(crate) struct Callback {
     url: Uri,
     client: OutboundClient,
     secret: SecretString,
 }
 
 impl Callback {
-    pub(super) fn new(callback: &settings::CallbackSettings, secret: &SecretString) -> Self {
+    pub(crate) fn new(callback: &settings::CallbackSettings, secret: &SecretString) -> Self {
         let is_https = callback.url.scheme_str() == Some("https");
         let default_port = if is_https { 443 } else { 80 };
         let port = callback.url.port_u16().unwrap_or(default_port);
@@ -54,7 +54,7 @@ impl Callback {
     }
 
     /// Sends an answer, up to five times within a minute. Fails if the callback does not accept it.
-    pub(super) async fn send(&self, answer: &ChannelAnswer) -> Result<(), String> {
+    pub(crate) async fn send(&self, answer: &ChannelAnswer) -> Result<(), String> {
         let body = serde_json::to_vec(answer);
         let body = Bytes::from(body.expect("text keys and finite numbers always make JSON"));
         let mut pauses = PAUSES.iter();
@@ -90,7 +90,7 @@ impl Callback {
 }
 
 /// Reads the answer of a run, with its status. A run whose answer is incomplete has failed.
-pub(super) async fn read_answer(answer: Response) -> (StatusCode, Value) {
+pub(crate) async fn read_answer(answer: Response) -> (StatusCode, Value) {
     let status = answer.status();
     let body = timeout(TIMEOUT, read_bounded(answer.into_body(), MAX_ANSWER_BYTES)).await;
     let reason = match body {

@@ -7,18 +7,18 @@ use serde_json::{Value, json};
 
 /// A message of a person.
 #[derive(Debug, PartialEq)]
-pub(super) struct ChatMessage {
+pub(crate) struct ChatMessage {
     /// The same if the service sends the message again.
-    pub(super) id: String,
-    pub(super) text: String,
+    pub(crate) id: String,
+    pub(crate) text: String,
     /// The conversation that it belongs to.
-    pub(super) session: String,
+    pub(crate) session: String,
     /// What the request needs that sends the answer there.
-    pub(super) reply_to: Value,
+    pub(crate) reply_to: Value,
 }
 
 /// Returns the messages in a signed request of a service.
-pub(super) fn messages(
+pub(crate) fn messages(
     service: ChatService,
     headers: &HeaderMap,
     event: &Value,
@@ -32,7 +32,7 @@ pub(super) fn messages(
 
 /// Returns the text that Slack expects when it checks the address of a channel.
 /// (https://docs.slack.dev/reference/events/url_verification)
-pub(super) fn challenge(event: &Value) -> Option<&str> {
+pub(crate) fn challenge(event: &Value) -> Option<&str> {
     (event["type"] == "url_verification")
         .then(|| event["challenge"].as_str())
         .flatten()

@@ -31,7 +31,7 @@ pub fn is_signed(headers: &HeaderMap) -> bool {
 }
 
 /// Checks the signature and the time of a message. An error does not contain the expected signature.
-pub(super) fn verify(channel: &Channel, headers: &HeaderMap, body: &[u8]) -> Result<(), String> {
+pub(crate) fn verify(channel: &Channel, headers: &HeaderMap, body: &[u8]) -> Result<(), String> {
     let (field, prefix, time_field) = match channel.signed {
         Signed::Timestamp => (SIGNATURE, PREFIX, TIMESTAMP),
         Signed::Slack => (SLACK_SIGNATURE, SLACK_PREFIX, SLACK_TIMESTAMP),
@@ -65,7 +65,7 @@ pub(super) fn verify(channel: &Channel, headers: &HeaderMap, body: &[u8]) -> Res
 }
 
 /// Signs a message of this node.
-pub(super) fn sign(secret: &SecretString, headers: &mut HeaderMap, body: &[u8]) {
+pub(crate) fn sign(secret: &SecretString, headers: &mut HeaderMap, body: &[u8]) {
     let timestamp = clock::timestamp().as_second().to_string();
     let signature = signature(secret, PREFIX, &with_time(&timestamp, body));
     for (name, text) in [(TIMESTAMP, timestamp), (SIGNATURE, signature)] {
@@ -75,7 +75,7 @@ pub(super) fn sign(secret: &SecretString, headers: &mut HeaderMap, body: &[u8]) 
 }
 
 /// Removes the signature, which only the channel needs.
-pub(super) fn remove(headers: &mut HeaderMap) {
+pub(crate) fn remove(headers: &mut HeaderMap) {
     for name in [
         SIGNATURE,
         TIMESTAMP,

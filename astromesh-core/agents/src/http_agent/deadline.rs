@@ -1,6 +1,6 @@
 //! How long the server of an agent may take for a run.
 
-use crate::event_stream::to_event;
+use crate::run::event_stream::to_event;
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, BoxError};
 use hyper::body::{Bytes, Frame, SizeHint};

@@ -1,8 +1,8 @@
 //! The server of a tool. It gets secrets, which are removed from what it says, and sent to no other server.
 
-use super::text::{MAX_RESULT_BYTES, read_text, shorten};
 use crate::json_request;
-use crate::tool_headers::ToolCallContext;
+use crate::run::text::{MAX_RESULT_BYTES, read_text, shorten};
+use crate::tools::call_context::ToolCallContext;
 use astromesh_core::http::chain;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::response::Response;

@@ -1,9 +1,9 @@
 //! The tool `http_request`: the model sends requests to places that the agent's file allows.
 
 use super::Arguments;
-use super::text::{MAX_RESULT_BYTES, read_text, shorten};
 use crate::IDENTITY;
-use crate::tool_headers::ToolCallContext;
+use crate::run::text::{MAX_RESULT_BYTES, read_text, shorten};
+use crate::tools::call_context::ToolCallContext;
 use astromesh_core::http::allowed_hosts::AllowList;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::unforwarded_fields::strip_hop_by_hop;

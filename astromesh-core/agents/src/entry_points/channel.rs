@@ -1,0 +1,222 @@
+//! `POST /v1/channels/{name}`: a signed message from another program runs an agent. The answer is the response, or goes to the
+//! channel's callback.
+
+use crate::channels::callback::read_answer;
+use crate::channels::{OpenChannel, chat_services, signature};
+use crate::{Agents, agent_name};
+use astromesh_core::api::{Accepted, ChannelAnswer};
+use astromesh_core::config::settings::{Channel, ChatService, Service};
+use astromesh_core::http::body_limit::Longest;
+use astromesh_core::http::response::{
+    Response, error_response, json, not_found, unavailable, wrong_method,
+};
+use astromesh_core::http::{Body, full};
+use astromesh_core::json_tree;
+use astromesh_core::text::excerpt;
+use astromesh_mesh::Phase;
+use astromesh_router::RequestOrigin;
+use astromesh_server::ClientAddr;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, StatusCode};
+use secrecy::ExposeSecret;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use subtle::ConstantTimeEq;
+use tokio::sync::OwnedSemaphorePermit;
+use url::form_urlencoded;
+use uuid::Uuid;
+
+/// The `Retry-After` if too many answers are on their way to callbacks.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+impl Agents {
+    /// Answers a message to the channel `name`.
+    pub async fn answer_channel(
+        self: &Arc<Self>,
+        client: &ClientAddr,
+        name: &str,
+        request: Request<Body>,
+    ) -> Response {
+        let settings = &self.context.settings;
+        let has = |service| settings.services.contains(&service);
+        if !has(Service::Api) || !has(Service::Channels) {
+            return not_found(request.uri().path());
+        }
+        let Some(channel) = agent_name(name).and_then(|name| self.channels.get(&name)) else {
+            let detail = format!(
+                "this node has no channel at {}",
+                excerpt(request.uri().path())
+            );
+            return error_response(StatusCode::NOT_FOUND, detail);
+        };
+        if *request.method() == Method::GET {
+            let query = request.uri().query().unwrap_or_default();
+            return verify_address(&channel.settings, query);
+        }
+        let answered = match self.read_message(client, &channel, request).await {
+            Ok((head, message)) => match channel.settings.service {
+                Some(service) => self.accept_event(service, &channel, &head, &message),
+                None => self.run_message(client, &channel, head, &message).await,
+            },
+            Err(response) => Err(response),
+        };
+        answered.unwrap_or_else(|response| response)
+    }
+
+    /// Reads a message, and checks and removes its signature.
+    async fn read_message(
+        &self,
+        client: &ClientAddr,
+        channel: &OpenChannel,
+        request: Request<Body>,
+    ) -> Result<(Parts, Value), Response> {
+        let (mut head, body) = request.into_parts();
+        let longest = Longest {
+            bytes: self.context.settings.limits.channel_body_bytes,
+            limit: "channel_body_bytes",
+        };
+        let body = self.read(body, longest).await?;
+        signature::verify(&channel.settings, &head.headers, &body).map_err(|reason| {
+            let (rejections, name) = (&self.rejections, &channel.name);
+            rejections.counters.count("signatures");
+            let what = format!("sent a message with a wrong signature to the channel {name}");
+            rejections.log(client.ip(), &what);
+            error_response(StatusCode::UNAUTHORIZED, reason)
+        })?;
+        signature::remove(&mut head.headers);
+        let message = json_tree::parse(&body)
+            .map_err(|error| invalid(&format!("body: expected JSON: {error}")))?;
+        Ok((head, message))
+    }
+
+    /// Runs the agent for a message.
+    async fn run_message(
+        self: &Arc<Self>,
+        client: &ClientAddr,
+        channel: &Arc<OpenChannel>,
+        head: Parts,
+        message: &Value,
+    ) -> Result<Response, Response> {
+        let question = channel.question(message);
+        let (query, session) = question.map_err(|reason| invalid(&reason))?;
+        let run = channel.request(head, message, query, session);
+        if channel.callback.is_none() {
+            let (client, agent) = (Some(&client.header_value), &channel.settings.agent);
+            return Ok(self.run(client, RequestOrigin::Client, agent, run).await);
+        }
+        let message_id = Uuid::new_v4().to_string();
+        let accepted = Accepted {
+            message_id: message_id.clone(),
+        };
+        let reserved = self.reserve_delivery()?;
+        self.run_later(channel, run, message_id, None, reserved);
+        Ok(json(StatusCode::ACCEPTED, &accepted))
+    }
+
+    /// Runs the agent for each message of a chat service, after the response: services send an event again if that takes seconds.
+    fn accept_event(
+        self: &Arc<Self>,
+        service: ChatService,
+        channel: &Arc<OpenChannel>,
+        head: &Parts,
+        event: &Value,
+    ) -> Result<Response, Response> {
+        if let Some(challenge) = chat_services::challenge(event) {
+            return Ok(text(challenge.to_owned()));
+        }
+        for message in chat_services::messages(service, &head.headers, event) {
+            let reserved = self.reserve_delivery()?;
+            if self.channels.is_new(&channel.name, &message.id) {
+                let session = Some(message.session);
+                let run = channel.request(head.clone(), event, message.text, session);
+                self.run_later(channel, run, message.id, Some(message.reply_to), reserved);
+            }
+        }
+        Ok(text(String::new()))
+    }
+
+    /// Reserves the delivery of an answer to a callback, which may last as long as the result.
+    fn reserve_delivery(&self) -> Result<OwnedSemaphorePermit, Response> {
+        let is_running = self.context.lifecycle.phase() == Phase::Running;
+        let reserved = Arc::clone(&self.channels.permits).try_acquire_owned();
+        reserved.ok().filter(|_| is_running).ok_or_else(|| {
+            self.rejections.counters.count("callbacks");
+            let detail =
+                "too many answers are on their way to callbacks; send the message again later";
+            unavailable(detail, RETRY_AFTER)
+        })
+    }
+
+    /// Runs the agent in the background, and sends its answer to the callback of the channel.
+    fn run_later(
+        self: &Arc<Self>,
+        channel: &Arc<OpenChannel>,
+        run: Request<Body>,
+        message_id: String,
+        reply_to: Option<Value>,
+        reserved: OwnedSemaphorePermit,
+    ) {
+        let (agents, channel) = (Arc::clone(self), Arc::clone(channel));
+        tokio::spawn(async move {
+            let agent = &channel.settings.agent;
+            let answer = agents.run(None, RequestOrigin::Client, agent, run).await;
+            let (status, body) = read_answer(answer).await;
+            let answer = ChannelAnswer {
+                channel: channel.name.to_string(),
+                message_id,
+                reply_to,
+                status: status.as_u16(),
+                body,
+            };
+            let sent = match &channel.callback {
+                Some(callback) => callback.send(&answer).await,
+                None => Ok(()),
+            };
+            let (name, id) = (&channel.name, &answer.message_id);
+            if let Err(reason) = &sent {
+                log::warn!("channel {name}: the answer to {id} is lost: {reason}");
+            }
+            agents.context.outcomes.count(match sent {
+                Ok(()) => "callback_delivered",
+                Err(_) => "callback_failed",
+            });
+            if !status.is_success() || sent.is_err() {
+                agents.channels.forget(name, id);
+            }
+            drop(reserved);
+        });
+    }
+}
+
+fn invalid(reason: &str) -> Response {
+    error_response(StatusCode::BAD_REQUEST, reason)
+}
+
+/// Answers WhatsApp, which checks an address before it sends messages there.
+/// (https://developers.facebook.com/docs/graph-api/webhooks/getting-started)
+fn verify_address(channel: &Channel, query: &str) -> Response {
+    let Some(token) = &channel.verify_token else {
+        let response = wrong_method(&Method::GET, "POST");
+        return response.expect("a channel has no other use for GET");
+    };
+    let field = |name: &str| {
+        let mut fields = form_urlencoded::parse(query.as_bytes());
+        let field = fields.find(|(found, _)| found == name);
+        field.map_or_else(String::new, |(_, value)| value.into_owned())
+    };
+    let given = field("hub.verify_token");
+    if !bool::from(given.as_bytes().ct_eq(token.expose_secret().as_bytes())) {
+        let detail = "hub.verify_token: not the text in verify_token_env of this channel";
+        return error_response(StatusCode::FORBIDDEN, detail);
+    }
+    text(field("hub.challenge"))
+}
+
+fn text(text: String) -> Response {
+    let mut response = Response::new(full(text));
+    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
+    response.headers_mut().insert(CONTENT_TYPE, plain);
+    response
+}

@@ -1,0 +1,220 @@
+//! Agents for chat programs, which know only models: `POST /v1/chat/completions` with the model `agent/NAME` runs an agent.
+//!
+//! The last message of the user is the query, and the messages before it are the context of the run. Both can contain pictures.
+
+mod completion;
+
+use crate::run::question::{self, is_text};
+use crate::run::run_request;
+use crate::{Agents, MAX_BODY};
+use astromesh_core::http::response::Response;
+use astromesh_core::json_tree;
+use astromesh_core::text::excerpt;
+use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};
+use astromesh_router::RequestOrigin;
+use completion::ChatCompletion;
+use hyper::StatusCode;
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Parts;
+use maia::Label;
+use serde::Deserialize;
+use serde_json::{Map, Value, json as value};
+use std::sync::Arc;
+
+/// The field of a chat and of a run that prescribes the form of the answer.
+const RESPONSE_FORMAT: &str = "response_format";
+
+/// What is in the place of a picture for which a run has no room.
+const TOO_MANY: &str = "[a picture or file that is left out, because the conversation is too long]";
+
+#[derive(Deserialize)]
+struct ChatRequest {
+    messages: Vec<Value>,
+    stream: Option<bool>,
+    #[serde(default)]
+    stream_options: Value,
+    #[serde(flatten)]
+    others: Map<String, Value>,
+}
+
+impl Agents {
+    /// Runs the agent `name` for a chat program that sent a request with this header and body. `client` is its address.
+    pub async fn chat(
+        self: &Arc<Self>,
+        client: Option<&HeaderValue>,
+        name: &str,
+        head: Parts,
+        body: &[u8],
+    ) -> Response {
+        let error = |status, message: &str| ApiFormat::OpenAi.error(status, message);
+        let Ok(agent) = Label::new(name) else {
+            return error(
+                StatusCode::NOT_FOUND,
+                &format!("no node has an agent {:?}", excerpt(name)),
+            );
+        };
+        let (mut run, is_stream, has_usage) = match read(body) {
+            Ok(run) => run,
+            Err(reason) => return error(StatusCode::BAD_REQUEST, &reason),
+        };
+        let completion = ChatCompletion::new(agent.clone(), is_stream, has_usage);
+        if run["query"].as_str().is_some_and(is_background_task) {
+            return completion.nothing();
+        }
+        let mut text = run.to_string();
+        if text.len() > MAX_BODY.bytes
+            && let Some(context) = run.get_mut("context")
+        {
+            leave_out_oldest(context, text.len() - MAX_BODY.bytes);
+            text = run.to_string();
+        }
+        let request = run_request::for_agent(head, &agent, text);
+        let response = self
+            .run(client, RequestOrigin::Client, &agent, request)
+            .await;
+        let (mut head, body) = response.into_parts();
+        let mut answer = completion.of_run(&head, body).await;
+        head.headers.remove(CONTENT_TYPE);
+        head.headers.remove(CONTENT_LENGTH);
+        // The fields of the router, such as the name of the node.
+        for (name, value) in &head.headers {
+            answer.headers_mut().entry(name).or_insert(value.clone());
+        }
+        answer
+    }
+}
+
+/// Returns the body of the run, whether the client wants a stream, and whether that ends with the number of tokens.
+fn read(body: &[u8]) -> Result<(Value, bool, bool), String> {
+    let request: ChatRequest =
+        json_tree::parse(body).map_err(|error| format!("expected a chat: {error}"))?;
+    let mut messages = request.messages;
+    let is_of_user = |message: &Value| message["role"] == "user";
+    let last = messages.iter().rposition(is_of_user);
+    let last = last.ok_or("messages: expected one of the role user")?;
+    let mut query = messages[last]["content"].take();
+    if let Value::Array(parts) = &mut query {
+        // Chat programs may add parts without content.
+        parts.retain(|part| is_text(part) || part["type"] != "text");
+        if parts.iter().all(is_text) {
+            query = question::text(parts).into();
+        }
+    }
+    if !query.is_array() && query.as_str().is_none_or(str::is_empty) {
+        return Err("messages: expected text in the last one of the user".to_owned());
+    }
+    messages.truncate(last);
+    let is_stream = request.stream.unwrap_or_default();
+    let mut run = value!({"query": query, "stream": is_stream});
+    if let Some(form) = form(request.others)? {
+        run[RESPONSE_FORMAT] = form;
+    }
+    if !messages.is_empty() {
+        run["context"] = value!({ "conversation": messages });
+    }
+    Ok((
+        run,
+        is_stream,
+        request.stream_options["include_usage"] == true,
+    ))
+}
+
+/// The form of the answer that the client prescribes. Fails if agents do not support it, because the client could read no other form.
+fn form(mut fields: Map<String, Value>) -> Result<Option<Value>, String> {
+    let choice = fields.get("tool_choice").unwrap_or(&Value::Null);
+    if choice == "required" || choice["type"] == "function" {
+        return Err(format!(
+            "tool_choice: an agent calls only its own tools; prescribe the form of its answer with {RESPONSE_FORMAT}"
+        ));
+    }
+    fields.retain(|name, value| FORM_FIELDS.contains(&name.as_str()) && is_form(value));
+    let form = fields.remove(RESPONSE_FORMAT);
+    match fields.keys().next() {
+        Some(name) => Err(format!(
+            "{name}: an agent knows only {RESPONSE_FORMAT} for the form of its answer"
+        )),
+        None => Ok(form),
+    }
+}
+
+/// Whether Open WebUI asks for a title, tags, search queries or the like. It does so around each question and repeats the
+/// conversation, so an agent would act again. (`backend/open_webui/config.py` in https://github.com/open-webui/open-webui)
+fn is_background_task(query: &str) -> bool {
+    let task = query.strip_prefix("### Task:");
+    let parts = task.and_then(|task| task.split_once("<chat_history>"));
+    // Questions about documents begin alike, and their documents can contain anything.
+    parts.is_some_and(|(instructions, _)| !instructions.contains("<context>"))
+}
+
+/// Leaves out the oldest pictures and files of a conversation, until it is shorter by so many bytes. Chat programs send all of them with
+/// each question, so without this they could ask no more after a few photos.
+fn leave_out_oldest(conversation: &mut Value, mut excess: usize) {
+    question::for_each_attachment(conversation, &mut |part| {
+        if excess > 0 {
+            let note = value!({"type": "text", "text": TOO_MANY});
+            let length = |part: &Value| part.to_string().len();
+            excess = (excess + length(&note)).saturating_sub(length(part));
+            *part = note;
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_message_of_the_user_is_the_query() {
+        let user = |content: Value| value!({"role": "user", "content": content});
+        let answer = value!({"role": "assistant", "content": "hi"});
+        let parts = value!([{"type": "text", "text": "a"}, {"type": "image_url"}, {"type": "text", "text": "b"}]);
+        for (messages, expected) in [
+            (
+                value!([user("a".into())]),
+                value!({"query": "a", "stream": false}),
+            ),
+            (
+                value!([user(parts.clone())]),
+                value!({"query": parts, "stream": false}),
+            ),
+            (
+                value!([user("a".into()), answer, user("b".into())]),
+                value!({"query": "b", "stream": false, "context": {"conversation": [user("a".into()), answer]}}),
+            ),
+        ] {
+            let body = value!({ "messages": messages }).to_string();
+            let run = read(body.as_bytes()).expect("a chat");
+            assert_eq!(run, (expected, false, false));
+        }
+        let null = r#"{"messages":[{"role":"user","content":"a"}],"stream":null}"#;
+        assert!(read(null.as_bytes()).is_ok_and(|(_, is_stream, _)| !is_stream));
+        for bad in [
+            "{}",
+            "7",
+            r#"{"messages":[]}"#,
+            r#"{"messages":[{"role":"user"}]}"#,
+        ] {
+            read(bad.as_bytes()).expect_err(bad);
+        }
+    }
+
+    #[test]
+    fn a_form_is_passed_on_or_rejected_by_its_name() {
+        let form = value!({"type": "json_object"});
+        for (field, value, expected) in [
+            (RESPONSE_FORMAT, form.clone(), Ok(Some(form))),
+            (RESPONSE_FORMAT, value!({"type": "text"}), Ok(None)),
+            ("grammar", value!(""), Ok(None)),
+            ("guided_json", value!({}), Err("guided_json")),
+            ("tool_choice", value!("auto"), Ok(None)),
+            ("tool_choice", value!("required"), Err("tool_choice")),
+        ] {
+            let messages = value!([{"role": "user", "content": "a"}]);
+            let body = value!({"messages": messages, field: value}).to_string();
+            let run = read(body.as_bytes()).map(|(run, ..)| run.get(RESPONSE_FORMAT).cloned());
+            let found = run.as_ref().map_err(|reason| reason.split_once(':'));
+            let found = found.map_err(|parts| parts.map_or("", |(name, _)| name));
+            assert_eq!(found.cloned(), expected, "{body}");
+        }
+    }
+}

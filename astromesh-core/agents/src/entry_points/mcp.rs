@@ -1,0 +1,167 @@
+//! `POST /mcp`: the agents of the mesh as tools for clients of the Model Context Protocol.
+
+mod cancel;
+mod messages;
+
+use crate::Agents;
+use crate::run::event_stream::drive;
+use crate::run::run_request;
+use crate::tools::mcp::{VERSION_HEADER, WITH_BATCHES};
+use astromesh_core::http::response::{HandlerResult, Response, error_response, event_stream, json};
+use astromesh_core::http::{Body, read_bounded};
+use astromesh_core::identity::session_owner::SessionOwner;
+use astromesh_core::json_tree;
+use astromesh_router::RequestOrigin;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use hyper::body::Bytes;
+use hyper::header::{ACCEPT, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Request, StatusCode};
+use messages::{McpCall, McpRequest, accepted, list_tools};
+use serde_json::json as value;
+use serde_json::value::RawValue;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How often a client that asks for progress hears that its call is still running. Many give up after 60 s without a word.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The most requests in a batch.
+const MAX_BATCH: usize = 32;
+
+/// The longest answer to one request. It has the text of an agent twice.
+const MAX_RESPONSE_BYTES: usize = 16 * 1_024 * 1_024;
+
+impl Agents {
+    /// Answers a request of an MCP client at this address.
+    pub async fn answer_mcp(
+        self: &Arc<Self>,
+        client: &HeaderValue,
+        request: Request<Body>,
+    ) -> HandlerResult {
+        let (head, body) = request.into_parts();
+        let body = self.read(body, crate::MAX_BODY).await?;
+        // Clients of the revision with batches may not send this header.
+        let version = head.headers.get(VERSION_HEADER);
+        let may_be_batch = version.is_none_or(|version| version == WITH_BATCHES);
+        let batch = may_be_batch.then(|| json_tree::parse_shallow::<Vec<Box<RawValue>>>(&body));
+        Ok(match batch {
+            Some(Ok(batch)) if !batch.is_empty() => self.answer_batch(client, &head, &batch).await,
+            _ => self.answer_message(client, head, body).await,
+        })
+    }
+
+    async fn answer_batch(
+        self: &Arc<Self>,
+        client: &HeaderValue,
+        head: &Parts,
+        batch: &[Box<RawValue>],
+    ) -> Response {
+        if batch.len() > MAX_BATCH {
+            let detail = format!("a batch may have {MAX_BATCH} requests");
+            return error_response(StatusCode::BAD_REQUEST, detail);
+        }
+        let answers = batch.iter().map(|message| async {
+            let body = Bytes::copy_from_slice(message.get().as_bytes());
+            // One answer for all cannot report the progress of each.
+            let mut head = head.clone();
+            head.headers.remove(ACCEPT);
+            let answer = self.answer_message(client, head, body).await;
+            let answer = read_bounded(answer.into_body(), MAX_RESPONSE_BYTES).await;
+            serde_json::from_slice::<Box<RawValue>>(&answer.ok()?).ok()
+        });
+        let answers: Vec<Box<RawValue>> = join_all(answers).await.into_iter().flatten().collect();
+        match answers.is_empty() {
+            true => accepted(),
+            false => json(StatusCode::OK, &answers),
+        }
+    }
+
+    async fn answer_message(
+        self: &Arc<Self>,
+        client: &HeaderValue,
+        head: Parts,
+        body: Bytes,
+    ) -> Response {
+        let owner = SessionOwner::of_run(&head.headers).session_key("");
+        let caller = format!("{owner} {client:?}");
+        match McpRequest::read(&head.headers, &body) {
+            Ok(McpRequest::List(id)) => list_tools(&id, &self.available().await),
+            Ok(McpRequest::Call(call)) => self.answer_call(client, caller, head, call).await,
+            Ok(McpRequest::Cancel(id)) => {
+                self.cancel_call(caller, id).await;
+                accepted()
+            }
+            Err(response) => response,
+        }
+    }
+
+    /// Answers a call of a tool. If that takes long, a client that accepts events gets signs of progress.
+    async fn answer_call(
+        self: &Arc<Self>,
+        client: &HeaderValue,
+        caller: String,
+        mut head: Parts,
+        call: McpCall,
+    ) -> Response {
+        if let Some(trace) = &call.trace {
+            trace.adopt(&mut head);
+        }
+        let accept = head.headers.get_all(ACCEPT).iter();
+        let mut accept = accept.filter_map(|accept| accept.to_str().ok());
+        let accepts_events = accept.any(|accept| accept.contains("text/event-stream"));
+        let progress_token = call.progress_token.clone().filter(|_| accepts_events);
+        let cancelled = self.mcp_calls.begin(caller, call.id.clone());
+        let (agents, client) = (Arc::clone(self), client.clone());
+        let mut answer = async move {
+            let run = async {
+                let Some(agent) = agents.of_tool(&call.tool).await else {
+                    return agents.not_found(&call.tool);
+                };
+                let run = run_request::for_agent(head, &agent, call.body.clone());
+                let run = agents.run(Some(&client), RequestOrigin::Client, &agent, run);
+                run.await
+            };
+            tokio::select! {
+                answer = run.then(|answer| call.finish(answer)) => answer,
+                // The client expects no answer any more.
+                () = cancelled.notified() => accepted(),
+            }
+        }
+        .boxed();
+        let Some(token) = progress_token else {
+            return answer.await;
+        };
+        if let Ok(answer) = timeout(PROGRESS_INTERVAL, &mut answer).await {
+            return answer;
+        }
+        event_stream(drive(|events| async move {
+            for count in 1_u64.. {
+                let progress = value!({
+                    "jsonrpc": "2.0", "method": "notifications/progress",
+                    "params": {"progressToken": token, "progress": count, "message": "the agent is at work"},
+                });
+                drop(events.send(event(progress.to_string().as_bytes())));
+                if let Ok(answer) = timeout(PROGRESS_INTERVAL, &mut answer).await {
+                    let answer = read_bounded(answer.into_body(), MAX_RESPONSE_BYTES).await;
+                    // A cancelled call has no answer.
+                    if let Ok(answer) = answer
+                        && !answer.is_empty()
+                    {
+                        drop(events.send(event(&answer)));
+                    }
+                    return;
+                }
+            }
+        }))
+    }
+}
+
+/// A message as an event. JSON has no line breaks here.
+fn event(message: &[u8]) -> Bytes {
+    [b"event: message\ndata: ", message, b"\n\n"]
+        .concat()
+        .into()
+}

@@ -1,0 +1,149 @@
+//! An agent that a model runs, with a system prompt, the history of the session, and tools.
+
+mod model_answer;
+mod model_call;
+pub(crate) mod run_log;
+mod tool_loop;
+
+use crate::Depth;
+use crate::model_agent::run_log::{RUN_ID, RunLog};
+use crate::model_agent::tool_loop::ToolLoop;
+use crate::run::Run;
+use crate::run::error::RunError;
+use crate::run::event_stream::{self, EventSender};
+use crate::run::history_message::text_bytes;
+use crate::run::question::Question;
+use crate::sessions::deleted_turns;
+use crate::sessions::memory::{AgentMemory, removal};
+use crate::tools::ConfiguredTools;
+use crate::tools::call_context::ToolCaller;
+use astromesh_core::api::{IDEMPOTENCY_KEY, RunAnswer};
+use astromesh_core::config::agent::{Agent, Llm};
+use astromesh_core::config::settings::{Environment, Settings};
+use astromesh_core::http::response::Response;
+use astromesh_core::identity::session_id::is_minted;
+use std::mem::take;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The default of `spec.orchestration.timeout_seconds`.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// An agent that a model runs.
+#[derive(Debug)]
+pub(crate) struct LlmAgent {
+    /// What its file says, with the defaults of the node.
+    spec: Llm,
+    tools: ConfiguredTools,
+    /// Whether a tool may be called twice.
+    repeats_calls: bool,
+    /// Whether the servers of its tools recognise a repeated call by its `Idempotency-Key`.
+    recognises_keys: bool,
+    memory: Arc<AgentMemory>,
+}
+
+impl LlmAgent {
+    /// Fails if a secret for a tool is missing.
+    pub(crate) fn new(
+        agent: &Agent,
+        mut spec: Llm,
+        settings: &Settings,
+        memory: &Arc<AgentMemory>,
+    ) -> Result<Self, String> {
+        spec.orchestration = spec.orchestration.or(&settings.defaults.orchestration);
+        Ok(Self {
+            tools: ConfiguredTools::new(&spec.tools, &settings.environment)?,
+            spec,
+            repeats_calls: agent.idempotent || agent.idempotency_key,
+            recognises_keys: agent.idempotency_key,
+            memory: Arc::clone(memory),
+        })
+    }
+
+    /// Whether the servers of its tools get the present secrets.
+    pub(crate) fn has_current_secrets(&self, environment: &Environment) -> bool {
+        self.tools.have_current_secrets(environment)
+    }
+
+    /// Whether this node can go on with runs of nodes that are gone.
+    pub(crate) fn resumes(&self) -> bool {
+        // Without tools, nothing has happened if a run begins again.
+        self.tools.is_empty() || self.memory.run_logs.has_copies()
+    }
+
+    /// Runs the agent once.
+    pub(crate) async fn run(self: Arc<Self>, run: Run) -> Response {
+        event_stream::respond(run.body.request.stream, |events| async move {
+            let agent = run.session.agent.clone();
+            let limit = self.spec.orchestration.timeout.unwrap_or(TIMEOUT);
+            let answer = timeout(limit, self.answer(run, events)).await;
+            let answer = answer.unwrap_or_else(|_| Err(RunError::timeout(limit)));
+            answer.map_err(|error| RunError {
+                detail: format!("agent {:?}: {}", agent.as_str(), error.detail),
+                ..error
+            })
+        })
+        .await
+    }
+
+    async fn answer(&self, mut run: Run, events: EventSender) -> Result<RunAnswer, RunError> {
+        let question = Question::new(&run.body.request, take(&mut run.body.parts));
+        // Without tools, nothing has happened if it begins again.
+        let id = run.headers.get(RUN_ID);
+        let id = id.filter(|_| !self.tools.is_empty());
+        let opened = RunLog::open(&self.memory.run_logs, &run, id, self.repeats_calls);
+        let (log, logged) = opened.await?;
+        // If the client sends no key, the run has one, which another node that goes on with the run uses as well.
+        let run_key = id.filter(|_| self.recognises_keys);
+        let key = run.headers.get(IDEMPOTENCY_KEY).or(run_key);
+        let caller = ToolCaller::new(Depth::of(&run.headers), key.cloned());
+        let session_id = run.body.request.session_id.as_deref();
+        let session = async {
+            if session_id.is_some() {
+                self.memory.sessions.update(&run.session).await;
+            }
+            let deleted = deleted_turns::read(&run.headers);
+            self.memory.read(&run.session, &run.client, &deleted).await
+        };
+        let tools = async { Ok(self.tools.available(caller, self.repeats_calls).await) };
+        let (session, tools) = tokio::try_join!(session, tools)?;
+        let is_lost = session.turns.is_empty() && session_id.is_some_and(is_minted);
+        let mut history = session.turns.clone();
+        let history_bytes = self.spec.orchestration.history_bytes;
+        while text_bytes(history.iter().flatten()) > history_bytes.unwrap_or(usize::MAX) {
+            history.pop_front();
+        }
+        let too_long = session.turns.len() - history.len();
+        let mut tool_loop = ToolLoop::new(&self.spec, &run, events, tools, &log, history, question);
+        let ((), answer) = tokio::join!(log.begin(), tool_loop.answer(logged));
+        log.end();
+        let (answer, turn) = answer?;
+        let removed_turns = session.turns.len() - tool_loop.history.len();
+        let mut removals = self.memory.append(session, turn, removed_turns).await?;
+        if too_long > 0 {
+            let reason = "the history exceeds spec.orchestration.history_bytes of the agent";
+            removals.push(removal(too_long, reason));
+        }
+        if is_lost {
+            removals.push(self.memory.record_loss());
+        }
+        if log.begins_again {
+            let reason = "the node that ran it has stopped, and no other node knows all tools that it called: they were called again";
+            removals.push(removal(0, reason));
+        }
+        for removal in removals {
+            tool_loop.add_step(removal);
+        }
+        let (progress, steps) = (tool_loop.progress, tool_loop.steps);
+        Ok(RunAnswer {
+            answer,
+            finish_reason: tool_loop.incomplete_reason.map(str::to_owned),
+            session_id: run.session.id,
+            model: progress.model_name,
+            usage: progress.usage,
+            steps,
+            node: run.node_name,
+        })
+    }
+}

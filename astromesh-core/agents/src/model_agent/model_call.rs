@@ -1,0 +1,104 @@
+//! One call of a model, in the format of Chat Completions.
+
+use crate::json_request;
+use crate::model_agent::model_answer::{Completion, read_stream, read_whole};
+use crate::run::Run;
+use crate::run::error::{ModelRejection, RunError};
+use crate::run::event_stream::EventSender;
+use crate::run::nesting::number;
+use astromesh_core::api::{HOPS_HEADER, PROVIDER_HEADER};
+use astromesh_core::http::read_bounded;
+use astromesh_core::http::response::{Response, is_event_stream};
+use astromesh_core::model_api::error_reason::error_reason;
+use astromesh_core::model_api::{SentText, is_too_long};
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use hyper::header::{HeaderValue, RETRY_AFTER};
+use serde_json::json as value;
+use std::sync::Arc;
+
+const MAX_ERROR_BYTES: usize = 64 * 1_024;
+
+impl Run {
+    /// Calls a model. `events` get its text as it arrives. `sent` is the beginning of an answer that the client has from a node that is gone.
+    pub(crate) async fn call_model(
+        &self,
+        provider: &str,
+        body: Bytes,
+        sent: Option<String>,
+        events: &EventSender,
+    ) -> Result<Completion, RunError> {
+        let mut request = json_request(body);
+        let provider = HeaderValue::from_str(provider).map_err(|_| {
+            RunError::bad_gateway(format!("{provider:?} is not a valid provider name"))
+        })?;
+        request.headers_mut().insert(PROVIDER_HEADER, provider);
+        self.trace_headers.write(request.headers_mut());
+        self.client.write(request.headers_mut());
+        // The header is for the next node, which is one hop further.
+        let hops = number(&self.headers, &HOPS_HEADER).saturating_sub(1);
+        let models = Arc::clone(&self.models);
+        let mut response = models.chat(hops, sent.map(SentText), request).await;
+        if !response.status().is_success() {
+            return Err(read_error(response).await);
+        }
+        if is_event_stream(response.headers()) {
+            let beginning = response.extensions_mut().remove::<SentText>();
+            let beginning = beginning.map(|text| text.0).unwrap_or_default();
+            return read_stream(response, beginning, events).await;
+        }
+        let completion = read_whole(response).await?;
+        if !completion.text.is_empty() {
+            events.send(&value!({ "delta": completion.text }));
+        }
+        Ok(completion)
+    }
+}
+
+/// Reads an error in any of the usual formats.
+async fn read_error(response: Response) -> RunError {
+    let (head, body) = response.into_parts();
+    let body = read_bounded(body, MAX_ERROR_BYTES)
+        .await
+        .unwrap_or_default();
+    let message = error_reason(&body);
+    let status = match head.status {
+        StatusCode::TOO_MANY_REQUESTS
+        | StatusCode::SERVICE_UNAVAILABLE
+        | StatusCode::GATEWAY_TIMEOUT => head.status,
+        // A missing model is a 404 of the model, not of the agent.
+        _ => StatusCode::BAD_GATEWAY,
+    };
+    RunError {
+        status,
+        detail: format!(
+            "the model request failed with status {}: {message}",
+            head.status.as_u16()
+        ),
+        retry_after: head.headers.get(RETRY_AFTER).cloned(),
+        rejection: rejection(head.status, &message),
+    }
+}
+
+fn rejection(status: StatusCode, message: &str) -> Option<ModelRejection> {
+    match status {
+        StatusCode::PAYLOAD_TOO_LARGE => Some(ModelRejection::TooLong),
+        StatusCode::TOO_MANY_REQUESTS => None,
+        // Some servers report a request that is too long as their own failure.
+        _ if is_too_long(message) => Some(ModelRejection::TooLong),
+        StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => match message.trim() {
+            "" => Some(ModelRejection::Unexplained),
+            _ => Some(ModelRejection::Other(message.to_owned())),
+        },
+        // So does llama.cpp with pictures that its model cannot see.
+        _ if is_about_attachment(message) => Some(ModelRejection::Other(message.to_owned())),
+        _ => None,
+    }
+}
+
+/// Whether the message of an error is about a picture, a sound or a video.
+fn is_about_attachment(message: &str) -> bool {
+    const WORDS: [&str; 5] = ["image", "multimodal", "mmproj", "audio", "video"];
+    let message = message.to_lowercase();
+    WORDS.iter().any(|word| message.contains(word))
+}

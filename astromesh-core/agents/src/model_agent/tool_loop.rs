@@ -1,0 +1,309 @@
+//! The loop of an agent that a model runs: call the model, call the tools that it asks for, and call it again with the results,
+//! until it answers. The last call that `max_iterations` allows tells the model to answer without tools.
+
+mod request;
+
+use crate::model_agent::model_answer::{Completion, MAX_CALLS, ToolCall, parse_text};
+use crate::model_agent::run_log::{LoggedAnswer, RunLog, RunProgress, ToolResult};
+use crate::run::Run;
+use crate::run::error::RunError;
+use crate::run::event_stream::EventSender;
+use crate::run::history_message::HistoryMessage;
+use crate::run::question::Question;
+use crate::run::text::{STEP_CHARS, excerpt};
+use crate::sessions::thoughts::SentThoughts;
+use crate::sessions::turn_list::Turn;
+use crate::tools::Tools;
+use astromesh_core::api::{Usage, incomplete_reason};
+use astromesh_core::config::agent::{Llm, Pattern};
+use astromesh_core::json_tree;
+use astromesh_telemetry::traces::Span;
+use futures_util::future::join_all;
+use serde_json::{Value, json as value};
+use std::collections::{BTreeMap, VecDeque};
+use std::iter::once;
+use tokio::time::Instant;
+
+/// The default of `spec.orchestration.max_iterations`.
+const MAX_ITERATIONS: u32 = 10;
+
+/// One run of an agent.
+pub(crate) struct ToolLoop<'a> {
+    spec: &'a Llm,
+    run: &'a Run,
+    events: EventSender,
+    tools: Tools,
+    log: &'a RunLog,
+    /// The turns that the model gets. It may reject a long history; then the oldest turns are removed.
+    pub(crate) history: VecDeque<Turn>,
+    question: Question,
+    /// Whether the model first makes a plan.
+    makes_plan: bool,
+    /// The answers of the model that call tools, with their results.
+    answers: Vec<LoggedAnswer>,
+    /// What the model gets of its thoughts.
+    thoughts: SentThoughts,
+    /// Why the request was shortened last.
+    too_long: String,
+    /// What the client has of the next answer of the model, if the node that began it is gone.
+    sent: Option<String>,
+    /// How much the model gets of each tool result.
+    max_result_bytes: usize,
+    pub(crate) progress: RunProgress,
+    pub(crate) steps: Vec<Value>,
+    /// Why the final answer is incomplete, if it is.
+    pub(crate) incomplete_reason: Option<&'static str>,
+}
+
+/// Whether the model may call tools.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ToolUse {
+    Allowed,
+    Forbidden,
+    /// Forbidden, and the request contains no tools.
+    Impossible,
+}
+
+impl<'a> ToolLoop<'a> {
+    pub(crate) fn new(
+        spec: &'a Llm,
+        run: &'a Run,
+        events: EventSender,
+        tools: Tools,
+        log: &'a RunLog,
+        history: VecDeque<Turn>,
+        question: Question,
+    ) -> Self {
+        Self {
+            spec,
+            run,
+            events,
+            tools,
+            log,
+            history,
+            question,
+            makes_plan: false,
+            answers: Vec::new(),
+            thoughts: SentThoughts::default(),
+            too_long: String::new(),
+            sent: run.sent.clone(),
+            max_result_bytes: usize::MAX,
+            progress: RunProgress {
+                model_name: spec.model.clone(),
+                ..RunProgress::default()
+            },
+            steps: Vec::new(),
+            incomplete_reason: None,
+        }
+    }
+
+    /// Runs until the model answers. Returns the answer, and the turn to store in the session. Another node may have got the first answers
+    /// of the model.
+    pub(crate) async fn answer(
+        &mut self,
+        mut logged: VecDeque<LoggedAnswer>,
+    ) -> Result<(String, Turn), RunError> {
+        self.report_missing_tools(0);
+        let mut logged_steps = self.steps.len();
+        let orchestration = &self.spec.orchestration;
+        let max_iterations = orchestration.max_iterations.unwrap_or(MAX_ITERATIONS);
+        let needs_plan = orchestration.pattern == Some(Pattern::PlanAndExecute);
+        if needs_plan && max_iterations > 1 && logged.is_empty() {
+            self.make_plan().await?;
+        }
+        let mut needs_tools = true;
+        loop {
+            let mut answer = match logged.pop_front() {
+                Some(answer) => self.repeat(answer)?,
+                None => {
+                    let may_call = needs_tools && self.progress.model_calls + 1 < max_iterations;
+                    let tool_use = match may_call {
+                        true => ToolUse::Allowed,
+                        false => ToolUse::Forbidden,
+                    };
+                    let completion = self.call_model(tool_use).await?;
+                    if completion.calls.is_empty() && !self.is_for_client(tool_use) {
+                        // The model knows the answer now, and gives it again in the form for the client.
+                        needs_tools = false;
+                        continue;
+                    }
+                    let message = HistoryMessage::new(&completion.message);
+                    if completion.calls.is_empty() {
+                        let finish_reason = completion.finish_reason.as_deref();
+                        self.incomplete_reason = finish_reason.and_then(incomplete_reason);
+                        return Ok((completion.text, self.turn(message)));
+                    }
+                    if self.progress.model_calls >= max_iterations {
+                        return Err(RunError::bad_gateway(format!(
+                            "no final answer after {} model calls (spec.orchestration.max_iterations)",
+                            self.progress.model_calls
+                        )));
+                    }
+                    let answer = LoggedAnswer {
+                        message,
+                        calls: completion.calls,
+                        node: self.run.node_name.clone(),
+                        progress: self.progress.clone(),
+                        steps: self.steps[logged_steps..].to_vec(),
+                        results: BTreeMap::new(),
+                    };
+                    self.log.add_answer(&answer).await;
+                    answer
+                }
+            };
+            // A model calls several tools at once if they do not depend on each other.
+            let calls = answer.calls.iter().take(MAX_CALLS).enumerate();
+            let results = calls.map(|(place, call)| self.result_of(place, call, &answer));
+            let results = join_all(results).await;
+            for result in &results {
+                self.add_step(result.step.clone());
+            }
+            answer.results = results.into_iter().enumerate().collect();
+            self.answers.push(answer);
+            logged_steps = self.steps.len();
+        }
+    }
+
+    /// The turn to store in the session. It ends with this answer.
+    fn turn(&self, answer: HistoryMessage) -> Turn {
+        let question = once(self.question.without_attachments());
+        question.chain(self.messages()).chain([answer]).collect()
+    }
+
+    /// Does what another node did up to this answer. Fails if that node may have called a tool that must not be called twice.
+    fn repeat(&mut self, answer: LoggedAnswer) -> Result<LoggedAnswer, RunError> {
+        let open = answer.open_calls().map(|call| call.name.as_str());
+        let acted: Vec<&str> = open
+            .filter(|name| !self.tools.may_be_repeated(name))
+            .collect();
+        if !acted.is_empty() {
+            let (node, tools) = (&answer.node, acted.join(" and "));
+            let detail = format!("{node} stopped while it called {tools}: it may have acted");
+            return Err(RunError::bad_gateway(detail));
+        }
+        if let (None, Some(plan)) = (&self.progress.plan, &answer.progress.plan) {
+            self.makes_plan = true;
+            self.text_events(ToolUse::Forbidden)
+                .send(&value!({ "delta": plan }));
+        }
+        let message: Value = answer.message.parse().unwrap_or_default();
+        let text = parse_text(message.get("content"));
+        if !text.is_empty() {
+            self.text_events(ToolUse::Allowed)
+                .send(&value!({ "delta": text }));
+        }
+        self.progress = answer.progress.clone();
+        for step in &answer.steps {
+            self.add_step(step.clone());
+        }
+        Ok(answer)
+    }
+
+    /// Calls a tool, unless its result is known.
+    async fn result_of(&self, place: usize, call: &ToolCall, answer: &LoggedAnswer) -> ToolResult {
+        if let Some(result) = answer.results.get(&place) {
+            self.tools.skip_call(&call.name, &call.arguments);
+            return result.clone();
+        }
+        let result = self.call_tool(call).await;
+        self.log.add_result(place, &result).await;
+        result
+    }
+
+    async fn make_plan(&mut self) -> Result<(), RunError> {
+        self.makes_plan = true;
+        let mut completion = self.call_model(ToolUse::Forbidden).await?;
+        let plan = completion.text;
+        self.add_step(value!({"type": "plan", "plan": excerpt(&plan, STEP_CHARS)}));
+        self.progress.plan = Some(plan);
+        // Calls would need results.
+        completion.message.remove("tool_calls");
+        self.progress.plan_message = Some(completion.message);
+        Ok(())
+    }
+
+    async fn call_model(&mut self, tool_use: ToolUse) -> Result<Completion, RunError> {
+        self.progress.model_calls += 1;
+        let result = self.complete(tool_use).await;
+        let must_leave_out_tools = match &result {
+            // Some servers ignore `tool_choice`, such as Ollama.
+            Ok(completion) => !completion.calls.is_empty(),
+            // Some reject tools beside a form, such as Google's.
+            Err(error) => error.rejection.is_some() && self.form_for(tool_use).is_some(),
+        };
+        match tool_use == ToolUse::Forbidden && must_leave_out_tools {
+            true => self.complete(ToolUse::Impossible).await,
+            false => result,
+        }
+    }
+
+    /// Requests a completion, and adds a step for it.
+    async fn complete(&mut self, tool_use: ToolUse) -> Result<Completion, RunError> {
+        let began = Instant::now();
+        let completion = self.request_completion(tool_use).await?;
+        let (sum, usage) = (self.progress.usage, Usage::from(completion.usage));
+        self.progress.usage = Usage {
+            prompt_tokens: sum.prompt_tokens.saturating_add(usage.prompt_tokens),
+            completion_tokens: sum
+                .completion_tokens
+                .saturating_add(usage.completion_tokens),
+            total_tokens: sum.total_tokens.saturating_add(usage.total_tokens),
+        };
+        if let Some(name) = &completion.model {
+            self.progress.model_name.clone_from(name);
+        }
+        let calls = completion.calls.iter();
+        let calls: Vec<&str> = calls.map(|call| call.name.as_str()).collect();
+        let mut step = value!({
+            "type": "model", "model": self.progress.model_name, "calls": calls, "usage": usage, "ms": millis_since(began),
+        });
+        if let Some(reason) = &completion.finish_reason {
+            step["finish_reason"] = value!(reason);
+        }
+        self.add_step(step);
+        Ok(completion)
+    }
+
+    /// Calls a tool. Errors are text, too, for the model to react to.
+    async fn call_tool(&self, call: &ToolCall) -> ToolResult {
+        let began = Instant::now();
+        let (mut span, trace) = Span::start_step(&self.run.trace_headers, || {
+            format!("execute_tool {}", call.name)
+        });
+        span.set_text("gen_ai.operation.name", "execute_tool");
+        span.set_text("gen_ai.tool.name", &call.name);
+        span.set_text("gen_ai.tool.call.id", &call.id);
+        let result = self.tools.call(&call.name, &call.arguments, trace).await;
+        match &result {
+            Ok(_) => span.succeed(),
+            Err(error) => span.fail(error.kind),
+        }
+        drop(span);
+        let is_ok = result.is_ok();
+        let result = result.unwrap_or_else(|error| format!("error: {}", error.detail));
+        let arguments = json_tree::parse(call.arguments.as_bytes());
+        let arguments = arguments.unwrap_or_else(|_| value!(call.arguments));
+        let step = value!({
+            "type": "tool", "tool": call.name, "arguments": arguments, "ok": is_ok,
+            "result": excerpt(&result, STEP_CHARS), "ms": millis_since(began),
+        });
+        ToolResult { text: result, step }
+    }
+
+    /// Adds a step for each reason why tools are missing, after the first `known` ones.
+    fn report_missing_tools(&mut self, known: usize) {
+        let missing = self.tools.missing[known..].to_vec();
+        for (name, reason) in missing {
+            self.add_step(value!({"type": "tool", "tool": name, "ok": false, "result": reason}));
+        }
+    }
+
+    pub(crate) fn add_step(&mut self, step: Value) {
+        self.events.send(&value!({ "step": step }));
+        self.steps.push(step);
+    }
+}
+
+fn millis_since(began: Instant) -> u64 {
+    u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,252 @@
+//! What the model gets of a run, and what is left out if its server rejects that.
+
+use super::{ToolLoop, ToolUse};
+use crate::model_agent::model_answer::{Completion, MAX_CALLS};
+use crate::run::error::{ModelRejection, RunError};
+use crate::run::event_stream::EventSender;
+use crate::run::history_message::{HistoryMessage, text_bytes};
+use crate::run::text::shorten;
+use crate::sessions::memory::removal;
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use serde::Serialize;
+use serde_json::{Value, json as value};
+use std::collections::BTreeMap;
+use std::iter::once;
+
+/// A longer history or tool result is taken for too long if the server rejects the request without a reason.
+const LONG_BYTES: usize = 16 * 1_024;
+
+/// Results of tools are not cut to less than half of this.
+const SHORT_RESULT_BYTES: usize = 1_024;
+
+const PLAN_PROMPT: &str = "\n\nFirst make a plan: numbered steps, short, each with what it is to find out or to do. \
+                           Do not carry it out yet, and call no tools.";
+
+const EXECUTE_PROMPT: &str =
+    "Now carry out this plan step by step, and then give the answer alone.";
+
+/// A request in the format of Chat Completions.
+#[derive(Serialize)]
+struct ModelChat<'a> {
+    #[serde(flatten)]
+    parameters: BTreeMap<&'a str, &'a Value>,
+    model: &'a str,
+    messages: Vec<HistoryMessage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tools: Vec<&'a Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tool_choice: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_format: Option<&'a Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream_options: Option<Value>,
+}
+
+impl ToolLoop<'_> {
+    /// Requests a completion. A request that the server rejects is changed and sent again, if a change can help.
+    pub(super) async fn request_completion(
+        &mut self,
+        tool_use: ToolUse,
+    ) -> Result<Completion, RunError> {
+        let (turns, missing_tools) = (self.history.len(), self.tools.missing.len());
+        let max_result_bytes = self.max_result_bytes;
+        let lacked_earlier = self.question.lacks_earlier;
+        let completion = loop {
+            let request = self.request(tool_use);
+            let provider = &self.spec.provider;
+            let events = self.text_events(tool_use);
+            let is_for_client = self.is_for_client(tool_use);
+            let sent = self.sent.take_if(|_| is_for_client);
+            let error = match self.run.call_model(provider, request, sent, &events).await {
+                Ok(completion) => break completion.check()?,
+                Err(error) => error,
+            };
+            if !self.remove_rejected(&error) {
+                return Err(self.advise(error, self.form_for(tool_use).is_some()));
+            }
+        };
+        if self.history.len() < turns {
+            let removed = turns - self.history.len();
+            self.add_step(removal(removed, &self.too_long));
+        }
+        if self.question.lacks_earlier && !lacked_earlier {
+            let cause = &self.too_long;
+            let reason = format!("pictures and files of earlier messages are left out: {cause}");
+            self.add_step(removal(0, &reason));
+        }
+        if self.max_result_bytes < max_result_bytes {
+            let (bytes, cause) = (self.max_result_bytes, &self.too_long);
+            let reason = format!("results of tools are cut after {bytes} bytes: {cause}");
+            self.add_step(removal(0, &reason));
+        }
+        self.report_missing_tools(missing_tools);
+        Ok(completion)
+    }
+
+    /// The form for a request. Some servers let their model call no tools if they get one, so only the last request has it.
+    pub(super) fn form_for(&self, tool_use: ToolUse) -> Option<&Value> {
+        let is_planning = self.makes_plan && self.progress.plan.is_none();
+        let may_call = tool_use == ToolUse::Allowed && !self.tools.definitions().is_empty();
+        let form = self.run.body.form.as_ref();
+        form.filter(|_| !is_planning && !may_call)
+    }
+
+    /// Whether the text that the model returns is for the client. If that has prescribed a form, it can read no other text.
+    pub(super) fn is_for_client(&self, tool_use: ToolUse) -> bool {
+        self.run.body.form.is_none() || self.form_for(tool_use).is_some()
+    }
+
+    /// Where that text goes.
+    pub(super) fn text_events(&self, tool_use: ToolUse) -> EventSender {
+        match self.is_for_client(tool_use) {
+            true => self.events.clone(),
+            false => EventSender::default(),
+        }
+    }
+
+    fn request(&self, tool_use: ToolUse) -> Bytes {
+        let tools = match tool_use {
+            ToolUse::Impossible => Vec::new(),
+            ToolUse::Allowed | ToolUse::Forbidden => self.tools.definitions(),
+        };
+        let is_forbidden = tool_use == ToolUse::Forbidden && !tools.is_empty();
+        let form = self.form_for(tool_use);
+        let parameters = self.spec.parameters.iter();
+        let parameters =
+            parameters.filter(|(name, _)| form.is_none() || *name != "response_format");
+        // OpenAI rejects this parameter without tools.
+        let parameters =
+            parameters.filter(|(name, _)| !tools.is_empty() || *name != "parallel_tool_calls");
+        let system_prompt = self.spec.system_prompt.iter();
+        let system_prompt = system_prompt.map(|prompt| HistoryMessage::text("system", prompt));
+        let is_streaming = self.events.is_streaming();
+        let history = self.history.iter().flatten().cloned();
+        let messages = history.chain(self.asked()).chain(self.messages());
+        let messages = messages.map(|message| self.thoughts.apply(&message));
+        let request = ModelChat {
+            parameters: parameters
+                .map(|(name, value)| (name.as_str(), value))
+                .collect(),
+            model: &self.spec.model,
+            messages: system_prompt.chain(messages).collect(),
+            tool_choice: is_forbidden.then_some("none"),
+            tools,
+            response_format: form,
+            stream: is_streaming.then_some(true),
+            stream_options: is_streaming.then(|| value!({"include_usage": true})),
+        };
+        let json = serde_json::to_vec(&request);
+        json.expect("text keys and finite numbers always make JSON")
+            .into()
+    }
+
+    /// The answers of the model and the results of its tools, as the model gets them.
+    pub(super) fn messages(&self) -> impl Iterator<Item = HistoryMessage> {
+        self.answers.iter().flat_map(|answer| {
+            let results = answer.calls.iter().enumerate().map(|(place, call)| {
+                let text = match answer.results.get(&place) {
+                    Some(result) => result.text.clone(),
+                    None => {
+                        format!("error: not called; at most {MAX_CALLS} tools are called at a time")
+                    }
+                };
+                HistoryMessage::tool_result(&call.id, &shorten(text, self.max_result_bytes))
+            });
+            once(answer.message.clone()).chain(results)
+        })
+    }
+
+    /// The question as the model gets it: with the plan and its prompts, which are not stored in the session.
+    fn asked(&self) -> Vec<HistoryMessage> {
+        // Some models reject two messages of the user in a row, so question and prompt are one.
+        let prompt = if self.makes_plan { PLAN_PROMPT } else { "" };
+        let mut asked = vec![self.question.message(prompt)];
+        if let Some(plan) = &self.progress.plan {
+            asked.push(match &self.progress.plan_message {
+                Some(message) => HistoryMessage::new(message),
+                None => HistoryMessage::text("assistant", plan),
+            });
+            asked.push(HistoryMessage::text("user", EXECUTE_PROMPT));
+        }
+        asked
+    }
+
+    /// Removes what a server rejects in a request. Returns whether the next request differs.
+    fn remove_rejected(&mut self, error: &RunError) -> bool {
+        let Some(rejection) = &error.rejection else {
+            return false;
+        };
+        let has_answers =
+            !self.history.is_empty() || !self.answers.is_empty() || self.progress.plan.is_some();
+        if let ModelRejection::Other(message) = rejection {
+            if has_answers && let Some(thoughts) = self.thoughts.after(message) {
+                self.thoughts = thoughts;
+                return true;
+            }
+            if self.tools.leave_out_rejected(message) {
+                return true;
+            }
+        }
+        if self.question.leave_out_earlier() {
+            self.too_long.clone_from(&error.detail);
+            return true;
+        }
+        match rejection {
+            ModelRejection::TooLong => self.halve(0, &error.detail),
+            ModelRejection::Unexplained => self.halve(LONG_BYTES, &error.detail),
+            ModelRejection::Other(_) => false,
+        }
+    }
+
+    /// Halves the history or the longest tool result, whichever is longer. Does nothing if both have at most `min_bytes`.
+    fn halve(&mut self, min_bytes: usize, reason: &str) -> bool {
+        let history = text_bytes(self.history.iter().flatten());
+        let answers = self.answers.iter();
+        let results = answers.flat_map(|answer| answer.results.values());
+        let longest = results.map(|result| result.text.len()).max();
+        let longest = longest.unwrap_or_default().min(self.max_result_bytes);
+        if longest > history.max(min_bytes).max(SHORT_RESULT_BYTES) {
+            self.max_result_bytes = longest / 2;
+        } else if history > min_bytes {
+            let turns = self.history.len();
+            self.history.drain(..turns.div_ceil(2));
+        } else {
+            return false;
+        }
+        reason.clone_into(&mut self.too_long);
+        true
+    }
+
+    /// Adds to an error what the user can do.
+    fn advise(&self, error: RunError, has_form: bool) -> RunError {
+        let turns = self.history.len();
+        let (status, advice) = match error.rejection {
+            // This node has not failed, and should get the requests of others.
+            Some(_) if self.question.has_attachments() => (
+                StatusCode::BAD_REQUEST,
+                "the question has pictures, sounds or files, which the model may not take"
+                    .to_owned(),
+            ),
+            Some(ModelRejection::Other(_)) if has_form => (
+                StatusCode::BAD_REQUEST,
+                "the request has a response_format, which the model may not support".to_owned(),
+            ),
+            Some(ModelRejection::Other(_)) if turns > 0 => (
+                error.status,
+                format!(
+                    "if an earlier turn of the session is the cause ({turns} are in the request), begin a new session"
+                ),
+            ),
+            _ => return error,
+        };
+        let detail = format!("{}; {advice}", error.detail);
+        RunError {
+            status,
+            detail,
+            ..error
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Has each run done by the best node, and another one go on with it if that dies. Later runs of a session go to the node that has its
+//! history.
+
+pub(crate) mod request_body;
+mod resumed_stream;
+mod session_placement;
+pub(crate) mod target;
+
+use crate::Depth;
+use crate::model_agent::run_log::{IS_RESUMED, RUN_ID};
+use crate::routing::request_body::session_name;
+use crate::routing::resumed_stream::{GoOn, with_continuation};
+use crate::routing::target::{AgentRun, BackgroundRun, RunAttempt};
+use crate::run::run_request::with_field;
+use crate::service::Agents;
+use crate::sessions::deleted_turns::{self, TOMBSTONES};
+use astromesh_core::api::ServiceKind;
+use astromesh_core::http::response::{Response, is_event_stream};
+use astromesh_core::http::{Body, full};
+use astromesh_core::random;
+use astromesh_router::{
+    BudgetExemption, LostNode, RequestOrigin, Routed, Session, can_have_sessions,
+};
+use astromesh_telemetry::requests::Recorder;
+use futures_util::future::BoxFuture;
+use hyper::body::Bytes;
+use hyper::header::HeaderValue;
+use hyper::{Request, StatusCode};
+use maia::Label;
+use maia::view::Capability;
+use std::sync::Arc;
+
+pub(crate) const YES: HeaderValue = HeaderValue::from_static("true");
+
+impl Agents {
+    /// Has the best node run `agent`. `client` is the address of the client, or `None` if the request began on this node.
+    #[inline(never)]
+    pub fn run<'a>(
+        self: &'a Arc<Self>,
+        client: Option<&'a HeaderValue>,
+        origin: RequestOrigin,
+        agent: &'a Label,
+        request: Request<Body>,
+    ) -> BoxFuture<'a, Response> {
+        // With the box and `inline(never)`, a run is compiled once, and not again in each package that awaits it.
+        Box::pin(self.route_run(client, origin, agent, request))
+    }
+
+    async fn route_run(
+        self: &Arc<Self>,
+        client: Option<&HeaderValue>,
+        origin: RequestOrigin,
+        agent: &Label,
+        request: Request<Body>,
+    ) -> Response {
+        if let Some(recorder) = request.extensions().get::<Recorder>() {
+            recorder.set_target(ServiceKind::Agent, agent.as_str());
+        }
+        // Before routing, because such a response says nothing about the health of a node.
+        if let Err(response) = Depth::check(request.headers()) {
+            self.context.outcomes.count("loop");
+            return response;
+        }
+        // The node that forwarded a request has chosen this one for its session.
+        let (session, request, again) = match origin {
+            RequestOrigin::Node { .. } => (None, request, None),
+            _ => match self.prepare(agent, request).await {
+                Ok(prepared) => prepared,
+                Err(response) => return response,
+            },
+        };
+        let attempt = match again {
+            Some(_) => RunAttempt::Resumable,
+            None => RunAttempt::Only,
+        };
+        let run = AgentRun::new(self, agent, attempt);
+        let Routed {
+            mut response,
+            node,
+            lost,
+            ..
+        } = run.route(client, origin, session.clone(), request).await;
+        if let Some(again) = again {
+            // Few runs need it, and it needs much room.
+            let (agents, agent, client) = (Arc::clone(self), agent.clone(), client.cloned());
+            let lost = lost.or_else(|| node.clone().map(LostNode::Closed));
+            let go_on: GoOn = Box::new(move |sent| {
+                let again = again.map(|body| with_field(&body, "sent", &sent));
+                Box::pin(agents.go_on(client, origin, agent, session, lost, again))
+            });
+            if node.is_none() && response.status() == StatusCode::BAD_GATEWAY {
+                response = go_on(String::new()).await.unwrap_or(response);
+            } else if is_event_stream(response.headers()) && run.is_resumable() {
+                response = with_continuation(response, go_on);
+            }
+        }
+        response
+    }
+
+    /// Returns the session of a client's request, the request, and the one by which another node goes on if the first one dies. A long
+    /// request has none, and neither has a node without a mesh.
+    pub(crate) async fn prepare(
+        &self,
+        agent: &Label,
+        mut request: Request<Body>,
+    ) -> Result<(Option<Session>, Request<Body>, Option<Request<Bytes>>), Response> {
+        request.headers_mut().remove(TOMBSTONES);
+        let Some(mesh) = &self.context.mesh else {
+            return Ok((None, request, None));
+        };
+        let (mut head, body) = request.into_parts();
+        let body = self.read_short(&head.headers, body).await?;
+        let nodes = mesh.routing.candidates(Capability::Agent(agent));
+        let has_choice = || nodes.iter().filter(can_have_sessions).nth(1).is_some();
+        // Also with one node: the session has to stay there when another one joins.
+        let session = match session_name(&head.headers, body.as_deref().unwrap_or_default()) {
+            Ok(Some(name)) => Some((self.place_session(agent, &name, &head.headers, &nodes)).await),
+            Err(response) if has_choice() => return Err(response),
+            Ok(None) | Err(_) => None,
+        };
+        let sessions = &self.hosted.memory.sessions;
+        deleted_turns::write(sessions, agent, &mut head.headers, |headers| {
+            session_name(headers, body.as_deref().unwrap_or_default()).ok()?
+        });
+        head.headers.remove(RUN_ID);
+        head.headers.remove(IS_RESUMED);
+        let bytes = match body {
+            Ok(bytes) => bytes,
+            Err(body) => return Ok((session, Request::from_parts(head, body), None)),
+        };
+        let id = match head.extensions.get() {
+            Some(BackgroundRun(id)) => id.clone(),
+            None => {
+                HeaderValue::from_str(&random::uuid().to_string()).expect("it is visible ASCII")
+            }
+        };
+        head.headers.insert(RUN_ID, id);
+        let mut again = Request::from_parts(head.clone(), bytes.clone());
+        again.headers_mut().insert(IS_RESUMED, YES);
+        let request = Request::from_parts(head, full(bytes));
+        Ok((session, request, Some(again)))
+    }
+
+    /// Has another node go on with a run whose node is gone. `None` if no node can.
+    async fn go_on(
+        self: Arc<Self>,
+        client: Option<HeaderValue>,
+        origin: RequestOrigin,
+        agent: Label,
+        session: Option<Session>,
+        lost: Option<LostNode>,
+        again: Request<Vec<u8>>,
+    ) -> Option<Response> {
+        let run = AgentRun::new(&self, &agent, RunAttempt::Resumed);
+        // A run is resumed only once.
+        let exemption = &mut BudgetExemption::default();
+        if run.find_resuming_nodes().await == 0
+            || !self.router.may_retry(lost.as_ref(), exemption).await
+        {
+            return None;
+        }
+        log::info!("another node goes on with a run of the agent {agent}: the connection broke");
+        let again = again.map(full);
+        let routed = run.route(client.as_ref(), origin, session, again).await;
+        routed.node.is_some().then_some(routed.response)
+    }
+}

@@ -1,0 +1,220 @@
+//! What the router must know of a run: which nodes suit it, and whether it may run twice.
+
+use crate::MAX_BODY;
+use crate::model_agent::run_log::RUN_ID;
+use crate::routing::request_body::SESSION_LOOKUP;
+use crate::service::Agents;
+use astromesh_core::api::{AgentServer, NodeServers, SlotTarget};
+use astromesh_core::config::settings::Service;
+use astromesh_core::http::body_limit::UploadTimeout;
+use astromesh_core::http::response::{Response, error_response};
+use astromesh_core::http::{Body, full};
+use astromesh_core::text::text_file::plain_json;
+use astromesh_router::{
+    Admission, ErrorResponses, FindQueues, Job, LocalRunner, Need, NotRun, Ranking, Rejection,
+    RequestOrigin, Routed, Session, Target,
+};
+use http_body_util::BodyExt;
+use hyper::header::HeaderValue;
+use hyper::{Request, StatusCode};
+use maia::Label;
+use maia::selector::Candidate;
+use maia::view::Capability;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a run whose node died waits for the lists of agents of other nodes.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The id of a run whose client comes back for the answer.
+#[derive(Clone, Debug)]
+pub(crate) struct BackgroundRun(pub(crate) HeaderValue);
+
+/// A run of an agent, for the router.
+pub(crate) struct AgentRun<'a> {
+    agents: &'a Arc<Agents>,
+    agent: &'a Label,
+    pub(crate) attempt: RunAttempt,
+}
+
+/// What happens to a run if its node dies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RunAttempt {
+    /// The router may have another node run it from the beginning.
+    Only,
+    /// Another node can go on with it.
+    Resumable,
+    /// This is the other node. If it dies, too, the run may be the reason.
+    Resumed,
+}
+
+impl<'a> AgentRun<'a> {
+    pub(crate) fn new(agents: &'a Arc<Agents>, agent: &'a Label, attempt: RunAttempt) -> Self {
+        Self {
+            agents,
+            agent,
+            attempt,
+        }
+    }
+
+    /// Has the best node run it. If that succeeds, later runs of the session go to the same node.
+    pub(crate) async fn route(
+        &self,
+        client: Option<&HeaderValue>,
+        origin: RequestOrigin,
+        session: Option<Session>,
+        request: Request<Body>,
+    ) -> Routed {
+        let router = &self.agents.router;
+        let hosted = self.agents.hosted.agent(self.agent);
+        let own_limit = hosted.as_ref().and_then(|agent| agent.limit.as_ref());
+        let description = format!("agent {:?}", self.agent.as_str());
+        let job = Job {
+            kind: description.clone(),
+            description,
+            text_answer: None,
+            wants_tokens: false,
+            capability: Capability::Agent(self.agent),
+            service: Service::Agents,
+            session,
+            body_limit: MAX_BODY,
+            replay_bytes: SESSION_LOOKUP.bytes,
+            is_local: hosted.is_some(),
+            may_use_local_servers: false,
+            // Runs that wait for their agent take no slot from the other agents.
+            limits: [own_limit, Some(&self.agents.limit)],
+            queue_timeout: self.agents.context.settings.limits.node_first_byte_timeout,
+            may_forward: !origin.is_node(),
+            is_rest: self.attempt == RunAttempt::Resumed,
+        };
+        let routed = router.route(origin, client, &job, self, request).await;
+        if let (Some(session), Some(node)) = (&job.session, routed.answered_by()) {
+            router.remember_session(session, node.clone());
+        }
+        routed
+    }
+
+    /// Whether another node can go on with the run if the first one dies.
+    pub(crate) fn is_resumable(&self) -> bool {
+        self.attempt == RunAttempt::Resumable && self.resuming_nodes() > 1
+    }
+
+    /// The same as [`resuming_nodes`](Self::resuming_nodes), after a look at the lists that say it.
+    pub(crate) async fn find_resuming_nodes(&self) -> usize {
+        let router = &self.agents.router;
+        router.request_servers(Need::Routing);
+        router.inventory.wait(LIST_TIMEOUT).await;
+        self.resuming_nodes()
+    }
+
+    /// How many nodes can go on with runs of the agent.
+    fn resuming_nodes(&self) -> usize {
+        let others = self.agents.router.inventory.others();
+        let lists = others.lists().map(|(_, list, _)| list);
+        let others = lists.filter(|list| resumes(list, self.agent)).count();
+        others + usize::from(self.is_here(|server| server.resumes))
+    }
+
+    /// Whether this node has the agent, and that is so.
+    fn is_here(&self, is_so: impl Fn(&AgentServer) -> bool) -> bool {
+        let agent = self.agents.hosted.agent(self.agent);
+        agent.is_some_and(|agent| is_so(&agent.server(self.agent)))
+    }
+}
+
+/// Whether a node can go on with runs of this agent.
+fn resumes(servers: &NodeServers, agent: &Label) -> bool {
+    let mut agents = servers.agents.iter();
+    agents.any(|server| server.name == agent.as_str() && server.resumes)
+}
+
+impl Target for AgentRun<'_> {
+    fn slot_target(&self) -> SlotTarget {
+        SlotTarget::Agent(self.agent.to_string())
+    }
+
+    fn may_run_twice(&self, has_key: bool) -> bool {
+        let (agent, others) = (self.agent.as_str(), self.agents.router.inventory.others());
+        let is_idempotent =
+            || self.is_here(|server| server.idempotent) || others.is_idempotent(agent);
+        let knows_key =
+            || self.is_here(|server| server.idempotency_key) || others.recognises_keys(agent);
+        // If another node can go on with the run, or does so, the router must not begin it again.
+        let may_begin_again = self.attempt != RunAttempt::Resumed && !self.is_resumable();
+        may_begin_again && (is_idempotent() || has_key && knows_key())
+    }
+}
+
+impl Ranking for AgentRun<'_> {
+    fn suits(&self, member: &mut Candidate<'_>) -> bool {
+        let is_resumed = self.attempt == RunAttempt::Resumed;
+        let count = |slots: usize| u32::try_from(slots).unwrap_or(u32::MAX);
+        if member.is_local {
+            member.slots = (self.agents.hosted.agent(self.agent)).map(|agent| count(agent.slots));
+            return !is_resumed || self.is_here(|server| server.resumes);
+        }
+        let others = self.agents.router.inventory.others();
+        let mut agents = others
+            .get(member.id())
+            .into_iter()
+            .flat_map(|list| &list.agents);
+        let server = agents.find(|server| server.name == self.agent.as_str());
+        member.slots = server.and_then(|server| server.parallel).map(count);
+        !is_resumed || server.is_some_and(|server| server.resumes)
+    }
+}
+
+impl LocalRunner for AgentRun<'_> {
+    fn own_queues(&self) -> FindQueues {
+        let (agents, agent) = (Arc::clone(self.agents), self.agent.clone());
+        Box::new(move |_| agents.slot_queues(&agent))
+    }
+
+    async fn receive(&self, request: Request<Body>) -> Result<Request<Body>, Response> {
+        let (head, body) = request.into_parts();
+        // A run gets its id from a node that has the whole body.
+        let patience = match head.headers.contains_key(RUN_ID) {
+            true => UploadTimeout::Node,
+            false => UploadTimeout::Client(self.agents.context.settings.limits.body_timeout),
+        };
+        let body = (self.agents)
+            .read_run(&head.headers, body, MAX_BODY, patience)
+            .await?;
+        Ok(Request::from_parts(head, full(body)))
+    }
+
+    async fn run(&self, mut request: Request<Body>, _: Admission) -> Result<Response, NotRun> {
+        let has_client = request.extensions().get::<BackgroundRun>().is_none();
+        if self.attempt == RunAttempt::Resumable && has_client {
+            // If this node dies, the client has no connection any more.
+            request.headers_mut().remove(RUN_ID);
+        }
+        let (head, body) = request.into_parts();
+        let body = body.collect().await;
+        let body =
+            body.map_err(|error| Rejection::new(StatusCode::BAD_REQUEST, error.to_string()))?;
+        let request = Request::from_parts(head, plain_json(body.to_bytes()));
+        let agents = &self.agents;
+        let ran = agents
+            .hosted
+            .run(self.agent, request, &agents.context, &agents.models);
+        match ran.await {
+            Ok(response) => Ok(response),
+            Err(response) => Err(Rejection::read(response).await.into()),
+        }
+    }
+}
+
+impl ErrorResponses for AgentRun<'_> {
+    fn error(&self, status: StatusCode, detail: String) -> Response {
+        error_response(status, detail)
+    }
+
+    fn not_found(&self) -> Response {
+        self.agents.not_found(self.agent.as_str())
+    }
+
+    fn unavailable(&self) -> Vec<String> {
+        self.agents.unavailable_nodes(self.agent)
+    }
+}

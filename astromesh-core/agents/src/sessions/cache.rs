@@ -1,0 +1,578 @@
+//! Sessions in the memory of this node, within the limits of the settings, with copies on other nodes. Logs of runs are kept in the same way.
+//!
+//! A session is a list of turns. A turn is a question with all messages up to the answer. Old turns are removed as a whole,
+//! because a model rejects half a turn, such as a tool's result without the call.
+
+use crate::run::history_message::text_bytes;
+use crate::run::session_key::SessionKey;
+use crate::sessions::copies::{SessionCopies, SessionReply, SessionUpdate};
+use crate::sessions::turn_list::{Turn, TurnId, TurnList};
+use astromesh_core::config::settings::HttpLimits;
+use astromesh_core::deletion::tombstones::{DataId, Tombstones};
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::random;
+use futures_util::stream::{self, StreamExt};
+use maia::NodeId;
+use moka::Expiry;
+use moka::ops::compute::Op;
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
+use parking_lot::RwLock;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The memory that a message or a session takes beside its text, about.
+const OVERHEAD_BYTES: usize = 64;
+
+/// If the last turn of a session ended on this node within this time, no other node is asked for a later one: gateways wait longer before
+/// they give up a node that they could reach. So a program that sends one turn after the other does not wait for a silent node.
+const CURRENT_FOR: Duration = Duration::from_secs(1);
+
+/// How many sessions are copied at the same time.
+const COPIED_AT_ONCE: usize = 16;
+
+/// How long it may take to hand over all sessions.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often the node looks for members that were lost or found, and how many sessions it copies at the same time after that.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const COPIED_AGAIN_AT_ONCE: usize = 4;
+
+/// The sessions in the memory of this node.
+#[derive(Debug)]
+pub(crate) struct SessionCache {
+    pub(crate) limits: HttpLimits,
+    /// Marks the turns of this node. Each start has another number.
+    node: u64,
+    sessions: Cache<SessionKey, Session>,
+    /// The other nodes with copies, if there are any.
+    copies: OnceLock<SessionCopies>,
+    /// What was deleted, and stays so if a node with a copy was off.
+    tombstones: RwLock<Tombstones>,
+    /// How often a session was changed.
+    changes: AtomicU64,
+}
+
+/// A session in memory.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Session {
+    pub(crate) turns: TurnList,
+    /// The nodes that have copies of the last change.
+    copied_to: Vec<NodeId>,
+    /// The last turn that this node ran, and when.
+    last_run: Option<(TurnId, Instant)>,
+}
+
+/// Removes each session when it was unused for this time on all nodes. Other nodes that read it do not prolong that.
+struct SessionExpiry(Duration);
+
+impl SessionExpiry {
+    fn left(&self, session: &Session) -> Option<Duration> {
+        Some(self.0.saturating_sub(session.turns.age()))
+    }
+}
+
+impl Expiry<SessionKey, Session> for SessionExpiry {
+    fn expire_after_create(
+        &self,
+        _: &SessionKey,
+        new: &Session,
+        _: std::time::Instant,
+    ) -> Option<Duration> {
+        self.left(new)
+    }
+
+    fn expire_after_update(
+        &self,
+        _: &SessionKey,
+        new: &Session,
+        _: std::time::Instant,
+        _: Option<Duration>,
+    ) -> Option<Duration> {
+        self.left(new)
+    }
+}
+
+/// The last turn of a session that these tombstones delete. A conversation is deleted as a whole, also if other clients have taken part. One
+/// that the client has joined later remains.
+pub(crate) fn last_deleted(tombstones: &Tombstones, key: &SessionKey, turns: &TurnList) -> TurnId {
+    if tombstones.is_empty() {
+        return TurnId::default();
+    }
+    let deleted = |id: &DataId| TurnId::deleted(tombstones.number(id));
+    let session = DataId::of_session(key.agent.as_str(), &key.stored_id);
+    let clients = turns.clients().filter_map(|(client, last)| {
+        let deleted = deleted(&DataId::of_client(client));
+        (*last <= deleted).then_some(deleted)
+    });
+    clients.fold(deleted(&session), TurnId::max)
+}
+
+/// The last turn that these tombstones delete, for a session that `client` continues now. If this node has no turns of it, they are the
+/// client's as far as it knows.
+pub(crate) fn last_deleted_for(
+    tombstones: &Tombstones,
+    key: &SessionKey,
+    turns: &TurnList,
+    client: &ClientName,
+) -> TurnId {
+    let deleted = last_deleted(tombstones, key, turns);
+    if turns.is_empty() && !tombstones.is_empty() {
+        deleted.max(TurnId::deleted(
+            tombstones.number(&DataId::of_client(client)),
+        ))
+    } else {
+        deleted
+    }
+}
+
+impl SessionCache {
+    pub(crate) fn new(limits: &HttpLimits) -> Self {
+        // The cache has one limit. Each session counts with at least its share, so the number is limited, too.
+        let share = limits.all_sessions_bytes / limits.sessions.max(1);
+        let sessions = Cache::builder()
+            .eviction_policy(EvictionPolicy::lru())
+            .max_capacity(limits.all_sessions_bytes as u64)
+            .weigher(move |key, turns| {
+                let bytes = memory(key, turns).max(share);
+                u32::try_from(bytes).unwrap_or(u32::MAX)
+            })
+            .expire_after(SessionExpiry(limits.session_timeout))
+            .build();
+        Self {
+            limits: limits.clone(),
+            node: random::uuid().as_u64_pair().0,
+            sessions,
+            copies: OnceLock::new(),
+            tombstones: RwLock::default(),
+            changes: AtomicU64::new(0),
+        }
+    }
+
+    /// Keeps copies on other nodes from now on, if there are to be any.
+    pub(crate) fn share(&self, copies: Option<SessionCopies>) {
+        copies.map(|copies| self.copies.set(copies));
+    }
+
+    /// Whether other nodes have copies.
+    pub(crate) fn has_copies(&self) -> bool {
+        self.copies.get().is_some()
+    }
+
+    /// Asks other nodes for turns of a session, if they can have turns that this one lacks.
+    pub(crate) async fn update(&self, key: &SessionKey) {
+        let Some(copies) = self.copies.get() else {
+            return;
+        };
+        let age = self.age_of_own_turn(key, copies);
+        if age.is_some_and(|age| age < CURRENT_FOR) {
+            return;
+        }
+        let found = copies.ask(key, &self.turns(key), age.is_some()).await;
+        found.into_iter().for_each(|turns| self.merge(key, turns));
+    }
+
+    /// How long ago this node ran the last turn that it knows. `None` if another one did, or the members have changed since.
+    fn age_of_own_turn(&self, key: &SessionKey, copies: &SessionCopies) -> Option<Duration> {
+        let session = self.sessions.get(key)?;
+        let (id, ended) = session.last_run?;
+        let age = ended.elapsed();
+        let is_last = session.turns.ids().last() == Some(id);
+        (is_last && copies.is_mesh_unchanged_for(age)).then_some(age)
+    }
+
+    /// Answers another node that asks for turns of a session, or sends some. `None` if this node has no copies.
+    pub(crate) fn answer(&self, update: SessionUpdate) -> Option<SessionReply> {
+        self.copies.get()?;
+        let (key, known) = (&update.session, &update.known);
+        let deleted = last_deleted(&self.tombstones.read(), key, &update.turns);
+        self.merge(key, update.turns);
+        let mut own = self.turns(key);
+        own.remove_to(deleted);
+        Some(SessionReply {
+            missing: own.missing(known),
+            turns: own.select(|id| !known.contains(id)),
+        })
+    }
+
+    /// Adds the turns of another node to a session in memory.
+    pub(crate) fn merge(&self, key: &SessionKey, mut turns: TurnList) {
+        turns.change(|turn| self.shorten(turn));
+        let has_turns = turns.ids().next().is_some();
+        if has_turns || self.sessions.contains_key(key) {
+            self.change(key.clone(), |session| {
+                turns.remove_to(last_deleted(&self.tombstones.read(), key, &turns));
+                session.turns.merge(turns);
+                if has_turns {
+                    session.copied_to = self.recipients(key);
+                }
+            });
+        }
+    }
+
+    /// What was deleted.
+    pub(crate) fn tombstones(&self) -> Tombstones {
+        self.tombstones.read().clone()
+    }
+
+    /// Reads the tombstones without copying them.
+    pub(crate) fn read_tombstones<T>(&self, read: impl FnOnce(&Tombstones) -> T) -> T {
+        read(&self.tombstones.read())
+    }
+
+    /// Adds tombstones, and returns the new ones.
+    pub(crate) fn add_tombstones(&self, tombstones: Tombstones) -> Tombstones {
+        let new = self.tombstones.write().merge(tombstones);
+        if !new.is_empty() {
+            self.changes.fetch_add(1, Ordering::Relaxed);
+        }
+        new
+    }
+
+    /// Removes the sessions in memory for which these tombstones are. Returns how many there were.
+    pub(crate) async fn remove_deleted(&self, tombstones: &Tombstones) -> u64 {
+        if tombstones.is_empty() {
+            return 0;
+        }
+        let mut removed = Vec::new();
+        for (key, session) in self.all() {
+            let last = last_deleted(tombstones, &key, &session.turns);
+            if session.turns.ids().next().is_some_and(|first| first < last) {
+                self.change(key.clone(), |session| session.turns.remove_to(last));
+                removed.push((key, last));
+            }
+        }
+        let count = removed.len() as u64;
+        let copies = self.copies.get();
+        if copies.is_some_and(SessionCopies::has_other_releases) {
+            // Nodes of release 0.1.2 know no tombstones.
+            let remove = |(key, last): (SessionKey, TurnId)| async move {
+                let mut turns = TurnList::default();
+                turns.remove_to(last);
+                self.copy(&key, &turns).await;
+            };
+            let removed = stream::iter(removed);
+            removed.for_each_concurrent(COPIED_AT_ONCE, remove).await;
+        }
+        count
+    }
+
+    /// How many sessions in memory cannot be found by the name of a client.
+    pub(crate) fn unnamed(&self) -> u64 {
+        let sessions = self.sessions.iter();
+        let is_unnamed = |session: &Session| session.turns.clients().next().is_none();
+        sessions.filter(|(_, session)| is_unnamed(session)).count() as u64
+    }
+
+    /// The number of the last tombstone for any of these data.
+    pub(crate) fn last_tombstone(&self, data: &[DataId]) -> u64 {
+        let tombstones = self.tombstones.read();
+        let numbers = data.iter().map(|id| tombstones.number(id));
+        numbers.max().unwrap_or_default()
+    }
+
+    /// The nodes that get copies of a session now.
+    fn recipients(&self, key: &SessionKey) -> Vec<NodeId> {
+        let copies = self.copies.get();
+        copies.map_or_else(Vec::new, |copies| copies.recipients(key))
+    }
+
+    /// The turns of a session in memory.
+    pub(crate) fn turns(&self, key: &SessionKey) -> TurnList {
+        self.sessions.get(key).unwrap_or_default().turns
+    }
+
+    /// Keeps a session from expiring while a run uses it.
+    pub(crate) fn prolong(&self, key: &SessionKey) {
+        if self.sessions.contains_key(key) {
+            self.change(key.clone(), |session| session.turns.use_now());
+        }
+    }
+
+    /// The sessions in memory. The most recently used one is the last.
+    pub(crate) fn all(&self) -> Vec<(SessionKey, Session)> {
+        let sessions = self.sessions.iter();
+        let mut all: Vec<_> = sessions
+            .map(|(key, session)| ((*key).clone(), session))
+            .collect();
+        all.sort_by_cached_key(|(_, session)| Reverse(session.turns.age()));
+        all
+    }
+
+    /// Differs from an earlier result if sessions were changed or removed since then.
+    pub(crate) fn revision(&self) -> (u64, u64) {
+        self.sessions.run_pending_tasks();
+        let changes = self.changes.load(Ordering::Relaxed);
+        (changes, self.sessions.entry_count())
+    }
+
+    /// Gives other nodes the sessions that they lack, before this one leaves.
+    pub(crate) async fn hand_over(&self) {
+        // The time may not suffice for all.
+        let sessions = stream::iter(self.all().into_iter().rev());
+        let copy = |(key, session): (SessionKey, Session)| async move {
+            self.copy(&key, &session.turns).await;
+        };
+        let copied = sessions.for_each_concurrent(COPIED_AT_ONCE, copy);
+        drop(timeout(HAND_OVER_TIMEOUT, copied).await);
+    }
+
+    /// Copies sessions again when members were lost or found. Otherwise the nodes with copies could die one after the other. Runs until it
+    /// is dropped.
+    pub(crate) async fn keep_copies(&self) {
+        let Some(copies) = self.copies.get() else {
+            return;
+        };
+        let mut known = BTreeSet::new();
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let nodes = copies.nodes();
+            if nodes != known {
+                let begin = Instant::now();
+                self.copy_again(copies).await;
+                known = nodes;
+                // Half of the time is left for requests.
+                sleep(begin.elapsed()).await;
+            }
+        }
+    }
+
+    /// Copies the sessions whose recipients have changed since the last turn or copy. The most recently used session is the last, so the
+    /// recipients keep it longest if their memory is full.
+    async fn copy_again(&self, copies: &SessionCopies) {
+        let copy = |(key, session): (SessionKey, Session)| async move {
+            let recipients = copies.recipients(&key);
+            // Also if there are none: copies may have been lost when the last ones fell silent, so these get them again when they are back.
+            if recipients != session.copied_to {
+                self.change(key.clone(), |session| session.copied_to = recipients);
+                self.copy(&key, &session.turns).await;
+            }
+            yield_now().await;
+        };
+        let sessions = stream::iter(self.all());
+        sessions
+            .for_each_concurrent(COPIED_AGAIN_AT_ONCE, copy)
+            .await;
+    }
+
+    /// Gives other nodes the last of these turns, and earlier ones that they lack.
+    async fn copy(&self, key: &SessionKey, turns: &TurnList) {
+        if let Some(copies) = self.copies.get() {
+            let found = copies.copy(key, turns).await;
+            found.into_iter().for_each(|turns| self.merge(key, turns));
+        }
+    }
+
+    /// Adds a turn to a session and to the copies on other nodes, and removes the turns up to `removed`.
+    pub(crate) async fn add(
+        &self,
+        key: &SessionKey,
+        client: &ClientName,
+        turn: Turn,
+        removed: Option<&TurnId>,
+    ) {
+        let id = self.push(key, client, turn.clone(), removed);
+        if let Some(copies) = self.copies.get() {
+            let found = copies.copy_to_near(key, &self.turns(key)).await;
+            found.into_iter().for_each(|turns| self.merge(key, turns));
+        }
+        if self.has_copies() && self.push_again(key, id, client, turn) {
+            self.copy_last(key).await;
+        }
+    }
+
+    /// Gives other nodes the last turn of a session, and earlier ones that they lack.
+    pub(crate) async fn copy_last(&self, key: &SessionKey) {
+        self.copy(key, &self.turns(key)).await;
+    }
+
+    /// Adds a turn after `last` to a session in memory that is worth nothing if turns are missing. `None` if a limit has removed some.
+    pub(crate) fn push_after(
+        &self,
+        key: &SessionKey,
+        last: TurnId,
+        client: &ClientName,
+        turn: Turn,
+    ) -> Option<TurnId> {
+        let last_turn = || self.turns(key).ids().last().unwrap_or_default();
+        let id = (last_turn() == last).then(|| self.push(key, client, turn, None))?;
+        (last_turn() == id && self.turns(key).is_whole()).then_some(id)
+    }
+
+    /// Adds a turn again, with the next number. If no other node answered before the run, the turn may have the number of a removed one,
+    /// and then the others have removed it.
+    fn push_again(&self, key: &SessionKey, id: TurnId, client: &ClientName, turn: Turn) -> bool {
+        let known = self.turns(key);
+        let is_lost = known.ids().next().is_some() && !known.ids().any(|known| known == id);
+        if is_lost {
+            self.push(key, client, turn, None);
+        }
+        is_lost
+    }
+
+    fn push(
+        &self,
+        key: &SessionKey,
+        client: &ClientName,
+        turn: Turn,
+        removed: Option<&TurnId>,
+    ) -> TurnId {
+        let mut added = TurnId::default();
+        self.change(key.clone(), |session| {
+            let (tombstones, turns) = (self.tombstones.read(), &mut session.turns);
+            // The list tells nodes without the tombstones what is deleted.
+            turns.remove_to(last_deleted_for(&tombstones, key, turns, client));
+            turns.remove_to(removed.copied().unwrap_or_default());
+            let after = TurnId::deleted(tombstones.last_number());
+            drop(tombstones);
+            added = turns.push(self.node, client, after, turn);
+            session.last_run = Some((added, Instant::now()));
+            session.copied_to = self.recipients(key);
+        });
+        added
+    }
+
+    /// Removes a session from memory, and the copies on other nodes. This node may have lost the turns up to `last`.
+    pub(crate) async fn remove(&self, key: &SessionKey, last: TurnId) {
+        let mut turns = self.turns(key);
+        turns.remove_to(last);
+        turns.keep_last(0);
+        self.sessions.invalidate(key);
+        self.copy(key, &turns).await;
+    }
+
+    /// Changes a session in memory, and removes the oldest turns that exceed the limits. A session without turns is removed, and
+    /// so is an expired one.
+    fn change(&self, key: SessionKey, change: impl FnOnce(&mut Session)) {
+        self.sessions.entry(key).and_compute_with(|current| {
+            let mut session = current.map_or_else(Session::default, |entry| entry.into_value());
+            change(&mut session);
+            let kept = self.count_fitting(session.turns.turns());
+            session.turns.keep_last(kept);
+            match session.turns.age() < self.limits.session_timeout {
+                true if kept > 0 => Op::Put(session),
+                _ => Op::Remove,
+            }
+        });
+        self.changes.fetch_add(1, Ordering::Relaxed);
+        // Without this, the cache exceeds its limit for a while.
+        self.sessions.run_pending_tasks();
+    }
+
+    /// How many of the last turns a session may have.
+    pub(crate) fn count_fitting<'a>(
+        &self,
+        turns: impl DoubleEndedIterator<Item = &'a Turn>,
+    ) -> usize {
+        let (mut messages, mut bytes) = (0, 0);
+        let fits = |turn: &&Turn| {
+            messages += turn.len();
+            bytes += text_bytes(*turn);
+            messages <= self.limits.session_messages && bytes <= self.limits.session_bytes
+        };
+        turns.rev().take_while(fits).count()
+    }
+
+    /// Frees the memory of expired sessions. The cache has no thread of its own for that.
+    pub(crate) fn remove_expired(&self) {
+        self.sessions.run_pending_tasks();
+    }
+
+    /// The number of sessions in the memory of this node, and the bytes that they take. Expired sessions are removed first.
+    pub(crate) fn size(&self) -> (usize, usize) {
+        self.remove_expired();
+        // An iterator visits all buckets, also of an empty cache.
+        if self.sessions.entry_count() == 0 {
+            return (0, 0);
+        }
+        let sessions = self.sessions.iter();
+        let sizes = sessions.map(|(key, session)| memory(&key, &session));
+        sizes.fold((0, 0), |(sessions, sum), bytes| (sessions + 1, sum + bytes))
+    }
+
+    /// The turn, or only its question and answer if it is too long for a session, or `None` if these are too long as well.
+    pub(crate) fn shorten(&self, turn: Turn) -> Option<Turn> {
+        let fits = |turn: &Turn| self.count_fitting([turn].into_iter()) == 1;
+        let ends = vec![turn.first()?.clone(), turn.last()?.clone()];
+        if fits(&turn) {
+            return Some(turn);
+        }
+        fits(&ends).then_some(ends)
+    }
+}
+
+/// The memory that a session takes, about. Keys and small messages count too, or many of them would exceed the limit.
+fn memory(key: &SessionKey, session: &Session) -> usize {
+    let turns = session.turns.turns();
+    let messages = turns.clone().flatten();
+    let parts = messages.clone().count() + turns.count() + 4;
+    let clients = session.turns.clients();
+    let clients: usize = clients.map(|(client, _)| client.as_str().len()).sum();
+    text_bytes(messages) + key.id.len() + key.stored_id.len() + clients + parts * OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::run::history_message::HistoryMessage;
+
+    #[test]
+    fn a_deletion_leaves_the_turns_of_other_sessions_on_other_nodes() {
+        let (key, eve) = (SessionKey::of_client("a"), ClientName::from("eve"));
+        let turn = |text: &str| vec![HistoryMessage::new(&text)];
+        for (deleted, kept) in [
+            (DataId::of_session("ana", "b"), 2),
+            (DataId::of_session("bob", "a"), 2),
+            (DataId::of_client(&"ben".into()), 2),
+            (DataId::of_session("ana", "a"), 1),
+            (DataId::of_client(&eve), 1),
+        ] {
+            let [off, own] = [(); 2].map(|()| SessionCache::new(&HttpLimits::default()));
+            off.push(&key, &eve, turn("1"), None);
+            own.add_tombstones(own.tombstones().next(deleted.clone()));
+            own.push(&key, &eve, turn("2"), None);
+            let (of_off, of_own) = (off.turns(&key), own.turns(&key));
+            own.merge(&key, of_off);
+            off.merge(&key, of_own);
+            for node in [own, off] {
+                assert_eq!(node.turns(&key).ids().count(), kept, "{deleted:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_turn_of_a_node_that_had_lost_the_session_is_kept() {
+        let [other, own] = [2, 100].map(|session_messages| {
+            SessionCache::new(&HttpLimits {
+                session_messages,
+                ..HttpLimits::default()
+            })
+        });
+        let (key, client) = (SessionKey::of_client("a"), "eve".into());
+        let turn = |text: &str| vec![HistoryMessage::new(&text)];
+        let texts = |cache: &SessionCache| {
+            let turns = cache.turns(&key);
+            let texts = turns.turns().flatten().map(HistoryMessage::parse::<String>);
+            texts.collect::<Option<Vec<_>>>().expect("they are text")
+        };
+        for text in ["1", "2", "3", "4"] {
+            other.push(&key, &client, turn(text), None);
+        }
+        let copy = || {
+            other.merge(&key, own.turns(&key));
+            own.merge(&key, other.turns(&key));
+        };
+        let id = own.push(&key, &client, turn("5"), None);
+        copy();
+        assert_eq!(texts(&own), ["3", "4"]);
+        assert!(own.push_again(&key, id, &client, turn("5")));
+        copy();
+        assert_eq!(texts(&own), ["4", "5"]);
+        assert_eq!(texts(&other), ["4", "5"]);
+    }
+}

@@ -1,0 +1,298 @@
+//! Copies of conversations on other nodes, so that a session goes on when its node is gone.
+//!
+//! After each turn, the node gives it to some other nodes. Before a run, it asks others for turns that it lacks. These are the nodes to
+//! which gateways send the session next if its node dies. Nodes that returned after a failure, or that ran turns of one session at the
+//! same time, so learn of each other's turns.
+
+use crate::MAX_BODY;
+use crate::run::session_key::SessionKey;
+use crate::sessions::turn_list::{TurnId, TurnList};
+use astromesh_core::config::settings::{Service, Settings};
+use astromesh_core::http::body_limit::Longest;
+use astromesh_core::identity::session_id;
+use astromesh_mesh::Membership;
+use astromesh_router::{Router, timed_post};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use maia::view::{Member, Status, View};
+use maia::{Name, NodeId};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The path at which nodes exchange turns.
+pub const SESSION_PATH: &str = "/v1/mesh/session";
+
+/// How many nodes are asked for turns before a run, and how long the run waits for them.
+const ASKED: usize = 3;
+pub(crate) const ASK_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long an answer waits until other nodes have its turn.
+const COPY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The limit for one call. It is longer than the two above, so that a slow node is noticed as silent first.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A node that did not take a copy in time is left out for so long. By then, it is suspect or answers again.
+const SILENT_FOR: Duration = Duration::from_secs(5);
+
+/// Nodes that do not answer are replaced by others, until so many have been tried. Those of earlier releases have no copies.
+const MAX_TRIED: usize = 8;
+
+/// The other nodes, as the sessions of this one use them.
+#[derive(Clone, Debug)]
+pub(crate) struct SessionCopies {
+    router: Arc<Router>,
+    mesh: Arc<Membership>,
+    /// How many other nodes get each turn.
+    copies: usize,
+    ask_timeout: Duration,
+    max_bytes: usize,
+    /// The nodes that did not take a copy in time, and when that was.
+    silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+}
+
+/// What a node knows of a session. It asks for turns that it lacks, and may contain some for the other node.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct SessionUpdate {
+    #[serde(flatten)]
+    pub(crate) session: SessionKey,
+    pub(crate) known: Vec<TurnId>,
+    pub(crate) turns: TurnList,
+}
+
+/// The answer to an update: the turns that its sender lacks, and the ids of the turns that its receiver lacks.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct SessionReply {
+    pub(crate) turns: TurnList,
+    pub(crate) missing: Vec<TurnId>,
+}
+
+/// Asks a node whether it has the history of a session.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct HistoryQuery {
+    pub(crate) history_of: SessionKey,
+    /// Whether only its own runs count. Nodes of earlier releases ignore this.
+    #[serde(default)]
+    pub(crate) without_copies: bool,
+}
+
+/// The longest update between nodes: a whole session, or the whole log of a run, with its names and the ids of its turns.
+pub(crate) fn longest_update(settings: &Settings) -> Longest {
+    let limits = &settings.limits;
+    let turns = limits.session_bytes.max(MAX_BODY.bytes);
+    Longest {
+        bytes: turns.saturating_add(limits.body_bytes),
+        limit: "session_bytes",
+    }
+}
+
+impl SessionCopies {
+    /// `None` if the settings keep sessions on one node.
+    pub(crate) fn new(
+        settings: &Settings,
+        router: &Arc<Router>,
+        mesh: &Arc<Membership>,
+        ask_timeout: Duration,
+    ) -> Option<Self> {
+        let copies = settings.limits.session_copies;
+        (copies > 0).then(|| Self {
+            router: Arc::clone(router),
+            mesh: Arc::clone(mesh),
+            copies,
+            ask_timeout,
+            max_bytes: longest_update(settings).bytes,
+            silent: Arc::default(),
+        })
+    }
+
+    /// Whether no other member was lost or found within this time.
+    pub(crate) fn is_mesh_unchanged_for(&self, time: Duration) -> bool {
+        let (view, now) = (self.mesh.view(), self.mesh.now());
+        let mut others = view.members.iter().filter(|member| !member.is_local);
+        others.all(|member| now.since(member.since) > time)
+    }
+
+    /// Asks other nodes for turns that this one lacks. With `only_near`, it leaves out those that are much farther away than the others.
+    pub(crate) async fn ask(
+        &self,
+        key: &SessionKey,
+        known: &TurnList,
+        only_near: bool,
+    ) -> Vec<TurnList> {
+        let mut nodes = self.next_nodes(key);
+        let mut count = ASKED;
+        if only_near {
+            count -= self.take_distant(&mut nodes, count).len();
+        }
+        let asked = self.try_nodes(nodes, count, self.ask_timeout, |member| async move {
+            let nothing = known.select(|_| false);
+            Some(self.send(&member, key, known, nothing).await?.turns)
+        });
+        asked.await.0
+    }
+
+    /// Sends the last turn to other nodes, and the earlier turns that they lack. Returns the turns that this node lacks.
+    pub(crate) async fn copy(&self, key: &SessionKey, known: &TurnList) -> Vec<TurnList> {
+        self.copy_to(self.next_nodes(key), self.copies, key, known)
+            .await
+    }
+
+    /// The same, but nodes that are much farther away than the others get their copies in the background.
+    pub(crate) async fn copy_to_near(&self, key: &SessionKey, known: &TurnList) -> Vec<TurnList> {
+        let mut nodes = self.next_nodes(key);
+        let distant = self.take_distant(&mut nodes, self.copies);
+        let count = distant.len();
+        if count > 0 {
+            let (copies, key, known) = (self.clone(), key.clone(), known.clone());
+            tokio::spawn(async move { copies.copy_to(distant, count, &key, &known).await });
+        }
+        self.copy_to(nodes, self.copies - count, key, known).await
+    }
+
+    /// Removes the distant ones among the first `count` of `nodes`, and returns them. The nearest one always stays.
+    fn take_distant(&self, nodes: &mut Vec<Member>, count: usize) -> Vec<Member> {
+        let mut are_distant = self
+            .router
+            .are_distant(nodes.iter().take(count))
+            .into_iter();
+        nodes
+            .extract_if(.., |_| are_distant.next() == Some(true))
+            .collect()
+    }
+
+    async fn copy_to(
+        &self,
+        nodes: Vec<Member>,
+        count: usize,
+        key: &SessionKey,
+        known: &TurnList,
+    ) -> Vec<TurnList> {
+        let last = known.ids().last();
+        let copied = self.try_nodes(nodes, count, COPY_TIMEOUT, |member| async move {
+            let last = known.select(|id| Some(*id) == last);
+            let mut reply = self.send(&member, key, known, last).await?;
+            if !reply.missing.is_empty() {
+                let missing = known.select(|id| reply.missing.contains(id));
+                reply = self.send(&member, key, known, missing).await?;
+            }
+            Some(reply.turns)
+        });
+        let (turns, late) = copied.await;
+        let mut silent = self.silent.lock();
+        silent.retain(|_, since| since.elapsed() < SILENT_FOR);
+        silent.extend(late.into_iter().map(|id| (id, Instant::now())));
+        turns
+    }
+
+    /// Asks `count` nodes at the same time. If a node fails, the next one is asked. Returns the answers, and the nodes that are not ready
+    /// within `limit` and the time for the way.
+    async fn try_nodes<F>(
+        &self,
+        nodes: Vec<Member>,
+        count: usize,
+        limit: Duration,
+        call: impl Fn(Member) -> F,
+    ) -> (Vec<TurnList>, BTreeSet<NodeId>)
+    where
+        F: Future<Output = Option<TurnList>>,
+    {
+        let limits = nodes
+            .iter()
+            .take(count)
+            .map(|node| self.router.link(node).extend(limit));
+        let deadline = Instant::now() + limits.max().unwrap_or(limit);
+        let mut nodes = nodes.into_iter();
+        let (mut answers, mut waiting) = (Vec::new(), BTreeSet::new());
+        let (mut calls, mut wanted) = (FuturesUnordered::new(), count);
+        loop {
+            for member in nodes.by_ref().take(wanted) {
+                let id = member.id().clone();
+                waiting.insert(id.clone());
+                let answer = call(member);
+                calls.push(async { (id, answer.await) });
+            }
+            let Ok(Some((id, answer))) = timeout_at(deadline, calls.next()).await else {
+                return (answers, waiting);
+            };
+            waiting.remove(&id);
+            wanted = usize::from(answer.is_none());
+            answers.extend(answer);
+        }
+    }
+
+    /// The nodes that get copies of a session now.
+    pub(crate) fn recipients(&self, key: &SessionKey) -> Vec<NodeId> {
+        let nodes = self.next_nodes(key).into_iter().take(self.copies);
+        nodes.map(|member| member.id().clone()).collect()
+    }
+
+    /// Whether a member does not have the release of this one.
+    pub(crate) fn has_other_releases(&self) -> bool {
+        let view = self.mesh.view();
+        let releases = view.members.iter().filter_map(|member| member.release());
+        let mut releases = releases.map(Name::as_str);
+        releases.any(|release| release != env!("CARGO_PKG_VERSION"))
+    }
+
+    /// All nodes that can get copies of sessions now.
+    pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
+        let view = self.mesh.view();
+        let nodes = self.available(&view).into_iter();
+        nodes.map(|member| member.id().clone()).collect()
+    }
+
+    fn available<'a>(&self, view: &'a View) -> Vec<&'a Member> {
+        let agents = Service::Agents.label();
+        let silent = self.silent.lock();
+        let is_silent = |id: &NodeId| {
+            silent
+                .get(id)
+                .is_some_and(|since| since.elapsed() < SILENT_FOR)
+        };
+        let is_available = |member: &&Member| {
+            let is_verified = member.confirmed && !member.is_local;
+            is_verified
+                && member.status == Status::Alive
+                && member.takes_requests()
+                && member.services().contains(&agents)
+                && !is_silent(member.id())
+                && !self.router.is_silent_in_drain(member.id())
+        };
+        view.members.iter().filter(is_available).collect()
+    }
+
+    /// The other nodes that may get the session next, the most likely first. Nodes with this agent come before nodes with other agents.
+    /// Gateways have the same order.
+    fn next_nodes(&self, key: &SessionKey) -> Vec<Member> {
+        let view = self.mesh.view();
+        let mut nodes = self.available(&view);
+        nodes.sort_by_cached_key(|member| {
+            let hosts_agent = member.agents().contains(&key.agent);
+            Reverse((hosts_agent, session_id::rank(&key.id, member.id())))
+        });
+        nodes.into_iter().take(MAX_TRIED).cloned().collect()
+    }
+
+    /// Sends an update to a node. `None` if the node has no copies, or cannot be reached.
+    async fn send(
+        &self,
+        member: &Member,
+        key: &SessionKey,
+        known: &TurnList,
+        turns: TurnList,
+    ) -> Option<SessionReply> {
+        let update = SessionUpdate {
+            session: key.clone(),
+            known: known.ids().collect(),
+            turns,
+        };
+        let update = timed_post(SESSION_PATH, &update);
+        self.router
+            .ask(member, update, self.max_bytes, CALL_TIMEOUT)
+            .await
+    }
+}

@@ -1,0 +1,227 @@
+//! The transport Streamable HTTP: the client posts each of its messages, and the responses contain those of the server.
+
+use super::super::{
+    CAPABILITIES_KEY, LATEST, METHOD_HEADER, NAME_HEADER, VERSION_KEY, header_value, program,
+};
+use super::header_parameters::repeat_arguments;
+use super::{McpError, McpServer, McpSession, McpTool, SESSION_HEADER};
+use crate::check_encoding;
+use crate::tools::call_context::ToolCallContext;
+use astromesh_core::http::read_bounded;
+use astromesh_core::http::response::{Response, is_event_stream};
+use astromesh_core::json_tree;
+use astromesh_core::streams::sse::Parser;
+use http_body_util::BodyExt;
+use hyper::StatusCode;
+use hyper::header::{ACCEPT, HeaderMap, HeaderValue};
+use serde_json::{Value, json as value};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// Much longer than what the model gets of a result, because only a whole response can be read.
+const MAX_RESPONSE_BYTES: usize = 8 * 1_024 * 1_024;
+
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The JSON-RPC error for a method that the receiver does not have.
+const METHOD_NOT_FOUND: i32 = -32_601;
+
+/// A request that waits for its result. Dropping it tells the server to stop. In the earlier revisions a closed connection does not
+/// say that. (Specification 2025-11-25, "Sending Messages to the Server".)
+struct PendingRequest<'a> {
+    server: &'a McpServer,
+    session: &'a McpSession,
+    id: u64,
+    is_over: bool,
+}
+
+impl Drop for PendingRequest<'_> {
+    fn drop(&mut self) {
+        if !self.is_over && !self.session.is_latest() {
+            let params = value!({"requestId": self.id});
+            let method = "notifications/cancelled";
+            let message = value!({"jsonrpc": "2.0", "method": method, "params": params});
+            let headers = self.server.headers(self.session);
+            self.server.notify(headers, &message);
+        }
+    }
+}
+
+impl McpServer {
+    /// Sends a request or a notification. Returns the headers of the response, and the result.
+    pub(super) async fn send(
+        &self,
+        session: &McpSession,
+        method: &str,
+        params: &Value,
+        call: Option<(&McpTool, &ToolCallContext)>,
+    ) -> Result<(HeaderMap, Value), McpError> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let mut message = value!({"jsonrpc": "2.0", "method": method, "params": params});
+        if !method.starts_with("notifications/") {
+            message["id"] = value!(id);
+        }
+        let mut headers = self.headers(session);
+        if session.is_latest() {
+            message["params"]["_meta"] = value!({
+                VERSION_KEY: LATEST, CAPABILITIES_KEY: {},
+                "io.modelcontextprotocol/clientInfo": program(),
+            });
+            headers.insert(METHOD_HEADER, header_value(method));
+        }
+        if let Some((tool, context)) = call {
+            context.write(&mut headers);
+            message["params"]["_meta"]["progressToken"] = value!(id);
+            // The servers of the official SDKs read the trace only here.
+            for (name, value) in context.trace.fields() {
+                message["params"]["_meta"][name] = value.into();
+            }
+            if session.is_latest() {
+                headers.insert(NAME_HEADER, header_value(&tool.name));
+                repeat_arguments(&tool.input_schema, &params["arguments"], &mut headers);
+            }
+        }
+        let mut pending = PendingRequest {
+            server: self,
+            session,
+            id,
+            // `initialize` must not be cancelled.
+            is_over: !method.starts_with("tools/"),
+        };
+        let progress = call.map(|(_, context)| &context.progress);
+        let exchange = self.exchange(session, headers, &message, id, progress);
+        let result = exchange.await;
+        pending.is_over = true;
+        result
+    }
+
+    /// Posts the message `id`, and reads the response.
+    async fn exchange(
+        &self,
+        session: &McpSession,
+        headers: HeaderMap,
+        message: &Value,
+        id: u64,
+        progress: Option<&Notify>,
+    ) -> Result<(HeaderMap, Value), McpError> {
+        let failed = McpError::Failed;
+        let response = self.endpoint.post(headers, message.to_string()).await;
+        let response = response.map_err(failed)?;
+        let (status, headers) = (response.status(), response.headers().clone());
+        let reason = match self.read_reply(session, response, id, progress).await {
+            Ok(reply) if !reply["error"].is_null() => match reply["error"]["message"].as_str() {
+                Some(message) => message.to_owned(),
+                None => reply["error"].to_string(),
+            },
+            Ok(mut reply) if status.is_success() && !reply["result"].is_null() => {
+                return match reply["result"]["resultType"].as_str() {
+                    None | Some("complete") => Ok((headers, reply["result"].take())),
+                    Some(other) => Err(failed(format!(
+                        "answered with {other:?}, which agents do not support"
+                    ))),
+                };
+            }
+            _ if !status.is_success() => format!("status {}", status.as_u16()),
+            Ok(_) => return Err(failed("answered without a result".to_owned())),
+            Err(reason) => return Err(failed(reason)),
+        };
+        // The specification wants 404, but servers that follow the examples of the TypeScript SDK answer 400.
+        let is_unknown = matches!(status, StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND);
+        Err(match is_unknown && session.0.contains_key(SESSION_HEADER) {
+            true => McpError::SessionEnded(reason),
+            false => McpError::Rejected(reason),
+        })
+    }
+
+    /// The header fields of each message.
+    fn headers(&self, session: &McpSession) -> HeaderMap {
+        let mut headers = self.endpoint.headers.clone();
+        let accept = HeaderValue::from_static("application/json, text/event-stream");
+        headers.insert(ACCEPT, accept);
+        headers.extend(session.0.clone());
+        headers
+    }
+
+    /// Reads the response to the request `id`: the body, or an event of a stream.
+    async fn read_reply(
+        &self,
+        session: &McpSession,
+        response: Response,
+        id: u64,
+        progress: Option<&Notify>,
+    ) -> Result<Value, String> {
+        check_encoding(response.headers())?;
+        let is_stream = is_event_stream(response.headers());
+        let new_id = response.headers().get(SESSION_HEADER).cloned();
+        let mut body = response.into_body();
+        if !is_stream {
+            let body = read_bounded(body, MAX_RESPONSE_BYTES).await;
+            let body = body.map_err(|error| error.to_string())?;
+            return json_tree::parse(&body)
+                .map_err(|error| format!("sent an invalid response: {error}"));
+        }
+        let mut events = Parser::up_to(MAX_RESPONSE_BYTES);
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| format!("the response broke off: {error}"))?;
+            let data = frame.into_data().unwrap_or_default();
+            for event in events.take(&data).map_err(|error| error.to_string())? {
+                // Other messages of the server may come first.
+                let message: Value = match json_tree::parse(event.data.as_bytes()) {
+                    Err(error) if error.is_data() => {
+                        return Err(format!("sent an invalid response: {error}"));
+                    }
+                    message => message.unwrap_or_default(),
+                };
+                match message["method"].as_str() {
+                    None if message["id"] == id => return Ok(message),
+                    Some("notifications/progress") if message["params"]["progressToken"] == id => {
+                        progress.inspect(|progress| progress.notify_one());
+                    }
+                    Some(method) if !message["id"].is_null() => {
+                        self.answer(session, new_id.as_ref(), &message["id"], method);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Err("the stream ended without a response".to_owned())
+    }
+
+    /// Answers a request of the server, which may wait for that before it goes on. Only earlier revisions have such requests.
+    fn answer(&self, session: &McpSession, new_id: Option<&HeaderValue>, id: &Value, method: &str) {
+        if session.is_latest() {
+            return;
+        }
+        let mut answer = value!({"jsonrpc": "2.0", "id": id});
+        match method {
+            "ping" => answer["result"] = value!({}),
+            _ => {
+                let message = format!("agents do not support {method}");
+                answer["error"] = value!({"code": METHOD_NOT_FOUND, "message": message});
+            }
+        }
+        let mut headers = self.headers(session);
+        // During `initialize`, only the response names the session.
+        if let Some(id) = new_id {
+            headers.insert(SESSION_HEADER, id.clone());
+        }
+        self.notify(headers, &answer);
+    }
+
+    /// Sends a message that has no result, without waiting for the server.
+    fn notify(&self, headers: HeaderMap, message: &Value) {
+        let place = Arc::clone(&self.notices).try_acquire_owned();
+        let (Ok(runtime), Ok(place)) = (Handle::try_current(), place) else {
+            return;
+        };
+        let (endpoint, message) = (Arc::clone(&self.endpoint), message.to_string());
+        runtime.spawn(async move {
+            drop(timeout(NOTICE_TIMEOUT, endpoint.post(headers, message)).await);
+            drop(place);
+        });
+    }
+}
