@@ -256,6 +256,7 @@ impl Agent {
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let file = ConfigFile::new(&path.display().to_string(), text, "Agent")?;
         unsupported::check(&file)?;
+        tool::reject_commands(&file)?;
         let FileContent { metadata, spec, .. } = file.content::<AgentSpec>()?;
         let mut warnings = Vec::new();
         let mut ignore = |key: &str, reason: &str| {

@@ -85,6 +85,20 @@ enum ToolType {
     Mcp,
 }
 
+/// Names the way out for an MCP server that is described as a command, as most published ones are.
+pub(super) fn reject_commands(file: &ConfigFile) -> Result<(), ConfigError> {
+    const REASON: &str = "a node does not start MCP servers; run the command behind a bridge to Streamable HTTP, such as `mcp-proxy --port 9100 -- COMMAND ARGS`, and give the tool `type: mcp` and `url: http://127.0.0.1:9100/mcp`";
+    let tools = file.get("spec.tools").and_then(|tools| tools.into_array());
+    for (index, tool) in tools.unwrap_or_default().iter().enumerate() {
+        for key in ["command", "args"] {
+            if tool.find_ref(key).is_some() {
+                return Err(file.error(&format!("spec.tools.{index}.{key}"), REASON));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Checks `spec.tools`.
 pub(super) fn check(
     tools: Vec<ToolSection>,
