@@ -3,8 +3,12 @@
 
 use crate::text::excerpt;
 use serde::Deserialize;
-use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    DeserializeOwned, DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess,
+    Visitor,
+};
 use serde_json::{Map, Value};
+use std::borrow::Cow;
 use std::fmt;
 
 /// How much memory the structure of one value may need, beside its strings.
@@ -39,6 +43,44 @@ pub fn parse<'a, T: Deserialize<'a>>(text: &'a [u8]) -> serde_json::Result<T> {
 /// As for [`parse`].
 pub fn parse_shallow<'a, T: Deserialize<'a>>(text: &'a [u8]) -> serde_json::Result<T> {
     parse_to_depth(text, 1)
+}
+
+/// As [`parse`], after [`replace_lone_surrogates`].
+///
+/// # Errors
+/// As for [`parse`].
+pub fn parse_lossy<T: DeserializeOwned>(text: &[u8]) -> serde_json::Result<T> {
+    parse(&replace_lone_surrogates(text))
+}
+
+/// Replaces each escape for half of a surrogate pair with `\ufffd`, which has the same length.
+/// JavaScript writes one when it cuts a text inside an emoji, and serde_json rejects it.
+pub fn replace_lone_surrogates(text: &[u8]) -> Cow<'_, [u8]> {
+    const REPLACEMENT: &[u8] = br"\ufffd";
+    const ESCAPE_BYTES: usize = REPLACEMENT.len();
+    let unit_at = |place: usize| {
+        let digits = text
+            .get(place..place + ESCAPE_BYTES)?
+            .strip_prefix(br"\u")?;
+        u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
+    };
+    let mut replaced = Cow::Borrowed(text);
+    let mut escape_end = 0;
+    for start in memchr::memchr_iter(b'\\', text) {
+        if start < escape_end {
+            continue;
+        }
+        escape_end = start + 2;
+        let end = start + ESCAPE_BYTES;
+        match unit_at(start) {
+            Some(0xd800..=0xdbff) if matches!(unit_at(end), Some(0xdc00..=0xdfff)) => {
+                escape_end = end + ESCAPE_BYTES;
+            }
+            Some(0xd800..=0xdfff) => replaced.to_mut()[start..end].copy_from_slice(REPLACEMENT),
+            _ => {}
+        }
+    }
+    replaced
 }
 
 fn parse_to_depth<'a, T: Deserialize<'a>>(text: &'a [u8], depth: usize) -> serde_json::Result<T> {
@@ -127,6 +169,14 @@ pub fn outline(text: &[u8]) -> serde_json::Result<Value> {
     let value = Outline(&mut [OUTLINE_WIDTH; OUTLINE_DEPTH]).deserialize(&mut deserializer)?;
     deserializer.end()?;
     Ok(value)
+}
+
+/// As [`outline`], after [`replace_lone_surrogates`].
+///
+/// # Errors
+/// If the text is no JSON.
+pub fn outline_lossy(text: &[u8]) -> serde_json::Result<Value> {
+    outline(&replace_lone_surrogates(text))
 }
 
 /// How many objects and lists may still be kept on this level, and on each deeper one. So a large field hides none beside it.

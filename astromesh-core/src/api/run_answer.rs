@@ -46,7 +46,7 @@ impl RunAnswer {
                 return None;
             }
             // An answer with too many steps keeps its text.
-            let outline = || Self::deserialize(json_tree::outline(json).ok()?).ok();
+            let outline = || Self::deserialize(json_tree::outline_lossy(json).ok()?).ok();
             json_tree::parse(json).ok().or_else(outline)
         };
         // 0x1e separates the values of `application/json-seq`.

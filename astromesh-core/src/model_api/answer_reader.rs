@@ -208,7 +208,7 @@ impl AnswerReader {
         if data.trim_ascii() == b"[DONE]" {
             return self.complete();
         }
-        let Ok(event) = json_tree::outline(data) else {
+        let Ok(event) = json_tree::outline_lossy(data) else {
             return;
         };
         let Some(text) = self.text else {

@@ -1,6 +1,7 @@
 //! The reason in the error response of another program.
 
 use crate::json_tree;
+use serde::Deserialize;
 use serde_json::Value;
 
 /// The longest reason.
@@ -11,12 +12,23 @@ const PLACES: [&str; 4] = ["/detail", "/error/message", "/error", "/message"];
 
 /// Returns the message in the body of an error, or else the beginning of the body. The text is not escaped.
 pub fn error_reason(body: &[u8]) -> String {
-    let json = json_tree::outline(body).unwrap_or_default();
+    let json = json_tree::outline_lossy(body).unwrap_or_default();
     let mut places = PLACES.iter();
     let message = places.find_map(|place| Some(json.pointer(place)?.as_str()?.to_owned()));
     let message = message.or_else(|| invalid_fields(&json["detail"]));
+    let message = message.or_else(|| leading_message(body));
     let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned());
     message.trim().chars().take(MAX_CHARS).collect()
+}
+
+/// The message of an error of which only the beginning was kept. The steps of a run may follow it,
+/// and their texts are not for the views of operators.
+fn leading_message(body: &[u8]) -> Option<String> {
+    const BEGINNINGS: [&[u8]; 2] = [br#"{"detail":"#, br#"{"error":{"message":"#];
+    let rest = BEGINNINGS
+        .iter()
+        .find_map(|beginning| body.strip_prefix(*beginning))?;
+    String::deserialize(&mut serde_json::Deserializer::from_slice(rest)).ok()
 }
 
 /// FastAPI lists each invalid field with its place, and repeats the whole request in each item.
@@ -44,6 +56,8 @@ mod tests {
             (r#"{"detail":"no"}"#, "no"),
             (r#"{"error":{"message":"no","type":"t"}}"#, "no"),
             (r#"{"error":"no"}"#, "no"),
+            (r#"{"detail":"no","steps":[{"argu"#, "no"),
+            (r#"{"error":{"message":"no","steps":[{"argu"#, "no"),
             (r#"{"message":"no"}"#, "no"),
             (
                 r#"{"detail":[{"loc":["body","user"],"msg":"Field required","input":{}},{"loc":["a",0],"msg":"b"}]}"#,
