@@ -134,6 +134,9 @@ part_clients() {
     step 'compilation of the programs' cargo test --locked --workspace --no-run
     step 'Codex and Claude Code' optional 'Codex and Claude Code as in the guide: this needs root, iproute2 and packages from PyPI' \
         tests/clients/programs.py
+    step 'agents of Pydantic AI and LangGraph' \
+        optional 'Pydantic AI and LangGraph as in the guide: this needs a network namespace, iproute2 and packages from PyPI' \
+        tests/clients/frameworks.py "${CI_TOOLS:-target/tools}/frameworks"
     step 'official clients with models and agents' \
         optional 'the SDKs of OpenAI, Anthropic and others: this needs a network namespace, iproute2 and packages from PyPI' \
         tests/clients/run "${CI_TOOLS:-target/tools}/clients"
