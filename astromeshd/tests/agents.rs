@@ -10,6 +10,7 @@ mod llm;
 mod mcp;
 mod model_runs;
 mod offer;
+mod outcomes;
 mod pictures;
 mod protocol;
 mod running;

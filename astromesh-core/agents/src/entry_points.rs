@@ -4,4 +4,4 @@ mod background;
 mod channel;
 mod chat;
 mod mcp;
-mod run;
+pub(crate) mod run;

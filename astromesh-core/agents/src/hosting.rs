@@ -14,7 +14,7 @@ use crate::run::session_key::SessionKey;
 use crate::sessions::copies::HistoryQuery;
 use crate::sessions::memory::AgentMemory;
 use arc_swap::ArcSwap;
-use astromesh_core::api::SessionStatus;
+use astromesh_core::api::{IDEMPOTENCY_KEY, SessionStatus};
 use astromesh_core::config::agent::Agent;
 use astromesh_core::config::agent::folder::Folder;
 use astromesh_core::config::error::ConfigError;
@@ -115,7 +115,8 @@ impl HostedAgents {
         let mut span = Span::start(traces, SpanKind::Internal, &mut head.headers, span_name);
         span.set_text("gen_ai.operation.name", "invoke_agent");
         span.set_text("gen_ai.agent.name", name.as_str());
-        let result = match prepare_run(name, head.headers, &body, context, models) {
+        let is_idempotent = agent.is_idempotent(head.headers.contains_key(IDEMPOTENCY_KEY));
+        let result = match prepare_run(name, is_idempotent, head.headers, &body, context, models) {
             Ok(run) => {
                 span.set_text("gen_ai.conversation.id", &run.session.public_id());
                 let is_named = run.body.request.session_id.is_some();
@@ -164,6 +165,7 @@ impl HostedAgents {
 
 fn prepare_run(
     agent: &Label,
+    is_idempotent: bool,
     headers: HeaderMap,
     body: &[u8],
     context: &NodeContext,
@@ -188,5 +190,6 @@ fn prepare_run(
         headers,
         body,
         sent,
+        is_idempotent,
     })
 }

@@ -1,20 +1,22 @@
 //! An agent that a model runs, with a system prompt, the history of the session, and tools.
 
+mod deadline;
 mod model_answer;
 mod model_call;
 pub(crate) mod run_log;
 mod tool_loop;
 
 use crate::Depth;
+use crate::model_agent::deadline::Deadline;
 use crate::model_agent::run_log::{RUN_ID, RunLog};
-use crate::model_agent::tool_loop::ToolLoop;
+use crate::model_agent::tool_loop::{RunContext, ToolLoop};
 use crate::run::Run;
 use crate::run::error::RunError;
 use crate::run::event_stream::{self, EventSender};
 use crate::run::history_message::text_bytes;
 use crate::run::question::Question;
 use crate::sessions::deleted_turns;
-use crate::sessions::memory::{AgentMemory, removal};
+use crate::sessions::memory::{AgentMemory, StoredSession, removal};
 use crate::tools::ConfiguredTools;
 use crate::tools::call_context::ToolCaller;
 use astromesh_core::api::{IDEMPOTENCY_KEY, RunAnswer};
@@ -25,14 +27,13 @@ use astromesh_core::identity::session_id::is_minted;
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// The default of `spec.orchestration.timeout_seconds`.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An agent that a model runs.
 #[derive(Debug)]
-pub(crate) struct LlmAgent {
+pub(crate) struct ModelAgent {
     /// What its file says, with the defaults of the node.
     spec: Llm,
     tools: ConfiguredTools,
@@ -43,7 +44,7 @@ pub(crate) struct LlmAgent {
     memory: Arc<AgentMemory>,
 }
 
-impl LlmAgent {
+impl ModelAgent {
     /// Fails if a secret for a tool is missing.
     pub(crate) fn new(
         agent: &Agent,
@@ -76,9 +77,7 @@ impl LlmAgent {
     pub(crate) async fn run(self: Arc<Self>, run: Run) -> Response {
         event_stream::respond(run.body.request.stream, |events| async move {
             let agent = run.session.agent.clone();
-            let limit = self.spec.orchestration.timeout.unwrap_or(TIMEOUT);
-            let answer = timeout(limit, self.answer(run, events)).await;
-            let answer = answer.unwrap_or_else(|_| Err(RunError::timeout(limit)));
+            let answer = self.answer(run, events).await;
             answer.map_err(|error| RunError {
                 detail: format!("agent {:?}: {}", agent.as_str(), error.detail),
                 ..error
@@ -88,7 +87,10 @@ impl LlmAgent {
     }
 
     async fn answer(&self, mut run: Run, events: EventSender) -> Result<RunAnswer, RunError> {
+        let deadline = Deadline::after(self.spec.orchestration.timeout.unwrap_or(TIMEOUT));
         let question = Question::new(&run.body.request, take(&mut run.body.parts));
+        // The question has a copy of it, and the run may wait for long.
+        run.body.request.context = None;
         // Without tools, nothing has happened if it begins again.
         let id = run.headers.get(RUN_ID);
         let id = id.filter(|_| !self.tools.is_empty());
@@ -107,7 +109,12 @@ impl LlmAgent {
             self.memory.read(&run.session, &run.client, &deleted).await
         };
         let tools = async { Ok(self.tools.available(caller, self.repeats_calls).await) };
-        let (session, tools) = tokio::try_join!(session, tools)?;
+        let prepared = deadline
+            .wait(Box::pin(async { tokio::try_join!(session, tools) }))
+            .await;
+        let has_called_tools = log.begins_again || !logged.is_empty();
+        let (session, tools) =
+            prepared.map_err(|error| error.acted_if(has_called_tools && !run.is_idempotent))?;
         let is_lost = session.turns.is_empty() && session_id.is_some_and(is_minted);
         let mut history = session.turns.clone();
         let history_bytes = self.spec.orchestration.history_bytes;
@@ -115,12 +122,24 @@ impl LlmAgent {
             history.pop_front();
         }
         let too_long = session.turns.len() - history.len();
-        let mut tool_loop = ToolLoop::new(&self.spec, &run, events, tools, &log, history, question);
+        let context = RunContext {
+            run: &run,
+            events,
+            log: &log,
+            deadline,
+        };
+        let mut tool_loop = ToolLoop::new(&self.spec, context, tools, history, question);
         let ((), answer) = tokio::join!(log.begin(), tool_loop.answer(logged));
         log.end();
-        let (answer, turn) = answer?;
+        let (answer, turn) = match answer {
+            Ok(answered) => answered,
+            Err(error) => return Err(self.fail(tool_loop, session, error).await),
+        };
         let removed_turns = session.turns.len() - tool_loop.history.len();
-        let mut removals = self.memory.append(session, turn, removed_turns).await?;
+        let mut removals = match self.memory.append(session, turn, removed_turns).await {
+            Ok(removals) => removals,
+            Err(error) => return Err(tool_loop.fail(error)),
+        };
         if too_long > 0 {
             let reason = "the history exceeds spec.orchestration.history_bytes of the agent";
             removals.push(removal(too_long, reason));
@@ -145,5 +164,25 @@ impl LlmAgent {
             steps,
             node: run.node_name,
         })
+    }
+
+    /// Ends a run without an answer. If it may have acted, the session keeps its tool calls, so that
+    /// the model does not repeat them at the next question.
+    async fn fail(
+        &self,
+        mut tool_loop: ToolLoop<'_>,
+        session: StoredSession,
+        error: RunError,
+    ) -> RunError {
+        if tool_loop.forbids_retry() {
+            let stored = self
+                .memory
+                .append(session, tool_loop.failed_turn(), 0)
+                .await;
+            for step in stored.unwrap_or_else(|error| vec![removal(1, &error.detail)]) {
+                tool_loop.add_step(step);
+            }
+        }
+        tool_loop.fail(error)
     }
 }

@@ -1,20 +1,22 @@
-//! Has each run done by the best node, and another one go on with it if that dies. Later runs of a session go to the node that has its
+//! Has each run done by the best node, and another one resume it if that dies. Later runs of a session go to the node that has its
 //! history.
 
 pub(crate) mod request_body;
 mod resumed_stream;
+mod retry_advice;
 mod session_placement;
 pub(crate) mod target;
 
 use crate::Depth;
 use crate::model_agent::run_log::{IS_RESUMED, RUN_ID};
-use crate::routing::request_body::session_name;
-use crate::routing::resumed_stream::{GoOn, with_continuation};
+use crate::routing::request_body::{RequestBody, session_name};
+use crate::routing::resumed_stream::{Resume, with_resumption};
 use crate::routing::target::{AgentRun, BackgroundRun, RunAttempt};
-use crate::run::run_request::with_field;
+use crate::run::json_editor;
+use crate::run::reader::RunReader;
 use crate::service::Agents;
 use crate::sessions::deleted_turns::{self, TOMBSTONES};
-use astromesh_core::api::ServiceKind;
+use astromesh_core::api::{IDEMPOTENCY_KEY, ROUTED_TO_HEADER, ServiceKind};
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, full};
 use astromesh_core::random;
@@ -32,7 +34,41 @@ use std::sync::Arc;
 
 pub(crate) const YES: HeaderValue = HeaderValue::from_static("true");
 
+/// The request of a client, ready for the router.
+pub(crate) struct PreparedRun {
+    pub(crate) session: Option<Session>,
+    pub(crate) request: Request<Body>,
+    /// The request by which another node resumes the run if the first one dies. A long request has
+    /// none, and neither has a node without a mesh.
+    again: Option<Request<Bytes>>,
+}
+
+impl PreparedRun {
+    fn once(session: Option<Session>, request: Request<Body>) -> Self {
+        Self {
+            session,
+            request,
+            again: None,
+        }
+    }
+}
+
 impl Agents {
+    /// Runs `agent` for an entry point that needs the outcome. Returns when the response begins.
+    pub(crate) async fn begin_run(
+        self: &Arc<Self>,
+        client: Option<&HeaderValue>,
+        agent: &Label,
+        request: Request<Body>,
+    ) -> (RunReader, Response) {
+        let has_key = request.headers().contains_key(IDEMPOTENCY_KEY);
+        let response = self
+            .run(client, RequestOrigin::Client, agent, request)
+            .await;
+        let is_idempotent = AgentRun::new(self, agent, RunAttempt::Only).is_idempotent(has_key);
+        (RunReader::new(agent.as_str(), is_idempotent), response)
+    }
+
     /// Has the best node run `agent`. `client` is the address of the client, or `None` if the request began on this node.
     #[inline(never)]
     pub fn run<'a>(
@@ -62,8 +98,12 @@ impl Agents {
             return response;
         }
         // The node that forwarded a request has chosen this one for its session.
-        let (session, request, again) = match origin {
-            RequestOrigin::Node { .. } => (None, request, None),
+        let PreparedRun {
+            session,
+            request,
+            again,
+        } = match origin {
+            RequestOrigin::Node { .. } => PreparedRun::once(None, request),
             _ => match self.prepare(agent, request).await {
                 Ok(prepared) => prepared,
                 Err(response) => return response,
@@ -84,49 +124,57 @@ impl Agents {
             // Few runs need it, and it needs much room.
             let (agents, agent, client) = (Arc::clone(self), agent.clone(), client.cloned());
             let lost = lost.or_else(|| node.clone().map(LostNode::Closed));
-            let go_on: GoOn = Box::new(move |sent| {
-                let again = again.map(|body| with_field(&body, "sent", &sent));
-                Box::pin(agents.go_on(client, origin, agent, session, lost, again))
+            let resume: Resume = Box::new(move |sent| {
+                // The node that runs the request reports an invalid body.
+                let again = again.map(|body| {
+                    json_editor::with_text(&body, "sent", &sent).unwrap_or_else(|_| body.to_vec())
+                });
+                Box::pin(agents.resume(client, origin, agent, session, lost, again))
             });
             if node.is_none() && response.status() == StatusCode::BAD_GATEWAY {
-                response = go_on(String::new()).await.unwrap_or(response);
+                response = resume(String::new()).await.unwrap_or(response);
             } else if is_event_stream(response.headers()) && run.is_resumable() {
-                response = with_continuation(response, go_on);
+                response = with_resumption(response, resume);
             }
         }
         response
     }
 
-    /// Returns the session of a client's request, the request, and the one by which another node goes on if the first one dies. A long
-    /// request has none, and neither has a node without a mesh.
+    /// Finds the session of a client's request, and gives the run its id.
     pub(crate) async fn prepare(
         &self,
         agent: &Label,
         mut request: Request<Body>,
-    ) -> Result<(Option<Session>, Request<Body>, Option<Request<Bytes>>), Response> {
+    ) -> Result<PreparedRun, Response> {
         request.headers_mut().remove(TOMBSTONES);
         let Some(mesh) = &self.context.mesh else {
-            return Ok((None, request, None));
+            return Ok(PreparedRun::once(None, request));
         };
         let (mut head, body) = request.into_parts();
         let body = self.read_short(&head.headers, body).await?;
+        let known: &[u8] = match &body {
+            RequestBody::Short(bytes) => bytes,
+            RequestBody::Unread(_) => &[],
+        };
         let nodes = mesh.routing.candidates(Capability::Agent(agent));
         let has_choice = || nodes.iter().filter(can_have_sessions).nth(1).is_some();
         // Also with one node: the session has to stay there when another one joins.
-        let session = match session_name(&head.headers, body.as_deref().unwrap_or_default()) {
+        let session = match session_name(&head.headers, known) {
             Ok(Some(name)) => Some((self.place_session(agent, &name, &head.headers, &nodes)).await),
             Err(response) if has_choice() => return Err(response),
             Ok(None) | Err(_) => None,
         };
         let sessions = &self.hosted.memory.sessions;
         deleted_turns::write(sessions, agent, &mut head.headers, |headers| {
-            session_name(headers, body.as_deref().unwrap_or_default()).ok()?
+            session_name(headers, known).ok()?
         });
         head.headers.remove(RUN_ID);
         head.headers.remove(IS_RESUMED);
         let bytes = match body {
-            Ok(bytes) => bytes,
-            Err(body) => return Ok((session, Request::from_parts(head, body), None)),
+            RequestBody::Short(bytes) => bytes,
+            RequestBody::Unread(body) => {
+                return Ok(PreparedRun::once(session, Request::from_parts(head, body)));
+            }
         };
         let id = match head.extensions.get() {
             Some(BackgroundRun(id)) => id.clone(),
@@ -138,11 +186,15 @@ impl Agents {
         let mut again = Request::from_parts(head.clone(), bytes.clone());
         again.headers_mut().insert(IS_RESUMED, YES);
         let request = Request::from_parts(head, full(bytes));
-        Ok((session, request, Some(again)))
+        Ok(PreparedRun {
+            session,
+            request,
+            again: Some(again),
+        })
     }
 
-    /// Has another node go on with a run whose node is gone. `None` if no node can.
-    async fn go_on(
+    /// Has another node resume a run whose node is gone. `None` if no node can.
+    async fn resume(
         self: Arc<Self>,
         client: Option<HeaderValue>,
         origin: RequestOrigin,
@@ -162,6 +214,8 @@ impl Agents {
         log::info!("another node goes on with a run of the agent {agent}: the connection broke");
         let again = again.map(full);
         let routed = run.route(client.as_ref(), origin, session, again).await;
-        routed.node.is_some().then_some(routed.response)
+        // The 429 of a full node would say that nothing was run.
+        let has_run = routed.response.headers().contains_key(ROUTED_TO_HEADER);
+        has_run.then_some(routed.response)
     }
 }

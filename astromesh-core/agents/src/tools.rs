@@ -29,7 +29,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The time for a call whose agent file names none.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,6 +90,15 @@ enum ToolBackend {
     HttpRequest(OutboundClient),
     Remote(Box<ToolEndpoint>),
     Mcp(Arc<McpServer>, Arc<McpTool>),
+}
+
+/// How a call has ended.
+#[derive(Debug)]
+pub(crate) struct CallOutcome {
+    /// The text for the model.
+    pub(crate) result: Result<String, ToolError>,
+    /// Whether it may have changed something, also if it has failed.
+    pub(crate) may_have_acted: bool,
 }
 
 /// Why a call failed.
@@ -243,20 +252,41 @@ impl Tools {
         }
     }
 
-    /// Calls a tool, and returns its result as text for the model.
+    /// Calls a tool. The call ends at the `deadline` of its run at the latest.
     pub(crate) async fn call(
         &self,
         name: &str,
         arguments: &str,
         trace: TraceHeaders,
-    ) -> Result<String, ToolError> {
-        let (tool, arguments, mut context) = self.begin_call(name, arguments)?;
+        deadline: Instant,
+    ) -> CallOutcome {
+        let (tool, arguments, mut context) = match self.begin_call(name, arguments) {
+            Ok(begun) => begun,
+            Err(error) => {
+                return CallOutcome {
+                    result: Err(error),
+                    may_have_acted: false,
+                };
+            }
+        };
         context.trace = trace;
         let error = |kind, detail| ToolError { kind, detail };
-        let call = tool.kind.call(&arguments, &context);
-        match in_time(tool.timeout, &context.progress, call).await {
-            Ok(result) => result.map_err(|detail| error("tool_error", detail)),
-            Err(limit) => Err(error("timeout", format!("no answer within {limit:?}"))),
+        let call = in_time(
+            tool.timeout,
+            &context.progress,
+            tool.kind.call(&arguments, &context),
+        );
+        let result = tokio::select! {
+            biased;
+            () = sleep_until(deadline) => Err(error("timeout", "no answer before the timeout of the run".to_owned())),
+            result = call => match result {
+                Ok(result) => result.map_err(|detail| error("tool_error", detail)),
+                Err(limit) => Err(error("timeout", format!("no answer within {limit:?}"))),
+            },
+        };
+        CallOutcome {
+            result,
+            may_have_acted: context.may_be_sent() && tool.kind.can_act(&arguments),
         }
     }
 
@@ -265,13 +295,11 @@ impl Tools {
         drop(self.begin_call(name, arguments));
     }
 
-    /// Whether a second call of the tool does no harm. Without such a tool, there is no call.
-    pub(crate) fn may_be_repeated(&self, name: &str) -> bool {
-        match self.find(name).map(|tool| &tool.kind) {
-            _ if self.repeats_calls => true,
-            None | Some(ToolBackend::DatetimeNow) => true,
-            Some(ToolBackend::Mcp(_, tool)) => tool.may_be_repeated(),
-            Some(ToolBackend::HttpRequest(_) | ToolBackend::Remote(_)) => false,
+    /// Whether a second call does no harm. Without such a tool or valid arguments, there is no call.
+    pub(crate) fn may_be_repeated(&self, name: &str, arguments: &str) -> bool {
+        match (self.find(name), parse_arguments(arguments)) {
+            (Some(tool), Ok(arguments)) => self.repeats_calls || !tool.kind.can_act(&arguments),
+            _ => true,
         }
     }
 
@@ -298,15 +326,18 @@ impl Tools {
             }
             return Err(error("unknown_tool", detail));
         };
-        let arguments = match arguments.trim() {
-            "" => Arguments::new(),
-            text => json_tree::parse(text.as_bytes()).map_err(|reason| {
-                let detail = format!("the arguments are not a JSON object: {reason}: {text}");
-                error("bad_arguments", detail)
-            })?,
-        };
+        let arguments =
+            parse_arguments(arguments).map_err(|detail| error("bad_arguments", detail))?;
         let context = self.caller.begin_call(&tool.full_name, &arguments);
         Ok((tool, arguments, context))
+    }
+}
+
+fn parse_arguments(text: &str) -> Result<Arguments, String> {
+    match text.trim() {
+        "" => Ok(Arguments::new()),
+        text => json_tree::parse_lossy(text.as_bytes())
+            .map_err(|reason| format!("the arguments are not a JSON object: {reason}: {text}")),
     }
 }
 
@@ -329,6 +360,16 @@ async fn in_time<T>(
 }
 
 impl ToolBackend {
+    /// Whether a second call with these arguments can change something.
+    fn can_act(&self, arguments: &Arguments) -> bool {
+        match self {
+            Self::DatetimeNow => false,
+            Self::HttpRequest(_) => http_request::can_act(arguments),
+            Self::Remote(_) => true,
+            Self::Mcp(_, tool) => !tool.may_be_repeated(),
+        }
+    }
+
     /// Calls the tool. Its server may report progress meanwhile.
     async fn call(
         &self,

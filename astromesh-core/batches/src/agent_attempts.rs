@@ -32,6 +32,7 @@ impl Batches {
             }
             let response = run(request.clone().map(full)).await;
             if !ran_nothing(&response) || backoff.is_over() {
+                // `run` has read the outcome, and has written it as one JSON object.
                 let status = response.status().as_u16();
                 let body = read_json(response.into_body()).await;
                 return Ok(body.map(|body| (status, body)));

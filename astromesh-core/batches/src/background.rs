@@ -237,8 +237,19 @@ impl Batches {
         }
         let (is_failure, output) = self.output_of(id).map_err(|it| of_read(name, &it))?;
         if is_failure {
-            let output = json_tree::outline(output.get().as_bytes()).unwrap_or_default();
-            return Ok(object("failed", Some(&error_message(&output))));
+            let outline = json_tree::outline_lossy(output.get().as_bytes()).unwrap_or_default();
+            let detail = error_message(&outline);
+            // The error of a run keeps its fields, such as its steps.
+            if head.is_run()
+                && let Ok(line) = serde_json::from_str::<OutputLine<'_>>(output.get())
+                && let Ok(mut error) = RawObject::read(line.response.body.get().as_bytes())
+            {
+                error.set("id", &public_id);
+                error.set("status", &"failed");
+                error.set("detail", &detail);
+                return Ok(raw(&error));
+            }
+            return Ok(object("failed", Some(&detail)));
         }
         let output = serde_json::from_str::<OutputLine<'_>>(output.get());
         let output = output.map_err(|error| of_read(name, &error.into()))?;

@@ -6,9 +6,10 @@ use crate::support::{
 };
 use astromesh_core::api::{ChannelAnswer, RunAnswer, SystemStatus};
 use astromesh_core::clock;
-use astromesh_core::http::{Answer, full};
+use astromesh_core::http::{Answer, Body, full};
 use astromeshd::Daemon;
-use http_body_util::BodyExt;
+use futures_util::{StreamExt, stream};
+use http_body_util::{BodyStream, StreamBody};
 use hyper::{HeaderMap, Method, Response};
 use lab::ok_if;
 use lab::servers::scripted::{MockServer, reply, reply_json, text_response};
@@ -18,7 +19,7 @@ use std::sync::Mutex;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-const SECRET: &str = "a-secret-of-forty-two-characters,-or-so-it-is";
+pub(super) const SECRET: &str = "a-secret-of-forty-two-characters,-or-so-it-is";
 
 async fn node(channels: &str, spec: &str) -> Daemon {
     let folder = TempDir::new().unwrap();
@@ -50,7 +51,7 @@ fn headers(fields: &[(&'static str, String)]) -> HeaderMap {
 }
 
 /// Sends a message with a valid signature.
-async fn send(node: &Daemon, channel: &str, body: &str) -> Answer {
+pub(super) async fn send(node: &Daemon, channel: &str, body: &str) -> Answer {
     let at = now();
     let headers = headers(&[
         ("x-astromesh-timestamp", at.to_string()),
@@ -592,7 +593,7 @@ async fn slack_can_check_the_address_and_each_message_runs_once() {
 
 /// GitHub sends an event again if a person asks for it.
 #[tokio::test(start_paused = true)]
-async fn an_event_without_an_answer_runs_the_agent_again() {
+async fn an_event_without_an_answer_runs_an_idempotent_agent_again() {
     let (crash, crashed) = oneshot::channel::<()>();
     let crashed = Mutex::new(Some(crashed));
     let agent = MockServer::new(move |request, _| {
@@ -600,8 +601,8 @@ async fn an_event_without_an_answer_runs_the_agent_again() {
         let Some(crashed) = is_run.then(|| crashed.lock().unwrap().take()).flatten() else {
             return reply_json(200, &json!({"answer": "hi"}));
         };
-        let end = async { crashed.await.err().map(|error| Err(error.into())) };
-        let half = full("h").with_trailers(end).boxed_unsync();
+        let end = stream::once(async { Err(crashed.await.unwrap_err().into()) });
+        let half = Body::new(StreamBody::new(BodyStream::new(full("h")).chain(end)));
         Some(
             Response::builder()
                 .header("content-length", 2)
@@ -612,7 +613,8 @@ async fn an_event_without_an_answer_runs_the_agent_again() {
     .await;
     let statuses = [204, 400, 204, 204];
     let place = MockServer::new(move |_, before| reply(statuses[before], "text/plain", "")).await;
-    let folder = folder_with_agent("ana", &format!("http: {{url: \"{}\"}}", agent.url("/")));
+    let spec = format!("idempotent: true\n  http: {{url: '{}'}}", agent.url("/"));
+    let folder = folder_with_agent("ana", &spec);
     let node = service_node("github", &folder, "ana", &place).await;
 
     let issue = json!({"html_url": "https://x/1", "title": "hi"});
@@ -674,4 +676,19 @@ async fn whatsapp_can_check_the_address() {
     let answer = event(&node, &body, &[("x-hub-signature-256", signature)]).await;
     assert_eq!(answer.status, 200);
     eventually("it is answered", || place.requests().len() == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_whose_run_may_have_acted_does_not_run_again() {
+    let agent = MockServer::new(|_, _| reply(200, "application/json", "{\"ans")).await;
+    let place = MockServer::new(|_, _| reply(200, "text/plain", "")).await;
+    let folder = folder_with_agent("ana", &format!("http: {{url: '{}'}}", agent.url("/")));
+    let node = service_node("slack", &folder, "ana", &place).await;
+    let message = json!({"type": "message", "channel": "C1", "ts": "1.5", "text": "Order it."});
+    let body = json!({"type": "event_callback", "event_id": "E1", "event": message});
+    event(&node, &body, &signed_by_slack(SECRET, &body)).await;
+    wait_until_counted(&node, "callback_delivered").await;
+    event(&node, &body, &signed_by_slack(SECRET, &body)).await;
+    node.stop().await;
+    assert_eq!(place.requests().len(), 1);
 }

@@ -1,18 +1,15 @@
 //! Sends the answers of a channel to its callback, signed like the messages that the channel accepts.
 
 use super::signature;
-use crate::{MAX_ANSWER_BYTES, json_request};
+use crate::json_request;
 use astromesh_core::api::ChannelAnswer;
 use astromesh_core::config::settings;
 use astromesh_core::http::outbound::OutboundClient;
-use astromesh_core::http::response::Response;
-use astromesh_core::http::{ConnectError, HttpError, chain, read_bounded};
-use astromesh_core::json_tree;
+use astromesh_core::http::{ConnectError, HttpError, chain};
 use hyper::body::Bytes;
 use hyper::{StatusCode, Uri};
 use maia::Url;
 use secrecy::SecretString;
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -87,21 +84,4 @@ impl Callback {
         signature::sign(&self.secret, request.headers_mut(), &body);
         Ok(self.client.send(request).await?.status())
     }
-}
-
-/// Reads the answer of a run, with its status. A run whose answer is incomplete has failed.
-pub(crate) async fn read_answer(answer: Response) -> (StatusCode, Value) {
-    let status = answer.status();
-    let body = timeout(TIMEOUT, read_bounded(answer.into_body(), MAX_ANSWER_BYTES)).await;
-    let reason = match body {
-        Ok(Ok(body)) => {
-            let json = json_tree::parse(&body);
-            let body = json.unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&body)));
-            return (status, body);
-        }
-        Ok(Err(error)) => chain(&error),
-        Err(_) => format!("it took longer than {TIMEOUT:?}"),
-    };
-    let detail = format!("the agent did not complete its answer: {reason}");
-    (StatusCode::BAD_GATEWAY, json!({ "detail": detail }))
 }

@@ -1,22 +1,28 @@
 //! Runs whose client comes back for the answer. The package for batches stores them.
 
 use crate::model_agent::run_log::{IS_RESUMED, RUN_ID};
-use crate::routing::YES;
 use crate::routing::target::{AgentRun, BackgroundRun, RunAttempt};
+use crate::routing::{PreparedRun, YES};
+use crate::run::error::RunError;
+use crate::run::json_editor::{Edit, JsonObject};
+use crate::run::outcome::{RunEnd, RunOutcome};
+use crate::run::reader::RunReader;
 use crate::service::Agents;
 use astromesh_core::api::IDEMPOTENCY_KEY;
 use astromesh_core::http::Body;
-use astromesh_core::http::response::{Response, error_response};
+use astromesh_core::http::response::Response;
 use astromesh_mesh::Phase;
-use astromesh_router::{RequestOrigin, Target};
+use astromesh_router::RequestOrigin;
+use hyper::Request;
 use hyper::header::HeaderValue;
-use hyper::{Request, StatusCode};
 use maia::Label;
+use serde_json::json;
 use std::sync::Arc;
 
 impl Agents {
-    /// Runs an agent for a client that comes back for the answer. `may_have_begun`: the run with this `id` may have begun before, on a
-    /// node that is gone. Then another one goes on with it, or it is 502.
+    /// Runs an agent for a client that comes back for the answer, and returns the outcome as one
+    /// JSON object. With `may_have_begun`, the run with this `id` may have begun on a node that is
+    /// gone. Then another node resumes it, or it fails with 502.
     pub async fn run_in_background(
         self: &Arc<Self>,
         agent: &Label,
@@ -25,29 +31,38 @@ impl Agents {
         mut request: Request<Body>,
     ) -> Response {
         let id = HeaderValue::from_str(id).expect("digits are visible ASCII");
-        let origin = RequestOrigin::Client;
         if may_have_begun {
-            let mut run = AgentRun::new(self, agent, RunAttempt::Resumed);
-            if run.find_resuming_nodes().await > 0 {
-                let (session, mut request, _) = match self.prepare(agent, request).await {
+            let run = AgentRun::new(self, agent, RunAttempt::Resumed);
+            let can_resume = run.find_resuming_nodes().await > 0;
+            let is_idempotent = run.is_idempotent(request.headers().contains_key(IDEMPOTENCY_KEY));
+            if can_resume {
+                let PreparedRun {
+                    session,
+                    mut request,
+                    ..
+                } = match self.prepare(agent, request).await {
                     Ok(prepared) => prepared,
                     Err(response) => return response,
                 };
                 request.headers_mut().insert(RUN_ID, id);
                 request.headers_mut().insert(IS_RESUMED, YES);
-                return run.route(None, origin, session, request).await.response;
+                let routed = run
+                    .route(None, RequestOrigin::Client, session, request)
+                    .await;
+                let reader = RunReader::new(agent.as_str(), is_idempotent);
+                return to_stored(reader.read(routed.response).await);
             }
-            run.attempt = RunAttempt::Only;
-            let has_key = request.headers().contains_key(IDEMPOTENCY_KEY);
-            if self.is_known(agent) && !run.may_run_twice(has_key) {
-                let detail = format!(
+            if self.is_known(agent) && !is_idempotent {
+                let mut error = RunError::bad_gateway(format!(
                     "agent {agent:?}: the node that ran it has stopped, so its outcome is unknown"
-                );
-                return error_response(StatusCode::BAD_GATEWAY, detail);
+                ));
+                error.may_have_acted = true;
+                return error.into_response();
             }
         }
         request.extensions_mut().insert(BackgroundRun(id));
-        self.run(None, origin, agent, request).await
+        let (reader, response) = self.begin_run(None, agent, request).await;
+        to_stored(reader.read(response).await)
     }
 
     /// Whether a run of this agent can wait in the background. A drained node does not announce its own agents.
@@ -59,4 +74,18 @@ impl Agents {
     fn is_known(&self, agent: &Label) -> bool {
         self.names().contains(agent.as_str())
     }
+}
+
+/// A stored result is a JSON object, also if the server of the agent has sent a text.
+fn to_stored(mut outcome: RunOutcome) -> Response {
+    let json = match (&outcome.end, JsonObject::parse(&outcome.body)) {
+        (RunEnd::Answered(run), Ok(object)) => {
+            object.edit(&[Edit::fill("answer", &json!(run.answer).to_string())])
+        }
+        (RunEnd::Answered(run), Err(_)) => json!({ "answer": run.answer }).to_string().into_bytes(),
+        (RunEnd::Failed(error), Err(_)) => json!(error).to_string().into_bytes(),
+        (RunEnd::Failed(_), Ok(_)) | (RunEnd::OtherContent, _) => outcome.body.to_vec(),
+    };
+    outcome.set_json(json.into());
+    outcome.into_response()
 }

@@ -1,7 +1,6 @@
 //! `POST /v1/channels/{name}`: a signed message from another program runs an agent. The answer is the response, or goes to the
 //! channel's callback.
 
-use crate::channels::callback::read_answer;
 use crate::channels::{OpenChannel, chat_services, signature};
 use crate::{Agents, agent_name};
 use astromesh_core::api::{Accepted, ChannelAnswer};
@@ -14,8 +13,9 @@ use astromesh_core::http::{Body, full};
 use astromesh_core::json_tree;
 use astromesh_core::text::excerpt;
 use astromesh_mesh::Phase;
-use astromesh_router::RequestOrigin;
 use astromesh_server::ClientAddr;
+use futures_util::stream;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 use url::form_urlencoded;
 use uuid::Uuid;
 
@@ -58,7 +59,7 @@ impl Agents {
         let answered = match self.read_message(client, &channel, request).await {
             Ok((head, message)) => match channel.settings.service {
                 Some(service) => self.accept_event(service, &channel, &head, &message),
-                None => self.run_message(client, &channel, head, &message).await,
+                None => self.run_message(client, &channel, head, message).await,
             },
             Err(response) => Err(response),
         };
@@ -86,7 +87,7 @@ impl Agents {
             error_response(StatusCode::UNAUTHORIZED, reason)
         })?;
         signature::remove(&mut head.headers);
-        let message = json_tree::parse(&body)
+        let message = json_tree::parse_lossy(&body)
             .map_err(|error| invalid(&format!("body: expected JSON: {error}")))?;
         Ok((head, message))
     }
@@ -97,14 +98,17 @@ impl Agents {
         client: &ClientAddr,
         channel: &Arc<OpenChannel>,
         head: Parts,
-        message: &Value,
+        message: Value,
     ) -> Result<Response, Response> {
-        let question = channel.question(message);
+        let question = channel.question(&message);
         let (query, session) = question.map_err(|reason| invalid(&reason))?;
-        let run = channel.request(head, message, query, session);
+        let run = channel.request(head, &message, query, session);
+        // The tree takes many times the memory of its text, and the run may wait for long.
+        drop(message);
         if channel.callback.is_none() {
             let (client, agent) = (Some(&client.header_value), &channel.settings.agent);
-            return Ok(self.run(client, RequestOrigin::Client, agent, run).await);
+            let (reader, response) = self.begin_run(client, agent, run).await;
+            return Ok(reader.read(response).await.into_response());
         }
         let message_id = Uuid::new_v4().to_string();
         let accepted = Accepted {
@@ -161,13 +165,16 @@ impl Agents {
         let (agents, channel) = (Arc::clone(self), Arc::clone(channel));
         tokio::spawn(async move {
             let agent = &channel.settings.agent;
-            let answer = agents.run(None, RequestOrigin::Client, agent, run).await;
-            let (status, body) = read_answer(answer).await;
+            let (reader, response) = agents.begin_run(None, agent, run).await;
+            let limit = agents.context.settings.limits.node_idle_timeout;
+            let outcome = reader.read(with_idle_timeout(response, limit)).await;
+            let body = json_tree::parse_lossy(&outcome.body)
+                .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&outcome.body)));
             let answer = ChannelAnswer {
                 channel: channel.name.to_string(),
                 message_id,
                 reply_to,
-                status: status.as_u16(),
+                status: outcome.status.as_u16(),
                 body,
             };
             let sent = match &channel.callback {
@@ -182,12 +189,27 @@ impl Agents {
                 Ok(()) => "callback_delivered",
                 Err(_) => "callback_failed",
             });
-            if !status.is_success() || sent.is_err() {
+            let lacks_answer = !outcome.status.is_success() || sent.is_err();
+            if lacks_answer && !outcome.forbids_retry() {
                 agents.channels.forget(name, id);
             }
             drop(reserved);
         });
     }
+}
+
+/// Breaks off a response that is silent for too long. No client is there to give up, and the run
+/// would keep its delivery reserved for good.
+fn with_idle_timeout(response: Response, limit: Duration) -> Response {
+    let (head, body) = response.into_parts();
+    let frames = stream::unfold(body, move |mut body| async move {
+        let frame = match timeout(limit, body.frame()).await {
+            Ok(frame) => frame?,
+            Err(_) => Err(format!("it was silent for {limit:?} (limits.node_idle_timeout)").into()),
+        };
+        Some((frame, body))
+    });
+    Response::from_parts(head, Body::new(StreamBody::new(frames)))
 }
 
 fn invalid(reason: &str) -> Response {

@@ -4,6 +4,7 @@
 
 mod completion;
 
+use crate::run::outcome::with_run_headers;
 use crate::run::question::{self, is_text};
 use crate::run::run_request;
 use crate::{Agents, MAX_BODY};
@@ -11,10 +12,9 @@ use astromesh_core::http::response::Response;
 use astromesh_core::json_tree;
 use astromesh_core::text::excerpt;
 use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};
-use astromesh_router::RequestOrigin;
 use completion::ChatCompletion;
 use hyper::StatusCode;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use maia::Label;
 use serde::Deserialize;
@@ -53,7 +53,7 @@ impl Agents {
                 &format!("no node has an agent {:?}", excerpt(name)),
             );
         };
-        let (mut run, is_stream, has_usage) = match read(body) {
+        let (run, is_stream, has_usage) = match read(body) {
             Ok(run) => run,
             Err(reason) => return error(StatusCode::BAD_REQUEST, &reason),
         };
@@ -61,33 +61,30 @@ impl Agents {
         if run["query"].as_str().is_some_and(is_background_task) {
             return completion.nothing();
         }
-        let mut text = run.to_string();
-        if text.len() > MAX_BODY.bytes
-            && let Some(context) = run.get_mut("context")
-        {
-            leave_out_oldest(context, text.len() - MAX_BODY.bytes);
-            text = run.to_string();
-        }
-        let request = run_request::for_agent(head, &agent, text);
-        let response = self
-            .run(client, RequestOrigin::Client, &agent, request)
-            .await;
-        let (mut head, body) = response.into_parts();
-        let mut answer = completion.of_run(&head, body).await;
-        head.headers.remove(CONTENT_TYPE);
-        head.headers.remove(CONTENT_LENGTH);
-        // The fields of the router, such as the name of the node.
-        for (name, value) in &head.headers {
-            answer.headers_mut().entry(name).or_insert(value.clone());
-        }
-        answer
+        let request = run_request::for_agent(head, &agent, into_body(run));
+        let (reader, response) = self.begin_run(client, &agent, request).await;
+        let headers = response.headers().clone();
+        with_run_headers(completion.translate(reader, response).await, headers)
     }
+}
+
+/// Writes the body of a run. Its tree takes many times the memory, and must not wait with the run.
+fn into_body(mut run: Value) -> String {
+    let mut text = run.to_string();
+    if text.len() > MAX_BODY.bytes
+        && let Some(context) = run.get_mut("context")
+    {
+        leave_out_oldest(context, text.len() - MAX_BODY.bytes);
+        text = run.to_string();
+    }
+    text.shrink_to_fit();
+    text
 }
 
 /// Returns the body of the run, whether the client wants a stream, and whether that ends with the number of tokens.
 fn read(body: &[u8]) -> Result<(Value, bool, bool), String> {
     let request: ChatRequest =
-        json_tree::parse(body).map_err(|error| format!("expected a chat: {error}"))?;
+        json_tree::parse_lossy(body).map_err(|error| format!("expected a chat: {error}"))?;
     let mut messages = request.messages;
     let is_of_user = |message: &Value| message["role"] == "user";
     let last = messages.iter().rposition(is_of_user);
@@ -110,7 +107,7 @@ fn read(body: &[u8]) -> Result<(Value, bool, bool), String> {
         run[RESPONSE_FORMAT] = form;
     }
     if !messages.is_empty() {
-        run["context"] = value!({ "conversation": messages });
+        run["context"]["conversation"] = Value::Array(messages);
     }
     Ok((
         run,

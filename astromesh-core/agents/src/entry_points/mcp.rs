@@ -5,13 +5,15 @@ mod messages;
 
 use crate::Agents;
 use crate::run::event_stream::drive;
+use crate::run::reader::RunReader;
 use crate::run::run_request;
 use crate::tools::mcp::{VERSION_HEADER, WITH_BATCHES};
 use astromesh_core::http::response::{HandlerResult, Response, error_response, event_stream, json};
 use astromesh_core::http::{Body, read_bounded};
 use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_core::json_tree;
-use astromesh_router::RequestOrigin;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_status::AnswerStatus;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use hyper::body::Bytes;
@@ -63,20 +65,25 @@ impl Agents {
             let detail = format!("a batch may have {MAX_BATCH} requests");
             return error_response(StatusCode::BAD_REQUEST, detail);
         }
+        let status = AnswerStatus::default();
+        status.set(true, &AnswerOutcome::Complete);
         let answers = batch.iter().map(|message| async {
             let body = Bytes::copy_from_slice(message.get().as_bytes());
             // One answer for all cannot report the progress of each.
             let mut head = head.clone();
             head.headers.remove(ACCEPT);
             let answer = self.answer_message(client, head, body).await;
+            copy_outcome(&answer, &status);
             let answer = read_bounded(answer.into_body(), MAX_RESPONSE_BYTES).await;
             serde_json::from_slice::<Box<RawValue>>(&answer.ok()?).ok()
         });
         let answers: Vec<Box<RawValue>> = join_all(answers).await.into_iter().flatten().collect();
-        match answers.is_empty() {
-            true => accepted(),
-            false => json(StatusCode::OK, &answers),
+        if answers.is_empty() {
+            return accepted();
         }
+        let mut response = json(StatusCode::OK, &answers);
+        response.extensions_mut().insert(status);
+        response
     }
 
     async fn answer_message(
@@ -87,7 +94,8 @@ impl Agents {
     ) -> Response {
         let owner = SessionOwner::of_run(&head.headers).session_key("");
         let caller = format!("{owner} {client:?}");
-        match McpRequest::read(&head.headers, &body) {
+        let request = McpRequest::read(&head.headers, &json_tree::replace_lone_surrogates(&body));
+        match request {
             Ok(McpRequest::List(id)) => list_tools(&id, &self.available().await),
             Ok(McpRequest::Call(call)) => self.answer_call(client, caller, head, call).await,
             Ok(McpRequest::Cancel(id)) => {
@@ -117,15 +125,20 @@ impl Agents {
         let (agents, client) = (Arc::clone(self), client.clone());
         let mut answer = async move {
             let run = async {
-                let Some(agent) = agents.of_tool(&call.tool).await else {
-                    return agents.not_found(&call.tool);
+                let (reader, response) = match agents.of_tool(&call.tool).await {
+                    Some(agent) => {
+                        let run = run_request::for_agent(head, &agent, call.body.clone());
+                        agents.begin_run(Some(&client), &agent, run).await
+                    }
+                    None => (
+                        RunReader::new(&call.tool, true),
+                        agents.not_found(&call.tool),
+                    ),
                 };
-                let run = run_request::for_agent(head, &agent, call.body.clone());
-                let run = agents.run(Some(&client), RequestOrigin::Client, &agent, run);
-                run.await
+                reader.read(response).await
             };
             tokio::select! {
-                answer = run.then(|answer| call.finish(answer)) => answer,
+                outcome = run => call.finish(outcome),
                 // The client expects no answer any more.
                 () = cancelled.notified() => accepted(),
             }
@@ -137,7 +150,10 @@ impl Agents {
         if let Ok(answer) = timeout(PROGRESS_INTERVAL, &mut answer).await {
             return answer;
         }
-        event_stream(drive(|events| async move {
+        let status = AnswerStatus::default();
+        status.set(true, &AnswerOutcome::Abandoned);
+        let recorded = status.clone();
+        let mut response = event_stream(drive(|events| async move {
             for count in 1_u64.. {
                 let progress = value!({
                     "jsonrpc": "2.0", "method": "notifications/progress",
@@ -145,6 +161,7 @@ impl Agents {
                 });
                 drop(events.send(event(progress.to_string().as_bytes())));
                 if let Ok(answer) = timeout(PROGRESS_INTERVAL, &mut answer).await {
+                    copy_outcome(&answer, &status);
                     let answer = read_bounded(answer.into_body(), MAX_RESPONSE_BYTES).await;
                     // A cancelled call has no answer.
                     if let Ok(answer) = answer
@@ -155,7 +172,19 @@ impl Agents {
                     return;
                 }
             }
-        }))
+        }));
+        response.extensions_mut().insert(recorded);
+        response
+    }
+}
+
+/// Passes the outcome of a call to the `status` of the stream or the batch that contains its `answer`.
+/// The first failure stays.
+fn copy_outcome(answer: &Response, status: &AnswerStatus) {
+    if let Some(call) = answer.extensions().get::<AnswerStatus>()
+        && !status.outcome().is_failure()
+    {
+        status.set(true, &call.outcome());
     }
 }
 

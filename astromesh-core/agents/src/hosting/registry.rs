@@ -5,7 +5,7 @@ use crate::hosting::echo;
 use crate::hosting::run_record;
 use crate::http_agent::HttpAgent;
 use crate::http_agent::server::Server;
-use crate::model_agent::LlmAgent;
+use crate::model_agent::ModelAgent;
 use crate::run::Run;
 use crate::sessions::memory::AgentMemory;
 use astromesh_core::api::{AgentServer, QueuedRequests, ServiceKind, Withheld};
@@ -54,7 +54,7 @@ pub(crate) struct RegisteredAgent {
 enum Runner {
     Echo,
     Http(Box<HttpAgent>),
-    Llm(Arc<LlmAgent>),
+    Llm(Arc<ModelAgent>),
 }
 
 impl AgentRegistry {
@@ -219,6 +219,14 @@ impl RegisteredAgent {
         }))
     }
 
+    /// Whether its file allows the repetition of a request, with or without an `Idempotency-Key`.
+    pub(crate) fn is_idempotent(&self, has_key: bool) -> bool {
+        match &self.spec {
+            Some(spec) => spec.idempotent || (has_key && spec.idempotency_key),
+            None => true,
+        }
+    }
+
     /// Whether the agent is the one in this file, with the present secrets.
     fn is_current(&self, spec: Option<&Agent>, environment: &Environment) -> bool {
         let has_current_secrets = match &self.runner {
@@ -242,7 +250,7 @@ impl RegisteredAgent {
         AgentServer {
             name: name.to_string(),
             description,
-            idempotent: spec.is_none_or(|spec| spec.idempotent),
+            idempotent: self.is_idempotent(false),
             idempotency_key: spec.is_some_and(|spec| spec.idempotency_key),
             resumes: matches!(&self.runner, Runner::Llm(agent) if agent.resumes()),
             trouble: self.error(),
@@ -293,7 +301,7 @@ impl Runner {
                         "the agent has tools, and the service tools is off on this node".to_owned(),
                     );
                 }
-                let agent = LlmAgent::new(spec, Llm::clone(llm), settings, memory)?;
+                let agent = ModelAgent::new(spec, Llm::clone(llm), settings, memory)?;
                 Ok(Self::Llm(Arc::new(agent)))
             }
         }

@@ -1,14 +1,11 @@
-//! Adds the fields of the node to the JSON answer of an agent's server. The answer is edited as text, so that everything else stays as the
-//! server wrote it: the order of keys, the digits of numbers, and white space.
+//! Adds the fields of the node to the JSON answer of an agent's server.
 
+use crate::run::json_editor::{Edit, JsonObject};
 use astromesh_core::api::Usage;
 use astromesh_core::json_tree;
 use astromesh_core::model_api::token_counts::TokenCounts;
 use astromesh_core::text::excerpt;
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
-use serde_json::value::RawValue;
-use std::fmt;
 
 /// The value of `usage` if the server reports none.
 const NO_USAGE: &str = r#"{"prompt_tokens":0,"completion_tokens":0,"total_tokens":0}"#;
@@ -23,21 +20,9 @@ pub(crate) struct NodeFields<'a> {
     pub(crate) replaces_session_id: bool,
 }
 
-/// The fields of an object in their order, with the text of each value.
-struct Fields<'a>(Vec<(String, &'a RawValue)>);
-
-/// A field that an object must have.
-struct Wanted<'a> {
-    name: &'a str,
-    /// Its value as JSON.
-    text: &'a str,
-    /// Whether this also replaces a value that is not `null`.
-    replaces: bool,
-}
-
 /// Returns the answer with the fields of the node, or what is wrong with it.
 pub(crate) fn complete(answer: &[u8], own: &NodeFields<'_>) -> Result<Vec<u8>, String> {
-    let fields: Fields<'_> = json_tree::parse_shallow(answer)
+    let fields = JsonObject::parse(answer)
         .map_err(|error| format!("returned something other than a JSON object: {error}"))?;
     if !fields
         .get("answer")
@@ -48,29 +33,28 @@ pub(crate) fn complete(answer: &[u8], own: &NodeFields<'_>) -> Result<Vec<u8>, S
     }
     let [node, session_id] = [own.node, own.session_id].map(|text| Value::from(text).to_string());
     let usage = fields.get("usage").and_then(complete_usage);
-    let wanted = [
-        ("session_id", &*session_id, own.replaces_session_id),
-        ("model", r#""""#, false),
-        (
-            "usage",
-            usage.as_deref().unwrap_or(NO_USAGE),
-            usage.is_some(),
-        ),
-        ("steps", "[]", false),
-        ("node", &*node, true),
-    ];
-    let wanted = wanted.map(|(name, text, replaces)| Wanted {
-        name,
-        text,
-        replaces,
-    });
-    Ok(fields.edit(answer, &wanted))
+    let usage = match &usage {
+        Some(usage) => Edit::set("usage", usage),
+        None => Edit::fill("usage", NO_USAGE),
+    };
+    let session_id = if own.replaces_session_id {
+        Edit::set("session_id", &session_id)
+    } else {
+        Edit::fill("session_id", &session_id)
+    };
+    Ok(fields.edit(&[
+        session_id,
+        Edit::fill("model", r#""""#),
+        usage,
+        Edit::fill("steps", "[]"),
+        Edit::set("node", &node),
+    ]))
 }
 
 /// Adds the three counts of the node's API to a `usage` that has other names, such as `input_tokens`. `None` if it is no object.
 fn complete_usage(usage: &str) -> Option<String> {
-    let fields: Fields<'_> = json_tree::parse_shallow(usage.as_bytes()).ok()?;
-    if fields.0.is_empty() {
+    let fields = JsonObject::parse(usage.as_bytes()).ok()?;
+    if fields.is_empty() {
         return Some(NO_USAGE.to_owned());
     }
     let counts = Usage::from(TokenCounts::read(
@@ -81,64 +65,8 @@ fn complete_usage(usage: &str) -> Option<String> {
         ("completion_tokens", counts.completion_tokens.to_string()),
         ("total_tokens", counts.total_tokens.to_string()),
     ];
-    let wanted = counts.each_ref().map(|(name, text)| Wanted {
-        name,
-        text,
-        replaces: false,
-    });
-    String::from_utf8(fields.edit(usage.as_bytes(), &wanted)).ok()
-}
-
-impl Fields<'_> {
-    /// The text of a value. If a name occurs twice, the last field counts.
-    fn get(&self, wanted: &str) -> Option<&str> {
-        let (_, value) = self.0.iter().rfind(|(name, _)| name == wanted)?;
-        Some(value.get())
-    }
-
-    /// Returns the text of the object that has these fields, at least one, with the `wanted` ones. Missing fields are appended.
-    fn edit(&self, object: &[u8], wanted: &[Wanted<'_>]) -> Vec<u8> {
-        let mut edited = Vec::with_capacity(object.len() + 256);
-        let mut copied = 0;
-        for (name, value) in &self.0 {
-            let value = value.get();
-            let field = wanted.iter().find(|field| field.name == name);
-            let field = field.filter(|field| field.replaces || value == "null");
-            // Each value is a slice of the object.
-            let start = value.as_ptr().addr() - object.as_ptr().addr();
-            edited.extend_from_slice(&object[copied..start]);
-            edited.extend_from_slice(field.map_or(value, |field| field.text).as_bytes());
-            copied = start + value.len();
-        }
-        for Wanted { name, text, .. } in wanted {
-            if self.get(name).is_none() {
-                edited.extend_from_slice(format!(",\"{name}\":{text}").as_bytes());
-            }
-        }
-        edited.extend_from_slice(&object[copied..]);
-        edited
-    }
-}
-
-impl<'de> Deserialize<'de> for Fields<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Self(Vec::new()))
-    }
-}
-
-impl<'de> Visitor<'de> for Fields<'de> {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a map")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some(field) = map.next_entry()? {
-            self.0.push(field);
-        }
-        Ok(self)
-    }
+    let edits = counts.each_ref().map(|(name, json)| Edit::fill(name, json));
+    String::from_utf8(fields.edit(&edits)).ok()
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! How long the server of an agent may take for a run.
 
+use crate::run::error::RunError;
 use crate::run::event_stream::to_event;
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, BoxError};
+use hyper::StatusCode;
 use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::header::CONTENT_LENGTH;
-use serde_json::json as value;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -40,14 +41,20 @@ impl Deadline {
     }
 
     /// Says that `agent` has missed it.
-    pub(super) fn reason(self, agent: &str) -> String {
+    pub(super) fn error(self, agent: &str) -> RunError {
         let limit = self.timeout.unwrap_or(USUAL_TIMEOUT);
-        format!("{agent} did not answer within {limit:?} (spec.orchestration.timeout_seconds)")
+        let detail =
+            format!("{agent} did not answer within {limit:?} (spec.orchestration.timeout_seconds)");
+        RunError::new(StatusCode::GATEWAY_TIMEOUT, detail)
     }
 
     /// Ends a response that is forwarded while it arrives at the deadline: server-sent events with an error event, and others by breaking
     /// them off.
-    pub(super) fn limit(self, mut response: Response, agent: &str) -> Response {
+    pub(super) fn limit(
+        self,
+        mut response: Response,
+        error: impl FnOnce() -> RunError,
+    ) -> Response {
         let Some(end) = self.end() else {
             return response;
         };
@@ -59,7 +66,7 @@ impl Deadline {
             Body::new(LimitedBody {
                 body: Some(body),
                 end: Box::pin(sleep_until(end)),
-                reason: self.reason(agent),
+                error: error(),
                 has_events,
             })
         })
@@ -74,7 +81,7 @@ struct LimitedBody {
     /// `None` after the deadline.
     body: Option<Body>,
     end: Pin<Box<Sleep>>,
-    reason: String,
+    error: RunError,
     has_events: bool,
 }
 
@@ -96,10 +103,10 @@ impl hyper::body::Body for LimitedBody {
         // This closes the connection, so that the server can stop its work.
         this.body = None;
         if !this.has_events {
-            return Poll::Ready(Some(Err(this.reason.as_str().into())));
+            return Poll::Ready(Some(Err(this.error.detail.as_str().into())));
         }
         // The server may be in the middle of an event.
-        let event = to_event(&value!({ "detail": this.reason }));
+        let event = to_event(&this.error);
         Poll::Ready(Some(Ok(Frame::data([b"\n\n", &*event].concat().into()))))
     }
 
@@ -141,7 +148,8 @@ mod tests {
             let body = StreamBody::new(stream::iter([first]).chain(stream::pending()));
             let response = Response::builder().header("content-type", kind);
             let response = response.body(Body::new(body)).expect("it is valid");
-            let response = Deadline::after(Some(SECOND)).limit(response, "ana");
+            let deadline = Deadline::after(Some(SECOND));
+            let response = deadline.limit(response, || deadline.error("ana"));
             response
                 .into_body()
                 .collect()

@@ -41,7 +41,7 @@ impl UntypedBody {
 /// Whether the first line is a whole JSON value, and not yet the answer.
 fn begins_json_lines(text: &[u8]) -> bool {
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    json_tree::outline(line).is_ok_and(|line| !line["answer"].is_string())
+    json_tree::outline_lossy(line).is_ok_and(|line| !line["answer"].is_string())
 }
 
 #[cfg(test)]

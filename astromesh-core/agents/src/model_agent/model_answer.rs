@@ -1,19 +1,26 @@
 //! A model's answer in the format of Chat Completions, read as a whole or from a stream.
 
 use crate::MAX_ANSWER_BYTES;
+use crate::run::body_start;
 use crate::run::error::RunError;
 use crate::run::event_stream::EventSender;
 use crate::run::history_message::remove_empty_fields;
-use astromesh_core::http::response::Response;
-use astromesh_core::http::{chain, read_bounded};
+use astromesh_core::http::response::{Response, is_stream};
+use astromesh_core::http::{Body, chain, full, read_bounded};
 use astromesh_core::json_tree;
-use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::token_counts::TokenCounts;
+use astromesh_core::model_api::{ModelApi, SentText};
+use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter};
 use astromesh_models::{StreamError, WholeAnswer};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Bytes, Frame};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value, json as value};
 
 /// A model's answer.
@@ -51,15 +58,79 @@ fn failed(reason: impl std::fmt::Display) -> RunError {
     RunError::bad_gateway(format!("the model failed: {reason}"))
 }
 
+/// Reads a successful response by what it is, whatever its `Content-Type` says. `events` get its
+/// text as it arrives.
+pub(crate) async fn read(response: Response, events: &EventSender) -> Result<Completion, RunError> {
+    const EVENT_STARTS: [&[u8]; 4] = [b"data:", b"event:", b"id:", b":"];
+    let (mut head, body) = response.into_parts();
+    let (start, body) = body_start::peek(body).await;
+    let has_event = EVENT_STARTS.iter().any(|event| start.starts_with(event));
+    let is_called_stream = is_stream(&head.headers);
+    let is_whole = start.starts_with(b"{") || !(has_event || is_called_stream);
+    if is_whole == is_called_stream {
+        // The status comes from a reader that has believed the header.
+        head.extensions.remove::<AnswerStatus>();
+        let kind = if is_whole {
+            "application/json"
+        } else {
+            "text/event-stream"
+        };
+        head.headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    }
+    if !is_whole {
+        let beginning = head.extensions.remove::<SentText>();
+        let beginning = beginning.map(|text| text.0).unwrap_or_default();
+        let response = Response::from_parts(head, without_lone_surrogates(body));
+        return read_stream(response, beginning, events).await;
+    }
+    let body = if is_called_stream {
+        first_value(body).await?
+    } else {
+        body
+    };
+    let completion = read_whole(Response::from_parts(head, body)).await?;
+    if !completion.text.is_empty() {
+        events.send(&value!({ "delta": completion.text }));
+    }
+    Ok(completion)
+}
+
+/// A whole answer that is called a stream may be followed by an event, such as `data: [DONE]`.
+async fn first_value(body: Body) -> Result<Body, RunError> {
+    let body = read_bounded(body, MAX_ANSWER_BYTES).await;
+    let body = body.map_err(|error| invalid(chain(&error)))?;
+    let value = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_slice(&body));
+    Ok(full(
+        body.slice_ref(value.map_err(invalid)?.get().as_bytes()),
+    ))
+}
+
+/// A frame can end between the halves of a pair, so only whole lines are changed.
+fn without_lone_surrogates(body: Body) -> Body {
+    let mut lines = EventSplitter::up_to(Delimiter::Newline, MAX_ANSWER_BYTES);
+    let last_line_break = stream::iter([Ok(Bytes::from_static(b"\n"))]);
+    let frames = body
+        .into_data_stream()
+        .chain(last_line_break)
+        .map_ok(move |data| {
+            let text = lines.take(data).joined();
+            Frame::data(Bytes::from(
+                json_tree::replace_lone_surrogates(&text).into_owned(),
+            ))
+        });
+    Body::new(StreamBody::new(frames))
+}
+
 /// Reads an answer that is one JSON object.
-pub(crate) async fn read_whole(mut response: Response) -> Result<Completion, RunError> {
+async fn read_whole(mut response: Response) -> Result<Completion, RunError> {
     let status = AnswerStatus::follow(
         &mut response,
         Some(TextAnswer::of(ModelApi::ChatCompletions)),
     );
     let body = read_bounded(response.into_body(), MAX_ANSWER_BYTES).await;
     let body = body.map_err(|error| invalid(chain(&error)))?;
-    let mut response: Value = json_tree::parse(&body).map_err(invalid)?;
+    let mut response: Value = json_tree::parse_lossy(&body).map_err(invalid)?;
     if let Some(failure) = AnswerOutcome::failure_in(&response) {
         return Err(failed(failure));
     }
@@ -113,7 +184,10 @@ impl Completion {
             if let Some(arguments @ Value::String(_)) = call.pointer_mut("/function/arguments")
                 && json_tree::parse::<Map<String, Value>>(parsed.arguments.as_bytes()).is_err()
             {
-                *arguments = value!("{}");
+                let readable = json_tree::parse_lossy(parsed.arguments.as_bytes());
+                *arguments = Value::Object(readable.unwrap_or_default())
+                    .to_string()
+                    .into();
             }
             parsed
         });
@@ -160,7 +234,7 @@ impl ToolCall {
 
 /// Reads an answer from a stream of server-sent events, and passes its text on as it arrives. `beginning` is a text that the stream
 /// continues.
-pub(crate) async fn read_stream(
+async fn read_stream(
     response: Response,
     beginning: String,
     events: &EventSender,
@@ -223,7 +297,6 @@ pub(crate) fn parse_text(content: Option<&Value>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_core::http::full;
 
     async fn read(delta: &Value, count: usize, end: &str) -> Result<Completion, RunError> {
         let chunk = value!({"id": "x".repeat(2_000), "choices": [{"delta": delta}]});

@@ -1,20 +1,19 @@
 //! One call of a model, in the format of Chat Completions.
 
 use crate::json_request;
-use crate::model_agent::model_answer::{Completion, read_stream, read_whole};
+use crate::model_agent::model_answer::{self, Completion};
 use crate::run::Run;
 use crate::run::error::{ModelRejection, RunError};
 use crate::run::event_stream::EventSender;
 use crate::run::nesting::number;
 use astromesh_core::api::{HOPS_HEADER, PROVIDER_HEADER};
 use astromesh_core::http::read_bounded;
-use astromesh_core::http::response::{Response, is_event_stream};
+use astromesh_core::http::response::Response;
 use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_core::model_api::{SentText, is_too_long};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{HeaderValue, RETRY_AFTER};
-use serde_json::json as value;
 use std::sync::Arc;
 
 const MAX_ERROR_BYTES: usize = 64 * 1_024;
@@ -38,20 +37,11 @@ impl Run {
         // The header is for the next node, which is one hop further.
         let hops = number(&self.headers, &HOPS_HEADER).saturating_sub(1);
         let models = Arc::clone(&self.models);
-        let mut response = models.chat(hops, sent.map(SentText), request).await;
+        let response = models.chat(hops, sent.map(SentText), request).await;
         if !response.status().is_success() {
             return Err(read_error(response).await);
         }
-        if is_event_stream(response.headers()) {
-            let beginning = response.extensions_mut().remove::<SentText>();
-            let beginning = beginning.map(|text| text.0).unwrap_or_default();
-            return read_stream(response, beginning, events).await;
-        }
-        let completion = read_whole(response).await?;
-        if !completion.text.is_empty() {
-            events.send(&value!({ "delta": completion.text }));
-        }
-        Ok(completion)
+        model_answer::read(response, events).await
     }
 }
 
@@ -69,14 +59,14 @@ async fn read_error(response: Response) -> RunError {
         // A missing model is a 404 of the model, not of the agent.
         _ => StatusCode::BAD_GATEWAY,
     };
+    let detail = format!(
+        "the model request failed with status {}: {message}",
+        head.status.as_u16()
+    );
     RunError {
-        status,
-        detail: format!(
-            "the model request failed with status {}: {message}",
-            head.status.as_u16()
-        ),
         retry_after: head.headers.get(RETRY_AFTER).cloned(),
         rejection: rejection(head.status, &message),
+        ..RunError::new(status, detail)
     }
 }
 

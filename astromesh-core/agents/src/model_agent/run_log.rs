@@ -91,6 +91,9 @@ pub(crate) struct RunProgress {
 pub(crate) struct ToolResult {
     pub(crate) text: String,
     pub(crate) step: Value,
+    /// Whether the call is known not to have acted. Nodes up to release 0.1.6 do not say it.
+    #[serde(default)]
+    pub(crate) is_harmless: bool,
 }
 
 impl RunLog {
@@ -119,7 +122,7 @@ impl RunLog {
         if begins_again && !may_begin_again {
             return Err(RunError::bad_gateway(
                 "the node that ran it has stopped, and no other node knows all tools that it called: the outcome is unknown, so look at what they did before you ask again",
-            ));
+            ).acted_if(!run.is_idempotent));
         }
         let log = Self {
             logs: Arc::clone(logs),
@@ -259,7 +262,14 @@ mod tests {
 
     fn result(place: usize) -> LogEntry {
         let (text, step) = (place.to_string(), value!({}));
-        LogEntry::Result(place, ToolResult { text, step })
+        LogEntry::Result(
+            place,
+            ToolResult {
+                text,
+                step,
+                is_harmless: false,
+            },
+        )
     }
 
     /// The names of the open calls of each answer.
@@ -290,7 +300,15 @@ mod tests {
         for _ in 0..calls {
             let (text, step) = ("x".repeat(60_000), value!({}));
             log.add(|| answer(1)).await;
-            log.add_result(0, &ToolResult { text, step }).await;
+            log.add_result(
+                0,
+                &ToolResult {
+                    text,
+                    step,
+                    is_harmless: false,
+                },
+            )
+            .await;
         }
         let kept = log.logs.turns(log.key.as_ref()?);
         Some(replay(kept.turns().flatten())?.len())

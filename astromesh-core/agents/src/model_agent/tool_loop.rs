@@ -3,6 +3,7 @@
 
 mod request;
 
+use crate::model_agent::deadline::Deadline;
 use crate::model_agent::model_answer::{Completion, MAX_CALLS, ToolCall, parse_text};
 use crate::model_agent::run_log::{LoggedAnswer, RunLog, RunProgress, ToolResult};
 use crate::run::Run;
@@ -20,7 +21,7 @@ use astromesh_core::json_tree;
 use astromesh_telemetry::traces::Span;
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::once;
 use tokio::time::Instant;
 
@@ -34,6 +35,7 @@ pub(crate) struct ToolLoop<'a> {
     events: EventSender,
     tools: Tools,
     log: &'a RunLog,
+    deadline: Deadline,
     /// The turns that the model gets. It may reject a long history; then the oldest turns are removed.
     pub(crate) history: VecDeque<Turn>,
     question: Question,
@@ -55,6 +57,14 @@ pub(crate) struct ToolLoop<'a> {
     pub(crate) incomplete_reason: Option<&'static str>,
 }
 
+/// The run that a loop belongs to.
+pub(super) struct RunContext<'a> {
+    pub(super) run: &'a Run,
+    pub(super) events: EventSender,
+    pub(super) log: &'a RunLog,
+    pub(super) deadline: Deadline,
+}
+
 /// Whether the model may call tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ToolUse {
@@ -65,21 +75,26 @@ enum ToolUse {
 }
 
 impl<'a> ToolLoop<'a> {
-    pub(crate) fn new(
+    pub(super) fn new(
         spec: &'a Llm,
-        run: &'a Run,
-        events: EventSender,
+        context: RunContext<'a>,
         tools: Tools,
-        log: &'a RunLog,
         history: VecDeque<Turn>,
         question: Question,
     ) -> Self {
+        let RunContext {
+            run,
+            events,
+            log,
+            deadline,
+        } = context;
         Self {
             spec,
             run,
             events,
             tools,
             log,
+            deadline,
             history,
             question,
             makes_plan: false,
@@ -113,7 +128,7 @@ impl<'a> ToolLoop<'a> {
         }
         let mut needs_tools = true;
         loop {
-            let mut answer = match logged.pop_front() {
+            let answer = match logged.pop_front() {
                 Some(answer) => self.repeat(answer)?,
                 None => {
                     let may_call = needs_tools && self.progress.model_calls + 1 < max_iterations;
@@ -155,12 +170,55 @@ impl<'a> ToolLoop<'a> {
             let calls = answer.calls.iter().take(MAX_CALLS).enumerate();
             let results = calls.map(|(place, call)| self.result_of(place, call, &answer));
             let results = join_all(results).await;
-            for result in &results {
-                self.add_step(result.step.clone());
-            }
-            answer.results = results.into_iter().enumerate().collect();
-            self.answers.push(answer);
+            self.add_results(answer, results);
             logged_steps = self.steps.len();
+        }
+    }
+
+    /// Whether the run may have acted so far, and its client must not repeat it.
+    pub(super) fn forbids_retry(&self) -> bool {
+        let may_have_acted = self.log.begins_again || !self.acting_tools().is_empty();
+        may_have_acted && !self.run.is_idempotent
+    }
+
+    /// The names of the tools whose calls may have acted.
+    fn acting_tools(&self) -> BTreeSet<&str> {
+        let mut names = BTreeSet::new();
+        for answer in &self.answers {
+            for (call, result) in answer.calls.iter().zip(answer.results.values()) {
+                if !result.is_harmless {
+                    names.insert(call.name.as_str());
+                }
+            }
+        }
+        names
+    }
+
+    /// Says what a failed run has done, for people and models that read only a text.
+    fn warning(&self) -> String {
+        let names = Vec::from_iter(self.acting_tools()).join(" and ");
+        let names = if names.is_empty() { "tools" } else { &names };
+        format!("the run has called {names}, so check the effect before you repeat it")
+    }
+
+    /// The turn of a failed run. Some servers reject a question that follows the result of a tool,
+    /// so a note takes the place of the answer.
+    pub(super) fn failed_turn(&self) -> Turn {
+        let note = format!("[An error prevented the answer; {}.]", self.warning());
+        self.turn(HistoryMessage::text("assistant", &note))
+    }
+
+    /// Ends the run with an error. If it may have acted, the error says what it has done.
+    pub(super) fn fail(self, error: RunError) -> RunError {
+        if !self.forbids_retry() {
+            return error;
+        }
+        RunError {
+            detail: format!("{}; {}", error.detail, self.warning()),
+            may_have_acted: true,
+            session_id: Some(self.run.session.id.clone()),
+            steps: self.steps,
+            ..error
         }
     }
 
@@ -172,15 +230,6 @@ impl<'a> ToolLoop<'a> {
 
     /// Does what another node did up to this answer. Fails if that node may have called a tool that must not be called twice.
     fn repeat(&mut self, answer: LoggedAnswer) -> Result<LoggedAnswer, RunError> {
-        let open = answer.open_calls().map(|call| call.name.as_str());
-        let acted: Vec<&str> = open
-            .filter(|name| !self.tools.may_be_repeated(name))
-            .collect();
-        if !acted.is_empty() {
-            let (node, tools) = (&answer.node, acted.join(" and "));
-            let detail = format!("{node} stopped while it called {tools}: it may have acted");
-            return Err(RunError::bad_gateway(detail));
-        }
         if let (None, Some(plan)) = (&self.progress.plan, &answer.progress.plan) {
             self.makes_plan = true;
             self.text_events(ToolUse::Forbidden)
@@ -196,7 +245,33 @@ impl<'a> ToolLoop<'a> {
         for step in &answer.steps {
             self.add_step(step.clone());
         }
-        Ok(answer)
+        let is_safe = |call: &ToolCall| self.tools.may_be_repeated(&call.name, &call.arguments);
+        let acted = answer.open_calls().filter(|call| !is_safe(call));
+        let acted: Vec<&str> = acted.map(|call| call.name.as_str()).collect();
+        if acted.is_empty() {
+            return Ok(answer);
+        }
+        let detail = format!(
+            "{} stopped while it called {}: it may have acted",
+            answer.node,
+            acted.join(" and ")
+        );
+        let calls = answer.calls.iter().take(MAX_CALLS).enumerate();
+        let results = calls.map(|(place, call)| match answer.results.get(&place) {
+            Some(result) => result.clone(),
+            None => tool_result(call, Err(detail.clone()), is_safe(call), 0),
+        });
+        let results = results.collect();
+        self.add_results(answer, results);
+        Err(RunError::bad_gateway(detail))
+    }
+
+    fn add_results(&mut self, mut answer: LoggedAnswer, results: Vec<ToolResult>) {
+        for result in &results {
+            self.add_step(result.step.clone());
+        }
+        answer.results = results.into_iter().enumerate().collect();
+        self.answers.push(answer);
     }
 
     /// Calls a tool, unless its result is known.
@@ -273,21 +348,17 @@ impl<'a> ToolLoop<'a> {
         span.set_text("gen_ai.operation.name", "execute_tool");
         span.set_text("gen_ai.tool.name", &call.name);
         span.set_text("gen_ai.tool.call.id", &call.id);
-        let result = self.tools.call(&call.name, &call.arguments, trace).await;
-        match &result {
+        let outcome = self
+            .tools
+            .call(&call.name, &call.arguments, trace, self.deadline.end)
+            .await;
+        match &outcome.result {
             Ok(_) => span.succeed(),
             Err(error) => span.fail(error.kind),
         }
         drop(span);
-        let is_ok = result.is_ok();
-        let result = result.unwrap_or_else(|error| format!("error: {}", error.detail));
-        let arguments = json_tree::parse(call.arguments.as_bytes());
-        let arguments = arguments.unwrap_or_else(|_| value!(call.arguments));
-        let step = value!({
-            "type": "tool", "tool": call.name, "arguments": arguments, "ok": is_ok,
-            "result": excerpt(&result, STEP_CHARS), "ms": millis_since(began),
-        });
-        ToolResult { text: result, step }
+        let result = outcome.result.map_err(|error| error.detail);
+        tool_result(call, result, !outcome.may_have_acted, millis_since(began))
     }
 
     /// Adds a step for each reason why tools are missing, after the first `known` ones.
@@ -301,6 +372,27 @@ impl<'a> ToolLoop<'a> {
     pub(crate) fn add_step(&mut self, step: Value) {
         self.events.send(&value!({ "step": step }));
         self.steps.push(step);
+    }
+}
+
+fn tool_result(
+    call: &ToolCall,
+    result: Result<String, String>,
+    is_harmless: bool,
+    millis: u64,
+) -> ToolResult {
+    let is_ok = result.is_ok();
+    let text = result.unwrap_or_else(|detail| format!("error: {detail}"));
+    let arguments = json_tree::parse_lossy(call.arguments.as_bytes());
+    let arguments = arguments.unwrap_or_else(|_| value!(call.arguments));
+    let step = value!({
+        "type": "tool", "tool": call.name, "arguments": arguments, "ok": is_ok,
+        "result": excerpt(&text, STEP_CHARS), "ms": millis,
+    });
+    ToolResult {
+        text,
+        step,
+        is_harmless,
     }
 }
 

@@ -22,17 +22,24 @@ pub(crate) const SESSION_LOOKUP: Longest = Longest {
     limit: "run_body_bytes",
 };
 
+/// The body of a run at its first node.
+pub(crate) enum RequestBody {
+    Short(Bytes),
+    /// It is long or of unknown length, and is forwarded while it arrives.
+    Unread(Body),
+}
+
 impl Agents {
-    /// Reads a body whose length is known and short; others are returned. The node that runs the request needs all of it before it
+    /// Reads a body whose length is known and short. The node that runs the request needs all of it before it
     /// begins.
     pub(crate) async fn read_short(
         &self,
         headers: &HeaderMap,
         body: Body,
-    ) -> Result<Result<Bytes, Body>, Response> {
+    ) -> Result<RequestBody, Response> {
         let length = body.size_hint().exact();
         let Some(length) = length.filter(|length| *length <= SESSION_LOOKUP.bytes as u64) else {
-            return Ok(Err(body));
+            return Ok(RequestBody::Unread(body));
         };
         let bytes = match peeked_body::take_if_buffered(body, length).await {
             Ok(bytes) => bytes,
@@ -42,7 +49,7 @@ impl Agents {
                     .await?
             }
         };
-        Ok(Ok(plain_json(bytes)))
+        Ok(RequestBody::Short(plain_json(bytes)))
     }
 
     /// Reads the body of a run. It may wait in a queue for long, so it counts for the share of its client.
@@ -76,10 +83,10 @@ pub(crate) struct FirstFields {
 impl FirstFields {
     /// Reads a body that has one of these `names`. Most have none, and need not be parsed. An invalid body is reported by the node that
     /// runs the request.
-    pub(crate) fn of(body: &[u8], names: &[&str]) -> Self {
+    pub(crate) fn read(body: &[u8], names: &[&str]) -> Self {
         let text = std::str::from_utf8(body).unwrap_or_default();
         let has_name = names.iter().any(|name| text.contains(name));
-        let fields = has_name.then(|| Self::deserialize(json_tree::outline(body).ok()?).ok());
+        let fields = has_name.then(|| Self::deserialize(json_tree::outline_lossy(body).ok()?).ok());
         fields.flatten().unwrap_or_default()
     }
 }
@@ -97,7 +104,7 @@ pub(crate) fn session_name(headers: &HeaderMap, body: &[u8]) -> Result<Option<St
 }
 
 fn session_id(body: &[u8]) -> Option<String> {
-    let id = FirstFields::of(body, &["session_id"]).session_id;
+    let id = FirstFields::read(body, &["session_id"]).session_id;
     id.as_str().map(str::to_owned)
 }
 

@@ -1,8 +1,9 @@
-//! The streamed answer of a run that goes on at another node if the first one dies.
+//! The streamed answer of a run that another node resumes if the first one dies.
 //!
 //! The other node sends all events of the run again, and the client gets only the new ones. A model that cannot continue a text may say
 //! something else than before. Then the answer breaks off, as without another node.
 
+use crate::MAX_RUN_RESPONSE_BYTES;
 use crate::run::event_stream::drive;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, full, read_bounded};
@@ -22,24 +23,24 @@ const MAX_SENT_BYTES: usize = 256 * 1_024;
 const STEP: &[u8] = b"data: {\"step\":";
 const COUNTED_STEP: &[u8] = b"data: {\"step\":{}}\n";
 
-/// Has another node go on with the run, and returns its answer, if there is one. Gets the text of the answer that the model has not finished.
-pub(crate) type GoOn =
+/// Has another node resume the run, and returns its answer, if there is one. Gets the text of the answer that the model has not finished.
+pub(crate) type Resume =
     Box<dyn FnOnce(String) -> BoxFuture<'static, Option<Response>> + Send + Sync>;
 
-/// Passes the events of a run on, and those of `go_on` if the first answer breaks off.
-pub(crate) fn with_continuation(response: Response, go_on: GoOn) -> Response {
+/// Passes the events of a run on, and those of `resume` if the first answer breaks off.
+pub(crate) fn with_resumption(response: Response, resume: Resume) -> Response {
     let (head, body) = response.into_parts();
     let frames = drive(|client| async move {
-        if let Err(error) = pass_on(body, go_on, &client).await {
+        if let Err(error) = forward(body, resume, &client).await {
             drop(client.send(Err(error)));
         }
     });
     Response::from_parts(head, Body::new(StreamBody::new(frames)))
 }
 
-async fn pass_on(
+async fn forward(
     mut body: Body,
-    go_on: GoOn,
+    resume: Resume,
     client: &UnboundedSender<Result<Frame<Bytes>, BoxError>>,
 ) -> Result<(), BoxError> {
     // The client gets whole events only, so that another node can go on after each.
@@ -76,7 +77,7 @@ async fn pass_on(
         return Err(error);
     };
     let (mut repeated, unfinished) = RepeatedEvents::new(&sent);
-    let mut body = match go_on(unfinished).await {
+    let mut body = match resume(unfinished).await {
         Some(response) if response.status().is_success() => response.into_body(),
         Some(response) => error_event(response).await,
         None => return Err(error),
@@ -93,7 +94,7 @@ async fn pass_on(
 
 /// An error as the last event of a stream.
 async fn error_event(response: Response) -> Body {
-    let error = read_bounded(response.into_body(), MAX_SENT_BYTES).await;
+    let error = read_bounded(response.into_body(), MAX_RUN_RESPONSE_BYTES).await;
     let error = String::from_utf8_lossy(&error.unwrap_or_default()).into_owned();
     full(format!("data: {error}\n\n"))
 }
@@ -205,9 +206,9 @@ mod tests {
             Err("the connection broke".into()),
         ];
         let all = events(&steps);
-        let go_on: GoOn = Box::new(move |_| Box::pin(async { Some(Response::new(full(all))) }));
+        let resume: Resume = Box::new(move |_| Box::pin(async { Some(Response::new(full(all))) }));
         let body = Body::new(StreamBody::new(stream::iter(sent)));
-        let answer = with_continuation(Response::new(body), go_on).into_body();
+        let answer = with_resumption(Response::new(body), resume).into_body();
         let answer = answer.collect().await.expect("the run goes on").to_bytes();
         assert!(answer == events(&steps), "each step once");
     }

@@ -3,8 +3,9 @@
 use crate::MAX_BODY;
 use crate::model_agent::run_log::RUN_ID;
 use crate::routing::request_body::SESSION_LOOKUP;
+use crate::routing::retry_advice::{self, is_unknown};
 use crate::service::Agents;
-use astromesh_core::api::{AgentServer, NodeServers, SlotTarget};
+use astromesh_core::api::{AgentServer, HOPS_HEADER, IDEMPOTENCY_KEY, NodeServers, SlotTarget};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::body_limit::UploadTimeout;
 use astromesh_core::http::response::{Response, error_response};
@@ -34,7 +35,7 @@ pub(crate) struct BackgroundRun(pub(crate) HeaderValue);
 pub(crate) struct AgentRun<'a> {
     agents: &'a Arc<Agents>,
     agent: &'a Label,
-    pub(crate) attempt: RunAttempt,
+    attempt: RunAttempt,
 }
 
 /// What happens to a run if its node dies.
@@ -42,7 +43,7 @@ pub(crate) struct AgentRun<'a> {
 pub(crate) enum RunAttempt {
     /// The router may have another node run it from the beginning.
     Only,
-    /// Another node can go on with it.
+    /// Another node can resume it.
     Resumable,
     /// This is the other node. If it dies, too, the run may be the reason.
     Resumed,
@@ -87,14 +88,34 @@ impl<'a> AgentRun<'a> {
             may_forward: !origin.is_node(),
             is_rest: self.attempt == RunAttempt::Resumed,
         };
-        let routed = router.route(origin, client, &job, self, request).await;
+        let has_key = request.headers().contains_key(IDEMPOTENCY_KEY);
+        // A node with static peers is no member, and only this header shows that it is a node.
+        let is_forwarded = origin.is_node() || request.headers().contains_key(HOPS_HEADER);
+        let mut routed = router.route(origin, client, &job, self, request).await;
+        if is_unknown(&routed) && !self.is_idempotent(has_key) {
+            routed.response = retry_advice::mark_acted(routed.response).await;
+        }
+        if !is_forwarded {
+            retry_advice::replace_status(&mut routed.response);
+        }
         if let (Some(session), Some(node)) = (&job.session, routed.answered_by()) {
             router.remember_session(session, node.clone());
         }
         routed
     }
 
-    /// Whether another node can go on with the run if the first one dies.
+    /// Whether the agent allows the repetition of a request, with or without an `Idempotency-Key`.
+    pub(crate) fn is_idempotent(&self, has_key: bool) -> bool {
+        let hosted = self.agents.hosted.agent(self.agent);
+        if hosted.is_some_and(|agent| agent.is_idempotent(has_key)) {
+            return true;
+        }
+        let agent = self.agent.as_str();
+        let others = self.agents.router.inventory.others();
+        others.is_idempotent(agent) || (has_key && others.recognises_keys(agent))
+    }
+
+    /// Whether another node can resume the run if the first one dies.
     pub(crate) fn is_resumable(&self) -> bool {
         self.attempt == RunAttempt::Resumable && self.resuming_nodes() > 1
     }
@@ -107,7 +128,7 @@ impl<'a> AgentRun<'a> {
         self.resuming_nodes()
     }
 
-    /// How many nodes can go on with runs of the agent.
+    /// How many nodes can resume runs of the agent.
     fn resuming_nodes(&self) -> usize {
         let others = self.agents.router.inventory.others();
         let lists = others.lists().map(|(_, list, _)| list);
@@ -122,7 +143,7 @@ impl<'a> AgentRun<'a> {
     }
 }
 
-/// Whether a node can go on with runs of this agent.
+/// Whether a node can resume runs of this agent.
 fn resumes(servers: &NodeServers, agent: &Label) -> bool {
     let mut agents = servers.agents.iter();
     agents.any(|server| server.name == agent.as_str() && server.resumes)
@@ -134,14 +155,9 @@ impl Target for AgentRun<'_> {
     }
 
     fn may_run_twice(&self, has_key: bool) -> bool {
-        let (agent, others) = (self.agent.as_str(), self.agents.router.inventory.others());
-        let is_idempotent =
-            || self.is_here(|server| server.idempotent) || others.is_idempotent(agent);
-        let knows_key =
-            || self.is_here(|server| server.idempotency_key) || others.recognises_keys(agent);
-        // If another node can go on with the run, or does so, the router must not begin it again.
+        // If another node can resume the run, or does so, the router must not begin it again.
         let may_begin_again = self.attempt != RunAttempt::Resumed && !self.is_resumable();
-        may_begin_again && (is_idempotent() || has_key && knows_key())
+        may_begin_again && self.is_idempotent(has_key)
     }
 }
 

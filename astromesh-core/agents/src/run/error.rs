@@ -1,17 +1,31 @@
-//! Why a run with a model failed, and the response that says so.
+//! Why a run failed, and the response that says so.
 
-use astromesh_core::http::response::{Response, error_response};
+use astromesh_core::http::response::{Response, forbid_retry, json};
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, RETRY_AFTER};
+use serde::Serialize;
+use serde_json::Value;
 use std::time::Duration;
 
-/// A failed run.
-#[derive(Debug)]
+/// A failed run. As JSON, it is the body of the response, or the last event of a stream.
+#[derive(Debug, Serialize)]
 pub(crate) struct RunError {
+    /// The status of its cause.
+    #[serde(skip)]
     pub(crate) status: StatusCode,
     pub(crate) detail: String,
+    /// Whether a repetition may do harm. It is never set for an idempotent request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_have_acted: bool,
+    /// The session in which the model learns of its tool calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) session_id: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) steps: Vec<Value>,
+    #[serde(skip)]
     pub(crate) retry_after: Option<HeaderValue>,
     /// Set if the model server rejected the request.
+    #[serde(skip)]
     pub(crate) rejection: Option<ModelRejection>,
 }
 
@@ -27,36 +41,46 @@ pub(crate) enum ModelRejection {
 }
 
 impl RunError {
-    /// The model or its provider failed: 502.
-    pub(crate) fn bad_gateway(detail: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         Self {
-            status: StatusCode::BAD_GATEWAY,
+            status,
             detail: detail.into(),
+            may_have_acted: false,
+            session_id: None,
+            steps: Vec::new(),
             retry_after: None,
             rejection: None,
         }
     }
 
+    /// The agent, its model or its node failed: 502.
+    pub(crate) fn bad_gateway(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_GATEWAY, detail)
+    }
+
     /// Nothing was run, because something else is not available: 503.
     pub(crate) fn unavailable(detail: impl Into<String>) -> Self {
-        Self {
-            status: StatusCode::SERVICE_UNAVAILABLE,
-            ..Self::bad_gateway(detail)
-        }
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, detail)
     }
 
     pub(crate) fn timeout(limit: Duration) -> Self {
-        Self {
-            status: StatusCode::GATEWAY_TIMEOUT,
-            ..Self::bad_gateway(format!(
-                "no final answer within {limit:?} (spec.orchestration.timeout_seconds)"
-            ))
-        }
+        let detail =
+            format!("no final answer within {limit:?} (spec.orchestration.timeout_seconds)");
+        Self::new(StatusCode::GATEWAY_TIMEOUT, detail)
     }
 
+    /// The same error of a run that may have acted, if `condition` holds.
+    pub(crate) fn acted_if(mut self, condition: bool) -> Self {
+        self.may_have_acted |= condition;
+        self
+    }
+
+    /// The response has the status of the cause, by which nodes judge the health of the agent.
     pub(crate) fn into_response(self) -> Response {
-        let mut response = error_response(self.status, self.detail);
-        if let Some(after) = self.retry_after {
+        let mut response = json(self.status, &self);
+        if self.may_have_acted {
+            forbid_retry(&mut response);
+        } else if let Some(after) = self.retry_after {
             response.headers_mut().insert(RETRY_AFTER, after);
         }
         response

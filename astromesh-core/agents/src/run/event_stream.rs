@@ -10,7 +10,6 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use serde::Serialize;
-use serde_json::json as value;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 /// The last event.
@@ -63,11 +62,7 @@ where
         first => first,
     };
     let events = stream::iter(first).chain(events);
-    event_stream(
-        events.map(|event| {
-            event.unwrap_or_else(|error| to_event(&value!({ "detail": error.detail })))
-        }),
-    )
+    event_stream(events.map(|event| event.unwrap_or_else(|error| to_event(&error))))
 }
 
 /// Returns what `task` sends. The stream drives the task, which goes no faster than the stream is read, and ends when it is dropped.

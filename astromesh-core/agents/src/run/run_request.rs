@@ -58,6 +58,7 @@ pub(crate) struct RunBody {
 /// Parses the body of a run. Unknown fields are ignored.
 pub(crate) fn parse(body: &[u8]) -> Result<RunBody, String> {
     const NO_OBJECT: &str = "body: expected a JSON object with the field query";
+    let body = &*json_tree::replace_lone_surrogates(body);
     let is_object = body.trim_ascii_start().starts_with(b"{");
     let fields: RunFields<'_> = serde_json::from_slice(body).map_err(|error| match is_object {
         false if error.is_data() => NO_OBJECT.to_owned(),
@@ -102,14 +103,6 @@ pub(crate) fn parse(body: &[u8]) -> Result<RunBody, String> {
         parts,
         form: form.filter(is_form),
     })
-}
-
-/// Adds a text to a JSON object. If a name occurs twice, the last field counts.
-pub(crate) fn with_field(body: &[u8], name: &str, text: &str) -> Vec<u8> {
-    let end = body.iter().rposition(|byte| *byte == b'}');
-    let fields = &body[..end.unwrap_or(body.len())];
-    let field = format!(",\"{name}\":{}}}", Value::from(text));
-    [fields, field.as_bytes()].concat()
 }
 
 /// The text that the client has of an answer of the model. The first node adds it for the node that goes on with a run.
@@ -194,6 +187,20 @@ mod tests {
             let error = parse(body.as_bytes()).expect_err(body);
             assert!(error.starts_with(expected), "{body}: {error}");
         }
+    }
+
+    #[test]
+    fn only_half_of_a_surrogate_pair_is_replaced() {
+        for (written, expected) in [
+            (r"\ud83d\ude00", "😀"),
+            (r"a\uD83D", "a\u{fffd}"),
+            (r"\ude00\ud83d\ud83d\ude00", "\u{fffd}\u{fffd}😀"),
+            (r"\\ud83d \\\ud83d\n", "\\ud83d \\\u{fffd}\n"),
+        ] {
+            let body = parse(format!(r#"{{"query":"{written}"}}"#).as_bytes());
+            assert_eq!(body.expect(written).request.query, expected);
+        }
+        parse(br#"{"query":"\ud8"#).expect_err("it ends early");
     }
 
     #[test]

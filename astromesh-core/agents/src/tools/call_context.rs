@@ -1,14 +1,18 @@
-//! The header fields of tool calls: the depth of the run, its trace, and a key by which a server recognises a repeated call.
+//! The context of a tool call: the depth of the run, its trace, and a key by which a server recognises a repeated call.
 
 use crate::run::nesting::Depth;
 use astromesh_core::api::IDEMPOTENCY_KEY;
+use astromesh_core::http::outbound::OutboundClient;
+use astromesh_core::http::response::Response;
+use astromesh_core::http::{Body, HttpError};
 use astromesh_core::identity::session_owner::hmac_digits;
 use astromesh_telemetry::traces::TraceHeaders;
-use hyper::HeaderMap;
 use hyper::header::HeaderValue;
+use hyper::{HeaderMap, Request};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json as value};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
 /// A run that calls tools.
@@ -30,6 +34,7 @@ pub(crate) struct ToolCallContext {
     pub(crate) trace: TraceHeaders,
     /// Notified when the server reports progress.
     pub(crate) progress: Notify,
+    may_be_sent: AtomicBool,
 }
 
 impl ToolCaller {
@@ -59,11 +64,32 @@ impl ToolCaller {
             key,
             trace: TraceHeaders::default(),
             progress: Notify::new(),
+            may_be_sent: AtomicBool::new(false),
         }
     }
 }
 
 impl ToolCallContext {
+    /// Sends a request of this call.
+    pub(crate) async fn send(
+        &self,
+        client: &OutboundClient,
+        request: Request<Body>,
+    ) -> Result<Response, HttpError> {
+        // This comes first, because a timeout drops the call while it waits.
+        let was_sent = self.may_be_sent.swap(true, Ordering::Relaxed);
+        let response = client.send(request).await;
+        if matches!(response, Err(HttpError::NotSent(_))) {
+            self.may_be_sent.store(was_sent, Ordering::Relaxed);
+        }
+        response
+    }
+
+    /// Whether a server may have received the call.
+    pub(crate) fn may_be_sent(&self) -> bool {
+        self.may_be_sent.load(Ordering::Relaxed)
+    }
+
     /// Adds the header fields, but keeps a key that is there already.
     pub(crate) fn write(&self, headers: &mut HeaderMap) {
         self.depth.mark(headers);

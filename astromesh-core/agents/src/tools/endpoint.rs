@@ -46,13 +46,21 @@ impl ToolEndpoint {
     }
 
     /// Posts a JSON text with these header fields. Redirects are followed on the same server.
-    pub(crate) async fn post(&self, headers: HeaderMap, json: String) -> Result<Response, String> {
+    pub(crate) async fn post(
+        &self,
+        headers: HeaderMap,
+        json: String,
+        call: Option<&ToolCallContext>,
+    ) -> Result<Response, String> {
         let (mut url, json) = (self.url.clone(), Bytes::from(json));
         for _ in 0..=MAX_REDIRECTS {
             let mut request = json_request(json.clone());
             *request.uri_mut() = url.clone();
             request.headers_mut().extend(headers.clone());
-            let response = self.client.send(request).await;
+            let response = match call {
+                Some(call) => call.send(&self.client, request).await,
+                None => self.client.send(request).await,
+            };
             let response = response.map_err(|error| chain(&error))?;
             match redirect(&url, &response)? {
                 Some(target) => url = target,
@@ -72,7 +80,9 @@ impl ToolEndpoint {
     ) -> Result<String, String> {
         let mut headers = self.headers.clone();
         context.write(&mut headers);
-        let response = self.post(headers, value!(arguments).to_string()).await?;
+        let response = self
+            .post(headers, value!(arguments).to_string(), Some(context))
+            .await?;
         let status = response.status();
         let text = read_text(response).await?;
         match status.is_success() {

@@ -49,7 +49,7 @@ pub(crate) async fn send(
 ) -> Result<String, String> {
     let mut request = request(arguments)?;
     context.write(request.headers_mut());
-    let response = client.send(request).await;
+    let response = context.send(client, request).await;
     let response = response.map_err(|error| chain(&error))?;
     let status = response.status().as_u16();
     let headers = RESPONSE_FIELDS.iter().filter_map(|name| {
@@ -62,6 +62,11 @@ pub(crate) async fn send(
         "body": shorten(read_text(response).await?, MAX_RESULT_BYTES),
     })
     .to_string())
+}
+
+/// Whether the request for these arguments can change something. A GET or a HEAD cannot.
+pub(super) fn can_act(arguments: &Arguments) -> bool {
+    request(arguments).is_ok_and(|request| !request.method().is_safe())
 }
 
 fn request(arguments: &Arguments) -> Result<Request<Body>, String> {

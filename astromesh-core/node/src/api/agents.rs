@@ -2,7 +2,7 @@
 
 use crate::api::batches;
 use crate::api::call::{Call, HandlerResult};
-use astromesh_agents::agent_name;
+use astromesh_agents::{RunReply, agent_name};
 use astromesh_core::http::response::{json, not_found};
 use hyper::StatusCode;
 
@@ -19,8 +19,8 @@ pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
         .agents
         .answer_run(client, origin, agent.clone(), request);
     Ok(match run.await {
-        Ok(response) => response,
-        Err(run) => Box::pin(batches::begin_run(app, &agent, run)).await,
+        RunReply::Response(response) => response,
+        RunReply::Background(run) => Box::pin(batches::begin_run(app, &agent, run)).await,
     })
 }
 

@@ -15,6 +15,15 @@ pub(super) struct Error {
     /// Only in errors that clients of model APIs may get, such as those for a missing token or an unknown path.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ErrorMessage>,
+    /// `true` if the run has failed after it may have acted, so that a repetition may do harm. Absent otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    may_have_acted: Option<bool>,
+    /// The session of such a run, if a model with tools has run it. It has the finished tool calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session_id: Option<String>,
+    /// The tool calls and other steps of such a run, in order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    steps: Option<Vec<Value>>,
 }
 
 /// An error in the format of OpenAI.
@@ -83,11 +92,14 @@ pub(super) struct RunRequest {
     response_format: Option<Map<String, Value>>,
 }
 
-/// A background run. Once it is `completed`, it has the fields of the agent's response.
+/// A background run. Once it is `completed` or `failed`, it has the fields of the agent's response.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct RunState {
     #[serde(flatten)]
     state: api::RunState,
+    /// `true` if the run has failed after it may have acted, so that a repetition may do harm. Absent otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    may_have_acted: Option<bool>,
     /// The answer of the agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     answer: Option<String>,

@@ -1,20 +1,22 @@
 //! The requests of MCP clients and the answers to them.
 
-use crate::MAX_RUN_RESPONSE_BYTES;
+use crate::run::outcome::{RunEnd, RunOutcome, with_run_headers};
 use crate::tools::mcp::{
     CAPABILITIES_KEY, LATEST, METHOD_HEADER, NAME_HEADER, VERSION_HEADER, VERSION_KEY,
     WITH_HANDSHAKE, is_value_of, program,
 };
 use crate::tools::tool_names;
-use astromesh_core::api::{AGENT_SERVER_HEADER, AgentStatus, RunAnswer, Trouble};
+use astromesh_core::api::AgentStatus;
+use astromesh_core::http::empty;
 use astromesh_core::http::response::{Response, json};
-use astromesh_core::http::{empty, read_bounded};
 use astromesh_core::json_tree;
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::text::excerpt;
 use astromesh_telemetry::traces::TraceHeaders;
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use hyper::header::{CONTENT_LENGTH, HeaderMap};
+use hyper::header::HeaderMap;
 use serde::Deserialize;
 use serde::de::Error as _;
 use serde_json::value::RawValue;
@@ -186,30 +188,32 @@ impl McpCall {
         })
     }
 
-    /// Answers with the response to the run of an agent. An error becomes one of the tool, with the same text. If there is no such agent, it
-    /// is one of the protocol: the client's list of tools is old.
-    pub(crate) async fn finish(&self, response: Response) -> Response {
-        let (mut head, body) = response.into_parts();
-        let mut is_error = !head.status.is_success();
-        let is_unknown =
-            head.status == StatusCode::NOT_FOUND && !head.headers.contains_key(AGENT_SERVER_HEADER);
-        let body = read_bounded(body, MAX_RUN_RESPONSE_BYTES).await;
-        let body = body.unwrap_or_else(|error| {
-            is_error = true;
-            format!("the answer of the agent cannot be read: {error}").into()
-        });
-        let run = (!is_error).then(|| RunAnswer::find(&body)).flatten();
-        let trouble = is_error.then(|| serde_json::from_slice::<Trouble>(&body).ok());
-        let detail = trouble.flatten().map(|trouble| trouble.detail);
-        let text = detail.as_deref().or(run.as_ref().map(|run| &*run.answer));
-        // The server of an agent may answer with anything.
-        let whole = String::from_utf8_lossy(&body);
-        let block = |text: &str| value!({"type": "text", "text": text});
-        let mut blocks = vec![block(text.unwrap_or(&whole))];
-        let mut content = value!({ "isError": is_error });
-        if let Some(run) = &run {
+    /// Answers with the outcome of the run. An error becomes one of the tool, with the same text. If
+    /// there is no such agent, it is one of the protocol: the client's list of tools is old.
+    pub(crate) fn finish(&self, outcome: RunOutcome) -> Response {
+        let mut response = match &outcome.end {
+            RunEnd::Failed(failure) if outcome.is_unknown_agent() => error(
+                StatusCode::OK,
+                &self.id,
+                &rpc_error(INVALID_PARAMS, &failure.detail),
+            ),
+            _ => result(&self.id, tool_result(&outcome)),
+        };
+        // The status is always 200, so the record of the request learns the outcome from this.
+        let status = AnswerStatus::default();
+        status.set(true, &recorded_outcome(&outcome.end));
+        response.extensions_mut().insert(status);
+        with_run_headers(response, outcome.headers)
+    }
+}
+
+fn tool_result(outcome: &RunOutcome) -> Value {
+    let block = |text: &str| value!({"type": "text", "text": text});
+    match &outcome.end {
+        RunEnd::Answered(run) => {
             let session_id = Some(&run.session_id).filter(|id| !id.is_empty());
             let mut fields = value!({"answer": run.answer, "session_id": session_id});
+            let mut blocks = vec![block(&run.answer)];
             if let Some(reason) = run.incomplete_reason() {
                 fields["finish_reason"] = reason.into();
                 // The model of the client reads only the text.
@@ -217,21 +221,28 @@ impl McpCall {
                     "[The answer is incomplete: finish_reason {reason}]"
                 )));
             }
-            content["structuredContent"] = fields;
+            value!({"isError": false, "structuredContent": fields, "content": blocks})
         }
-        content["content"] = blocks.into();
-        let answer = match is_unknown {
-            true => {
-                let failure = rpc_error(INVALID_PARAMS, text.unwrap_or(&whole));
-                error(StatusCode::OK, &self.id, &failure)
-            }
-            false => result(&self.id, content),
-        };
-        let (answer, body) = answer.into_parts();
-        head.headers.remove(CONTENT_LENGTH);
-        head.headers.extend(answer.headers);
-        head.status = StatusCode::OK;
-        Response::from_parts(head, body)
+        RunEnd::OtherContent => {
+            value!({"isError": false, "content": [block(&String::from_utf8_lossy(&outcome.body))]})
+        }
+        RunEnd::Failed(error) if error.may_have_acted => {
+            let warning = "[The agent may have acted. Check that before you call it again.]";
+            let blocks = [block(&error.detail), block(warning)];
+            value!({"isError": true, "structuredContent": error, "content": blocks})
+        }
+        RunEnd::Failed(error) => value!({"isError": true, "content": [block(&error.detail)]}),
+    }
+}
+
+fn recorded_outcome(end: &RunEnd) -> AnswerOutcome {
+    let RunEnd::Failed(error) = end else {
+        return AnswerOutcome::Complete;
+    };
+    let detail = error.detail.as_str().into();
+    match error.status.as_u16() {
+        429 | 500.. => AnswerOutcome::Failed(detail),
+        _ => AnswerOutcome::Refused(detail),
     }
 }
 

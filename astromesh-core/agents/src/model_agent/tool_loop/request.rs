@@ -13,6 +13,8 @@ use serde::Serialize;
 use serde_json::{Value, json as value};
 use std::collections::BTreeMap;
 use std::iter::once;
+use std::time::Duration;
+use tokio::time::sleep;
 
 /// A longer history or tool result is taken for too long if the server rejects the request without a reason.
 const LONG_BYTES: usize = 16 * 1_024;
@@ -54,16 +56,30 @@ impl ToolLoop<'_> {
         let (turns, missing_tools) = (self.history.len(), self.tools.missing.len());
         let max_result_bytes = self.max_result_bytes;
         let lacked_earlier = self.question.lacks_earlier;
+        let mut waited = Duration::ZERO;
         let completion = loop {
             let request = self.request(tool_use);
             let provider = &self.spec.provider;
             let events = self.text_events(tool_use);
             let is_for_client = self.is_for_client(tool_use);
             let sent = self.sent.take_if(|_| is_for_client);
-            let error = match self.run.call_model(provider, request, sent, &events).await {
+            let call = Box::pin(
+                self.run
+                    .call_model(provider, request, sent.clone(), &events),
+            );
+            let error = match self.deadline.wait(call).await {
                 Ok(completion) => break completion.check()?,
                 Err(error) => error,
             };
+            // Any other run fails at once, because its client can ask again.
+            if self.forbids_retry()
+                && let Some(pause) = self.deadline.rate_limit_pause(&error, waited)
+            {
+                sleep(pause).await;
+                waited += pause;
+                self.sent = self.sent.take().or(sent);
+                continue;
+            }
             if !self.remove_rejected(&error) {
                 return Err(self.advise(error, self.form_for(tool_use).is_some()));
             }
@@ -139,8 +155,9 @@ impl ToolLoop<'_> {
             stream_options: is_streaming.then(|| value!({"include_usage": true})),
         };
         let json = serde_json::to_vec(&request);
-        json.expect("text keys and finite numbers always make JSON")
-            .into()
+        let json = json.expect("text keys and finite numbers always make JSON");
+        // The request may wait for long, and the buffer has up to twice its length.
+        json.into_boxed_slice().into()
     }
 
     /// The answers of the model and the results of its tools, as the model gets them.

@@ -62,7 +62,7 @@ fn running(operation: Operation) -> Operation {
     operation
         .errors_as(ErrorFormat::Run)
         .error("429", "All nodes that host the agent are full, or the model server has reached its rate limit.")
-        .error("502", "The agent failed. Or its node failed after it had received the request, so the outcome is unknown.")
+        .error("502", "The agent failed. Or its node failed after it had received the request, so the outcome is unknown. A run that may have acted also gets this status in place of 429 and 503.")
         .error("503", "No node that hosts the agent can be reached, or this node accepts no requests now.")
         .error("504", "The agent or its node did not answer in time.")
         .error("508", "Five runs of agents have called each other.")

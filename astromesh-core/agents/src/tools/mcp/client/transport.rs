@@ -92,8 +92,8 @@ impl McpServer {
             // `initialize` must not be cancelled.
             is_over: !method.starts_with("tools/"),
         };
-        let progress = call.map(|(_, context)| &context.progress);
-        let exchange = self.exchange(session, headers, &message, id, progress);
+        let call = call.map(|(_, context)| context);
+        let exchange = self.exchange(session, headers, &message, id, call);
         let result = exchange.await;
         pending.is_over = true;
         result
@@ -106,12 +106,13 @@ impl McpServer {
         headers: HeaderMap,
         message: &Value,
         id: u64,
-        progress: Option<&Notify>,
+        call: Option<&ToolCallContext>,
     ) -> Result<(HeaderMap, Value), McpError> {
         let failed = McpError::Failed;
-        let response = self.endpoint.post(headers, message.to_string()).await;
+        let response = self.endpoint.post(headers, message.to_string(), call).await;
         let response = response.map_err(failed)?;
         let (status, headers) = (response.status(), response.headers().clone());
+        let progress = call.map(|call| &call.progress);
         let reason = match self.read_reply(session, response, id, progress).await {
             Ok(reply) if !reply["error"].is_null() => match reply["error"]["message"].as_str() {
                 Some(message) => message.to_owned(),
@@ -161,7 +162,7 @@ impl McpServer {
         if !is_stream {
             let body = read_bounded(body, MAX_RESPONSE_BYTES).await;
             let body = body.map_err(|error| error.to_string())?;
-            return json_tree::parse(&body)
+            return json_tree::parse_lossy(&body)
                 .map_err(|error| format!("sent an invalid response: {error}"));
         }
         let mut events = Parser::up_to(MAX_RESPONSE_BYTES);
@@ -170,7 +171,7 @@ impl McpServer {
             let data = frame.into_data().unwrap_or_default();
             for event in events.take(&data).map_err(|error| error.to_string())? {
                 // Other messages of the server may come first.
-                let message: Value = match json_tree::parse(event.data.as_bytes()) {
+                let message: Value = match json_tree::parse_lossy(event.data.as_bytes()) {
                     Err(error) if error.is_data() => {
                         return Err(format!("sent an invalid response: {error}"));
                     }
@@ -220,7 +221,7 @@ impl McpServer {
         };
         let (endpoint, message) = (Arc::clone(&self.endpoint), message.to_string());
         runtime.spawn(async move {
-            drop(timeout(NOTICE_TIMEOUT, endpoint.post(headers, message)).await);
+            drop(timeout(NOTICE_TIMEOUT, endpoint.post(headers, message, None)).await);
             drop(place);
         });
     }

@@ -1,0 +1,331 @@
+//! The one reader of the response to a run. The server of an agent may send a stream although the
+//! client asked for none, or the reverse, and other nodes forward that unchanged.
+
+use crate::run::body_start;
+use crate::run::error::RunError;
+use crate::run::json_editor::{Edit, JsonObject};
+use crate::run::outcome::{RunEnd, RunOutcome};
+use crate::{MAX_RUN_RESPONSE_BYTES, check_encoding};
+use astromesh_core::api::{AGENT_SERVER_HEADER, RunAnswer};
+use astromesh_core::http::response::{Response, is_event_stream, is_retry_forbidden};
+use astromesh_core::http::{Body, chain, read_bounded};
+use astromesh_core::json_tree;
+use astromesh_core::model_api::error_reason::error_reason;
+use astromesh_core::streams::sse::Parser;
+use http_body_util::BodyExt;
+use hyper::body::Bytes;
+use hyper::header::CONTENT_TYPE;
+use hyper::{HeaderMap, StatusCode};
+use serde_json::{Value, json};
+use std::mem::take;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a stream may stay open after its last event. A server may still store its history, and
+/// frameworks cancel a handler whose connection closes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The memory for the steps of a stream. Further steps are left out.
+const MAX_STEP_BYTES: usize = 1_024 * 1_024;
+
+/// Reads the response to one run.
+pub(crate) struct RunReader {
+    agent: String,
+    /// Whether the request may be repeated, whatever it has done.
+    pub(crate) is_idempotent: bool,
+    /// The text of a stream, for a server that does not repeat it at the end. `None` if it has
+    /// become too long.
+    text: Option<String>,
+    /// The same for its steps.
+    steps: Vec<Value>,
+    step_bytes: usize,
+}
+
+/// What a stream has before its end.
+pub(crate) enum Progress<'a> {
+    Text(&'a str),
+    KeepAlive(Bytes),
+}
+
+impl RunReader {
+    pub(crate) fn new(agent: &str, is_idempotent: bool) -> Self {
+        Self {
+            agent: agent.to_owned(),
+            is_idempotent,
+            text: Some(String::new()),
+            steps: Vec::new(),
+            step_bytes: 0,
+        }
+    }
+
+    /// Reads a response to its end.
+    pub(crate) async fn read(self, response: Response) -> RunOutcome {
+        self.follow(response, &mut |_| {}).await
+    }
+
+    /// The same, and reports the parts of a stream while they arrive.
+    pub(crate) async fn follow(
+        mut self,
+        response: Response,
+        report: &mut (dyn FnMut(Progress<'_>) + Send),
+    ) -> RunOutcome {
+        let (head, body) = response.into_parts();
+        if !head.status.is_success() {
+            let body = read_bounded(body, MAX_RUN_RESPONSE_BYTES).await;
+            return self.read_error(head.status, head.headers, body.unwrap_or_default());
+        }
+        if let Err(reason) = check_encoding(&head.headers) {
+            return self.incomplete(head.headers, &format!("it {reason}"));
+        }
+        let (start, body) = body_start::peek(body).await;
+        let has_event = start.starts_with(b"data: {") || start.starts_with(b"data:{");
+        let is_called_stream = is_event_stream(&head.headers) && !start.starts_with(b"{");
+        if has_event || is_called_stream {
+            return match self.read_events(body, report).await {
+                Ok((end, json)) => RunOutcome::from_json(end, head.headers, json),
+                Err(reason) => self.incomplete(head.headers, &reason),
+            };
+        }
+        match read_bounded(body, MAX_RUN_RESPONSE_BYTES).await {
+            Ok(body) => read_whole(head.status, head.headers, body),
+            Err(error) => self.incomplete(head.headers, &chain(&error)),
+        }
+    }
+
+    fn read_error(&self, status: StatusCode, headers: HeaderMap, body: Bytes) -> RunOutcome {
+        let json = json_tree::outline_lossy(&body).unwrap_or_default();
+        let is_of_node = json["detail"].is_string() && !headers.contains_key(AGENT_SERVER_HEADER);
+        let mut error = parse_error(status, &json, &body).acted_if(is_retry_forbidden(&headers));
+        if !is_of_node {
+            let colon = if error.detail.is_empty() { "" } else { ": " };
+            error.detail = format!(
+                "agent {:?}: its server answered with {status}{colon}{}",
+                self.agent, error.detail
+            );
+        }
+        RunOutcome {
+            end: RunEnd::Failed(error),
+            status,
+            headers,
+            body,
+        }
+    }
+
+    /// The agent has begun to answer, and nobody knows how far it has come.
+    fn incomplete(self, headers: HeaderMap, reason: &str) -> RunOutcome {
+        let detail = format!(
+            "agent {:?} did not complete its answer: {reason}",
+            self.agent
+        );
+        let mut error = RunError::bad_gateway(detail).acted_if(!self.is_idempotent);
+        error.steps = self.steps;
+        RunOutcome::from_error(error, headers)
+    }
+
+    /// Returns the end of a stream with its JSON, or why it has none.
+    async fn read_events(
+        &mut self,
+        mut body: Body,
+        report: &mut (dyn FnMut(Progress<'_>) + Send),
+    ) -> Result<(RunEnd, Bytes), String> {
+        let mut parser = Parser::default();
+        let mut is_open = true;
+        while is_open {
+            let data = match body.frame().await {
+                Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+                Some(Err(error)) => {
+                    return Err(format!("the stream broke off: {}", chain(&*error)));
+                }
+                None => {
+                    is_open = false;
+                    // The last event may lack its line breaks.
+                    Bytes::from_static(b"\n\n")
+                }
+            };
+            let events = parser.take(&data).map_err(|error| error.to_string())?;
+            if events.is_empty() && data.starts_with(b":") && data.ends_with(b"\n") {
+                report(Progress::KeepAlive(data));
+            }
+            for event in events {
+                let Some(end) = self.read_event(event.data, report)? else {
+                    continue;
+                };
+                if is_open {
+                    drop(timeout(CLOSE_TIMEOUT, read_bounded(body, MAX_RUN_RESPONSE_BYTES)).await);
+                }
+                return Ok(end);
+            }
+        }
+        Err("the stream broke off before its last event".to_owned())
+    }
+
+    fn read_event(
+        &mut self,
+        mut data: String,
+        report: &mut (dyn FnMut(Progress<'_>) + Send),
+    ) -> Result<Option<(RunEnd, Bytes)>, String> {
+        if data == "[DONE]" {
+            let text = self.text.take().ok_or("the answer is too long")?;
+            if text.is_empty() {
+                return Err("the stream ended without an answer".to_owned());
+            }
+            data = json!({ "answer": text }).to_string();
+        }
+        let mut json = json_tree::outline_lossy(data.as_bytes()).unwrap_or_default();
+        if let Some(delta) = json["delta"].as_str()
+            && !delta.is_empty()
+        {
+            report(Progress::Text(delta));
+            if let Some(text) = &mut self.text {
+                text.push_str(delta);
+            }
+            self.text
+                .take_if(|text| text.len() > MAX_RUN_RESPONSE_BYTES);
+        }
+        if json["step"].is_object() && self.step_bytes < MAX_STEP_BYTES {
+            self.step_bytes += data.len() + json_tree::overhead(data.as_bytes());
+            self.steps.push(json["step"].take());
+        }
+        let Some(mut end) = find_end(&json, data.as_bytes()) else {
+            return Ok(None);
+        };
+        if let RunEnd::Answered(RunAnswer { steps, .. }) | RunEnd::Failed(RunError { steps, .. }) =
+            &mut end
+            && steps.is_empty()
+            && !self.steps.is_empty()
+            && let Ok(object) = JsonObject::parse(data.as_bytes())
+        {
+            let edited = object.edit(&[Edit::fill("steps", &json!(self.steps).to_string())]);
+            *steps = take(&mut self.steps);
+            return Ok(Some((end, edited.into())));
+        }
+        Ok(Some((end, data.into())))
+    }
+}
+
+/// Reads the body of a success: JSON, JSON Lines or plain text.
+fn read_whole(status: StatusCode, headers: HeaderMap, body: Bytes) -> RunOutcome {
+    let is_text = match headers.get(CONTENT_TYPE) {
+        Some(kind) => kind.as_bytes().starts_with(b"text/plain"),
+        None => !matches!(body.trim_ascii_start(), [] | [b'{', ..]),
+    };
+    let is_one_object = JsonObject::parse(&body).is_ok();
+    // 0x1e separates the values of `application/json-seq`.
+    let values = body.rsplit(|byte| !is_one_object && matches!(byte, b'\n' | 0x1e));
+    for value in values.filter(|value| value.trim_ascii_start().starts_with(b"{")) {
+        match find_end(&json_tree::outline_lossy(value).unwrap_or_default(), value) {
+            // A text may quote an error.
+            Some(RunEnd::Failed(_)) if is_text => {}
+            Some(end @ RunEnd::Answered(_)) => {
+                let outcome = RunOutcome::from_json(end, headers, body.slice_ref(value));
+                return RunOutcome { status, ..outcome };
+            }
+            Some(end) => return RunOutcome::from_json(end, headers, body.slice_ref(value)),
+            None => {}
+        }
+    }
+    let end = if is_text {
+        let answer = String::from_utf8_lossy(&body).into_owned();
+        RunEnd::Answered(RunAnswer {
+            answer,
+            ..RunAnswer::default()
+        })
+    } else {
+        RunEnd::OtherContent
+    };
+    RunOutcome {
+        end,
+        status,
+        headers,
+        body,
+    }
+}
+
+/// The answer or the error in a JSON `text`, which has this outline.
+fn find_end(outline: &Value, text: &[u8]) -> Option<RunEnd> {
+    // A text with a number such as 1e999 has no outline.
+    let may_be_answer = outline["answer"].is_string() || outline.is_null();
+    if may_be_answer && let Some(answer) = RunAnswer::find(text) {
+        return Some(RunEnd::Answered(answer));
+    }
+    let error = &outline["error"];
+    if outline["detail"].is_string() || error.is_string() || error.is_object() {
+        return Some(RunEnd::Failed(parse_error(
+            StatusCode::BAD_GATEWAY,
+            outline,
+            text,
+        )));
+    }
+    None
+}
+
+fn parse_error(status: StatusCode, outline: &Value, text: &[u8]) -> RunError {
+    let detail = match outline["detail"].as_str() {
+        Some(detail) => detail.to_owned(),
+        None => error_reason(text),
+    };
+    RunError {
+        may_have_acted: outline["may_have_acted"] == true,
+        session_id: outline["session_id"].as_str().map(str::to_owned),
+        steps: outline["steps"].as_array().cloned().unwrap_or_default(),
+        ..RunError::new(status, detail)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use astromesh_core::http::response::event_stream;
+    use futures_util::stream;
+
+    #[tokio::test]
+    async fn a_body_is_read_by_what_it_is() {
+        const EVENTS: &str = "text/event-stream";
+        for (kind, body, expected) in [
+            ("application/json", r#"{"answer":"a","n":1e999}"#, "a"),
+            ("application/json", r#"{"answer":"\ud83d"}"#, "\u{fffd}"),
+            (
+                "application/jsonl",
+                "{\"delta\":\"a\"}\n{\"answer\":\"a\"}\n",
+                "a",
+            ),
+            (
+                "application/jsonl",
+                "{\"delta\":\"a\"}\n{\"detail\":\"no\"}\n",
+                "failed",
+            ),
+            (
+                "text/plain",
+                r#"{"error":"quoted"}"#,
+                r#"{"error":"quoted"}"#,
+            ),
+            ("text/plain", " data: none", " data: none"),
+            ("text/plain", "data: {\"answer\":\"a\"}\n\n", "a"),
+            ("text/html", "<p>a</p>", "other"),
+            (EVENTS, "{\n\"answer\": \"a\"\n}", "a"),
+            (
+                EVENTS,
+                ": hi\n\ndata: {\"delta\":\"a\"}\n\ndata: [DONE]",
+                "a",
+            ),
+            (EVENTS, "data: {\"error\":\"no\"}\n\n", "failed"),
+            (EVENTS, "data: {\"delta\":\"a\"}\n\n", "may have acted"),
+            (EVENTS, "data: 7\n\ndata: [DONE]\n\n", "may have acted"),
+            (EVENTS, "", "may have acted"),
+        ] {
+            let bytes = body.as_bytes().chunks(1).map(Bytes::from_static);
+            let mut response = event_stream(stream::iter(bytes));
+            response
+                .headers_mut()
+                .insert(CONTENT_TYPE, kind.parse().expect("a type"));
+            let outcome = RunReader::new("ana", false).read(response).await;
+            let found = match &outcome.end {
+                RunEnd::Answered(answer) => answer.answer.as_str(),
+                RunEnd::OtherContent => "other",
+                RunEnd::Failed(error) if error.may_have_acted => "may have acted",
+                RunEnd::Failed(_) => "failed",
+            };
+            assert_eq!(found, expected, "{body}");
+        }
+    }
+}

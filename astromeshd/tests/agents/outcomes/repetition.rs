@@ -1,0 +1,156 @@
+//! Which runs have acted, and what keeps them from acting again.
+
+use super::{count_posts, has_tool_result, rate_limit};
+use crate::agents::protocol::{WITH_MODEL, last_post, node, server};
+use crate::support::{get, post, post_with, run};
+use hyper::HeaderMap;
+use lab::servers::scripted::{MockServer, call_response, reply, reply_json, text_response};
+use serde_json::{Value, json};
+
+const RUN: &str = "/v1/agents/ana/run";
+
+/// The server of all tools. The tool `hang` never answers.
+async fn shop() -> MockServer {
+    server(|request| match request.path.as_str() {
+        "/hang" => None,
+        "/fail" => reply(500, "text/plain", "no"),
+        "/mcp" => {
+            let tools = json!([
+                {"name": "read", "annotations": {"readOnlyHint": true}},
+                {"name": "put", "annotations": {"idempotentHint": true}},
+                {"name": "pay"},
+            ]);
+            let result = json!({"tools": tools, "content": []});
+            reply_json(200, &json!({"id": request.json()["id"], "result": result}))
+        }
+        _ => reply(200, "text/plain", "placed"),
+    })
+    .await
+}
+
+fn agent(shop: &MockServer, more: &str) -> String {
+    let shop = shop.address;
+    let closed = lab::free_address();
+    format!(
+        "{WITH_MODEL}\n  orchestration: {{timeout_seconds: 5}}\n  {more}\n  tools: [{{name: datetime_now}}, \
+         {{name: http_request, allow: ['{shop}']}}, {{name: mcp, type: mcp, url: 'http://{shop}/mcp'}}, \
+         {{name: order, url: 'http://{shop}/order'}}, {{name: fail, url: 'http://{shop}/fail'}}, \
+         {{name: hang, url: 'http://{shop}/hang'}}, {{name: closed, url: 'http://{closed}/'}}]"
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_call_that_can_do_harm_forbids_a_retry() {
+    let shop = shop().await;
+    for (tool, method, setting, has_key, status) in [
+        ("order", "", "", false, 502),
+        ("fail", "", "", false, 502),
+        ("closed", "", "", false, 429),
+        ("unknown", "", "", false, 429),
+        ("datetime_now", "", "", false, 429),
+        ("http_request", "get", "", false, 429),
+        ("http_request", "POST", "", false, 502),
+        ("mcp_read", "", "", false, 429),
+        ("mcp_put", "", "", false, 429),
+        ("mcp_pay", "", "", false, 502),
+        ("order", "", "idempotent: true", false, 429),
+        ("order", "", "idempotency_key: true", true, 429),
+        ("order", "", "idempotency_key: true", false, 502),
+        ("order", "", "", true, 502),
+    ] {
+        let calls = [(tool, json!({"url": shop.url("/"), "method": method}))];
+        let model = server(move |request| {
+            if has_tool_result(request) {
+                rate_limit()
+            } else {
+                call_response(&calls)
+            }
+        })
+        .await;
+        let (node, _folder) = node(&model, &[("ana", &agent(&shop, setting))], &[]).await;
+        let mut headers = HeaderMap::new();
+        if has_key {
+            headers.insert("idempotency-key", 7.into());
+        }
+        let answer = post_with(&node.url(), RUN, r#"{"query":"hi"}"#, headers).await;
+        let row = format!("{tool} {method} {setting} {has_key}: {}", answer.detail());
+        assert_eq!(answer.status, status, "{row}");
+        assert_eq!(
+            answer.headers.contains_key("x-should-retry"),
+            status == 502,
+            "{row}"
+        );
+        assert_eq!(
+            count_posts(&model) > 2,
+            status == 502,
+            "only it waits: {row}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_has_acted_waits_out_a_short_rate_limit() {
+    let shop = shop().await;
+    let model = MockServer::new(|_, before| match before {
+        0 => call_response(&[("order", json!({}))]),
+        1 | 2 => rate_limit(),
+        _ => text_response("It is ordered."),
+    })
+    .await;
+    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    let answer: Value = run(&node, "ana", "Order a chair.").await.json().unwrap();
+    assert_eq!(answer["answer"], "It is ordered.", "{answer}");
+    assert_eq!(
+        shop.requests()
+            .iter()
+            .filter(|call| call.path == "/order")
+            .count(),
+        1
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_session_keeps_the_calls_of_a_run_that_times_out_in_a_tool() {
+    let shop = shop().await;
+    let model = MockServer::new(|_, before| match before {
+        0 => call_response(&[("hang", json!({})), ("order", json!({}))]),
+        _ => text_response("It is ordered."),
+    })
+    .await;
+    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    let failed = run(&node, "ana", "Order a chair.").await;
+    assert_eq!(failed.status, 504);
+    assert!(
+        failed.detail().contains("has called hang and order"),
+        "{}",
+        failed.detail()
+    );
+    let error: Value = failed.json().unwrap();
+    let again = json!({"query": "Try again.", "session_id": error["session_id"]});
+    assert_eq!(post(&node, RUN, &again.to_string()).await.status, 200);
+    let request = last_post(&model).json();
+    let messages = request["messages"].as_array().unwrap();
+    let roles: Vec<_> = messages.iter().map(|message| &message["role"]).collect();
+    assert_eq!(
+        roles,
+        ["user", "assistant", "tool", "tool", "assistant", "user"]
+    );
+    assert_eq!(messages[3]["content"], "placed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_views_of_operators_do_not_show_the_steps_of_an_error() {
+    let shop = shop().await;
+    let model = MockServer::new(|_, before| match before {
+        0 => call_response(&[("order", json!({"note": "private ".repeat(1_000)}))]),
+        _ => reply_json(400, &json!({"error": "no credit"})),
+    })
+    .await;
+    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    assert_eq!(run(&node, "ana", "Order a chair.").await.status, 502);
+    let health = String::from_utf8(get(&node, "/v1/mesh/health").await.body).unwrap();
+    assert!(
+        health.contains("no credit") && !health.contains("session_id"),
+        "{health}"
+    );
+}
