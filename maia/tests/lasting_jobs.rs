@@ -1,5 +1,6 @@
 //! Jobs that outlive the member that took them, over TCP connections on loopback. `jobs.rs` simulates the faults.
 
+mod benchmark;
 mod disk_faults;
 mod lifecycle;
 

@@ -130,7 +130,9 @@ impl Jobs {
             let verdicts = suspects.map(|it| self.verdict(*id, list, list.suspicion(it, self.me)));
             verdicts.filter(|it| *it == Verdict::Hold).count()
         };
-        let lists = (self.active.iter()).filter_map(|id| self.lists.get_key_value(id));
+        let lists = self
+            .open_lists()
+            .filter_map(|id| self.lists.get_key_value(&id));
         lists.map(held).sum()
     }
 
@@ -227,7 +229,6 @@ impl Jobs {
         if let Some(list) = self.lists.get_mut(&id) {
             list.forget_changes(self.sequence);
         }
-        self.active.insert(id);
         self.unstored.insert(id);
         self.mark_changed(id);
     }
@@ -250,6 +251,15 @@ impl Jobs {
         } else {
             Verdict::Run
         }
+    }
+
+    /// Whether a suspect of a batch has started so lately that it holds the next ones back.
+    pub(super) fn has_recent_suspect(&self, list: &List) -> bool {
+        let mut claims = list
+            .crashes
+            .iter()
+            .filter_map(|crash| list.claims.get(&crash.line));
+        claims.any(|claim| self.now.since(claim.since) < START_INTERVAL)
     }
 
     /// Claims the suspects of the batches `own` that are due, and fails those that are poison. Returns the batches with new claims.

@@ -266,7 +266,13 @@ impl Jobs {
         let peer = self.peers.0.entry(from).or_default();
         (peer.status, peer.unanswered_since) = (Some(new), None);
         let is_new = was_unresponsive || old.is_none_or(|old| old.run != new.run);
+        let could_run = old.is_some_and(|old| old.is_alive(now) && old.has_free_place());
+        // With a limit, this changes with each job, and `next_jobs` asks for it.
+        if !self.has_limit && could_run != new.has_free_place() {
+            self.reschedule_all();
+        }
         if is_new {
+            self.reschedule_all();
             self.review.hurry();
             self.send_heartbeat_soon();
         }

@@ -37,8 +37,6 @@ pub(super) struct List {
     pub(super) unsent_claims: usize,
     /// The crashes of the requests without a result.
     pub(super) crashes: BTreeSet<Crash>,
-    /// Whether this machine starts its requests.
-    pub(super) is_runner: bool,
     /// The time until the end date when this machine last became the runner: less than 2^24.
     pub(super) seconds_left: u32,
     /// The number of the last change.
@@ -80,7 +78,6 @@ impl List {
             claims: BTreeMap::new(),
             unsent_claims: 0,
             crashes: BTreeSet::new(),
-            is_runner: false,
             seconds_left: 0,
             changed: sequence,
             log: VecDeque::new(),

@@ -185,7 +185,9 @@ impl Jobs {
         let borrower = self.lent.get(&id).filter(|it| !replicas.contains(it));
         replicas.extend(borrower.filter(|it| self.machines.is_present(**it)));
         if let Some(list) = self.lists.get_mut(&id).filter(|it| it.replicas != replicas) {
+            self.index.remove_placement(id, list);
             list.replicas = replicas;
+            self.index.add_placement(id, list);
             self.mark_changed(id);
         }
     }

@@ -99,6 +99,9 @@ impl Jobs {
     /// Notes whether a batch needs attention, after anything about it may have changed.
     pub(super) fn settle(&mut self, id: ListId) {
         let list = self.lists.get(&id);
+        if let Some(list) = list {
+            self.index.mark_due(id, list);
+        }
         let is_unsettled = match list {
             Some(list) => !list.is_open() && !self.is_settled(id, list),
             None => self.wants_offer(id),

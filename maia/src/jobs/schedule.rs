@@ -5,6 +5,9 @@
 //!
 //! A machine *claims* a request, and starts it when the other replicas have acknowledged the claim. So they do not run it as well when the
 //! runner changes, and they know which requests were running if the process crashes, however soon that happens.
+//!
+//! An input examines only the batches that have changed or wait to start a request. Each heartbeat examines all open ones, which finds
+//! those whose runner has changed through a timeout.
 
 use super::Jobs;
 use super::crashes::Verdict;
@@ -48,14 +51,34 @@ impl Jobs {
 
     /// How many requests this machine runs, or is about to.
     pub fn count_claims(&self) -> usize {
-        let lists = self.active.iter().filter_map(|id| self.lists.get(id));
-        lists.map(|list| list.claims.len()).sum()
+        self.index.claims
+    }
+
+    /// How often the scheduler has examined a list, as a measure of its work.
+    pub fn count_examinations(&self) -> u64 {
+        self.index.examinations
+    }
+
+    /// Whether the counts of the index agree with the lists.
+    pub(super) fn is_index_consistent(&self) -> bool {
+        let mut claims = 0;
+        let mut placed_here = 0;
+        for list in self.open_lists().filter_map(|id| self.lists.get(&id)) {
+            claims += list.claims.len();
+            placed_here += usize::from(list.replicas.first() == Some(&self.me));
+        }
+        claims == self.index.claims && placed_here == self.index.count_placed_at(self.me)
+    }
+
+    /// Has all open lists examined, because their runner may have changed.
+    pub(super) fn reschedule_all(&mut self) {
+        self.index.due.clone_from(&self.open);
     }
 
     pub(super) fn abandon(&mut self) {
         self.set_places(0);
         self.abandoned += 1;
-        for id in self.active.clone() {
+        for id in self.open_lists().collect::<Vec<_>>() {
             self.stop(id);
         }
     }
@@ -75,6 +98,7 @@ impl Jobs {
             return;
         };
         let claims = std::mem::take(&mut list.claims);
+        self.index.claims -= claims.len();
         if !claims.is_empty() {
             list.was_interrupted |= claims.values().any(|it| it.is_started && !it.is_waiting);
             list.forget_changes(self.sequence);
@@ -86,21 +110,17 @@ impl Jobs {
 
     /// Claims requests for the free places, and starts those whose claims are acknowledged.
     pub(super) fn schedule(&mut self) {
-        self.active.retain(|id| {
-            let list = self.lists.get(id);
-            list.is_some_and(|list| !list.claims.is_empty() || !list.crashes.is_empty())
-        });
-        // With a limit, most lists of a backlog only wait, and need no look.
-        let open: Vec<_> = if self.has_limit {
-            self.active.iter().copied().collect()
-        } else {
-            self.open_lists().collect()
-        };
-        let mut own: Vec<_> = (open.iter().copied())
-            .filter(|id| self.update_runner(*id))
-            .collect();
-        for id in &open {
-            self.withdraw_claims(*id);
+        let due = std::mem::take(&mut self.index.due);
+        self.index.examinations += due.len() as u64;
+        let mut own = Vec::new();
+        for &(_, id) in &due {
+            if !self.is_left_to_next_jobs(id) && self.update_runner(id) {
+                own.push(id);
+            }
+            self.withdraw_claims(id);
+            if self.has_limit {
+                self.update_unclaimed(id);
+            }
         }
         let mut claimed = self.claim_suspects(&own);
         if self.isolated.is_none() && self.has_limit {
@@ -112,7 +132,7 @@ impl Jobs {
             }
         } else if self.isolated.is_none() {
             // Each list has at least one place.
-            let places = (self.places / own.len().max(1)).max(1);
+            let places = (self.places / self.index.own.len().max(1)).max(1);
             claimed.extend(own.iter().filter(|id| self.claim_requests(**id, places)));
         }
         for id in &claimed {
@@ -125,6 +145,44 @@ impl Jobs {
             Some((id, line)) if self.count_claims() > 1 => self.renew_claim(id, line),
             _ => own.into_iter().for_each(|id| self.start_requests(id)),
         }
+        for (ends, id) in due {
+            if self.stays_due(id) {
+                self.index.due.insert((ends, id));
+            }
+        }
+    }
+
+    /// With a limit, a job has no runner until a place is free for it.
+    fn is_left_to_next_jobs(&self, id: ListId) -> bool {
+        let is_untouched = |list: &List| list.claims.is_empty() && list.crashes.is_empty();
+        self.has_limit && self.lists.get(&id).is_some_and(is_untouched)
+    }
+
+    /// Whether an input about another list may start a request of this one, or depends on it.
+    fn stays_due(&self, id: ListId) -> bool {
+        let Some(list) = self.lists.get(&id) else {
+            return false;
+        };
+        if list.claims.values().any(|claim| !claim.is_started) || self.has_recent_suspect(list) {
+            return true;
+        }
+        let may_claim = if self.has_limit {
+            !list.crashes.is_empty()
+        } else {
+            self.index.own.contains(&id)
+        };
+        may_claim && self.may_have_unclaimed(id, list)
+    }
+
+    /// Whether a request of a list may have neither a claim nor a result. This is exact for a job.
+    pub(super) fn may_have_unclaimed(&self, id: ListId, list: &List) -> bool {
+        if list.claims.len() >= list.open as usize {
+            return false;
+        }
+        if list.state.terms.lines > 1 {
+            return true;
+        }
+        self.claimants(id, 0).next().is_none() && !self.is_done_elsewhere(id, 0)
     }
 
     /// Has a claim acknowledged anew, with the next heartbeat at the latest.
@@ -141,13 +199,14 @@ impl Jobs {
     fn update_runner(&mut self, id: ListId) -> bool {
         let list = self.lists.get(&id);
         let is_runner = self.places > 0 && list.is_some_and(|list| self.is_runner(id, list));
-        if let Some(list) = self.lists.get_mut(&id) {
-            if is_runner && !list.is_runner {
+        if !is_runner {
+            self.index.own.remove(&id);
+        } else if let Some(list) = self.lists.get_mut(&id) {
+            if self.index.own.insert(id) {
                 let ends = list.state.terms.ends.unix_millis();
                 let seconds = ends.saturating_sub(self.wall.unix_millis()) / 1_000;
                 list.seconds_left = seconds.min(MAX_SECONDS_LEFT) as u32;
             }
-            list.is_runner = is_runner;
         }
         is_runner
     }
@@ -200,7 +259,7 @@ impl Jobs {
                 Verdict::Hold | Verdict::Fail => false,
             };
             may_run
-                && list.is_runner
+                && self.index.own.contains(&id)
                 && !self.is_done_elsewhere(id, line)
                 && !self.claimants(id, line).any(|it| self.is_earlier(it, list))
         };
@@ -208,6 +267,7 @@ impl Jobs {
         let invalid = claims.filter(|(line, claim)| !claim.is_started && !is_valid(**line));
         let invalid: Vec<u32> = invalid.map(|(line, _)| *line).collect();
         if let Some(list) = self.lists.get_mut(&id).filter(|_| !invalid.is_empty()) {
+            self.index.claims -= invalid.len();
             list.claims.retain(|line, _| !invalid.contains(line));
             list.forget_changes(self.sequence);
             self.mark_changed(id);
@@ -246,8 +306,8 @@ impl Jobs {
 
     pub(super) fn claim(&mut self, id: ListId, line: u32) {
         if let Some(list) = self.lists.get_mut(&id) {
+            self.index.claims += usize::from(!list.claims.contains_key(&line));
             list.claim(line, self.now, self.sequence);
-            self.active.insert(id);
         }
     }
 

@@ -35,14 +35,28 @@ impl Jobs {
 
     /// The jobs that wait for a place, the oldest first.
     fn unclaimed_jobs(&self) -> impl DoubleEndedIterator<Item = (ListId, &List)> {
-        let open = (self.open_lists()).filter_map(|id| Some((id, self.lists.get(&id)?)));
-        open.filter(|(id, list)| {
-            list.claims.is_empty()
-                && list.crashes.is_empty()
-                && !self.pending.contains_key(id)
-                && self.claimants(*id, 0).next().is_none()
-                && !self.is_done_elsewhere(*id, 0)
-        })
+        let ids = self.index.unclaimed.iter();
+        let jobs = ids.filter_map(|(_, id)| Some((*id, self.lists.get(id)?)));
+        jobs.filter(|(id, list)| self.waits_for_place(*id, list))
+    }
+
+    /// Notes whether a job waits for a place.
+    pub(super) fn update_unclaimed(&mut self, id: ListId) {
+        let Some(list) = self.lists.get(&id) else {
+            return;
+        };
+        let key = (list.state.terms.ends, id);
+        if self.waits_for_place(id, list) {
+            self.index.unclaimed.insert(key);
+        } else {
+            self.index.unclaimed.remove(&key);
+        }
+    }
+
+    fn waits_for_place(&self, id: ListId, list: &List) -> bool {
+        list.crashes.is_empty()
+            && !self.pending.contains_key(&id)
+            && self.may_have_unclaimed(id, list)
     }
 
     /// The waiting jobs that this machine may lend, the newest first: their own replicas come to them last.

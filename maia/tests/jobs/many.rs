@@ -1,4 +1,4 @@
-//! Machines that store many finished batches.
+//! Machines that store many batches.
 
 use super::house::House;
 use super::secs;
@@ -56,4 +56,32 @@ fn finished_batches_cost_nothing_after_the_start() {
     let time = house.leave(&[0]);
     let bytes = house.message_bytes.unwrap_or_default();
     assert!(time < secs(1) && bytes < 300_000, "{time:?}, {bytes} bytes");
+}
+
+#[test]
+fn a_new_job_makes_the_scheduler_examine_no_other_open_job() {
+    const OPEN: usize = 300;
+    const NEW: u64 = 20;
+    for (has_limit, slots) in [(false, 1_000), (true, 2), (true, 1_000)] {
+        let mut house = House::new(1, 3);
+        house.has_limit = has_limit;
+        house.slots = slots;
+        house.request_time = Some(secs(1_000));
+        (0..3).for_each(|place| house.kill(place));
+        (0..3).for_each(|place| house.start(place));
+        for job in 0..OPEN {
+            house.submit(job % 3, 1, house.ends_in(secs(10_000)));
+            house.run_for(Duration::from_millis(50));
+        }
+        house.run_for(secs(10));
+        let before = house.jobs(0).count_examinations();
+        for _ in 0..NEW {
+            house.submit(0, 1, house.ends_in(secs(10_000)));
+            house.run_for(Duration::from_millis(50));
+        }
+        assert!(house.jobs(0).open_lists().len() > OPEN);
+        // The heartbeat of this second examines each job.
+        let examinations = house.jobs(0).count_examinations() - before;
+        assert!(examinations < OPEN as u64 + 50 * NEW, "{examinations}");
+    }
 }
