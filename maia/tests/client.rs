@@ -6,6 +6,7 @@ mod http2;
 mod in_a_mesh;
 mod late_binding;
 mod retries;
+mod runtimes;
 pub(crate) mod servers;
 
 use http_body_util::BodyExt;

@@ -24,9 +24,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::runtime::{self, Handle};
 use tokio::time::Instant;
 
-/// Connections to members. They run on the runtime of the request that has opened them.
+/// Connections to members. Each runs on the runtime of the request that has opened it, and serves
+/// only requests of that runtime: it may end, or stand still, while other runtimes go on.
 #[derive(Debug)]
 pub(super) struct ConnectionPool {
     /// Opens connections, and says which addresses may be called.
@@ -49,6 +51,7 @@ struct IdleConnections {
 #[derive(Debug)]
 struct Connection {
     sender: http1::SendRequest<AttemptBody>,
+    runtime: runtime::Id,
     host: HeaderValue,
     breaker: Breaker,
 }
@@ -145,6 +148,7 @@ impl ConnectionPool {
         tokio::spawn(connection.with_upgrades());
         Ok(Connection {
             sender,
+            runtime: Handle::current().id(),
             host,
             breaker,
         })
@@ -178,8 +182,16 @@ impl IdleConnections {
             });
         }
         let connections = self.by_member.get_mut(to)?;
-        let usable = std::iter::from_fn(|| connections.pop()).find(is_usable);
-        usable.map(|(_, connection)| connection)
+        let runtime = Handle::current().id();
+        let newest = connections
+            .iter()
+            .rposition(|idle| idle.1.runtime == runtime && is_usable(idle));
+        let Some(newest) = newest else {
+            // Each new runtime comes here, so the connections of ended ones do not pile up.
+            connections.retain(is_usable);
+            return None;
+        };
+        Some(connections.remove(newest).1)
     }
 
     fn put(&mut self, to: &Url, connection: Connection) {
@@ -190,4 +202,32 @@ impl IdleConnections {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpListener;
+
+    fn new_runtime() -> runtime::Runtime {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build();
+        runtime.expect("a runtime")
+    }
+
+    #[test]
+    fn the_idle_connections_of_ended_runtimes_do_not_pile_up() {
+        let server = new_runtime();
+        let listener = server.block_on(TcpListener::bind("127.0.0.1:0"));
+        let listener = listener.expect("a free port");
+        let to = Url::from(listener.local_addr().expect("it is bound"));
+        let pool = ConnectionPool::new(HttpTransport::new([to.clone()], Arc::default()));
+        for _ in 0..10 {
+            new_runtime().block_on(async {
+                assert!(lock(&pool.idle).take(&to).is_none());
+                let connection = pool.connect(&to).await.expect("it listens");
+                lock(&pool.idle).put(&to, connection);
+            });
+        }
+        assert_eq!(lock(&pool.idle).by_member[&to].len(), 1);
+    }
 }

@@ -73,6 +73,8 @@ struct State {
     addresses: Option<Vec<IpAddr>>,
     /// Why the latest lookup has failed.
     error: Option<Arc<io::Error>>,
+    /// Whether the latest lookup has a result.
+    has_run: bool,
 }
 
 impl Resolver {
@@ -86,7 +88,7 @@ impl Resolver {
     async fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
         let mut state = self.begin(name);
         if state.borrow().addresses.is_none() {
-            ended(&mut state).await;
+            self.finish(name, &mut state).await;
         } else {
             let _ = timeout(FRESH_TIMEOUT, ended(&mut state)).await;
         }
@@ -96,10 +98,20 @@ impl Resolver {
 
     async fn refresh(&self, name: &str) -> io::Result<Vec<IpAddr>> {
         let mut state = self.begin(name);
-        ended(&mut state).await;
+        self.finish(name, &mut state).await;
         let state = state.borrow();
         let addresses = state.addresses.clone().filter(|_| state.error.is_none());
         addresses.ok_or_else(|| state.failure())
+    }
+
+    /// Waits for a lookup. If the runtime of another caller has ended before it ran the lookup,
+    /// this runtime repeats it.
+    async fn finish(&self, name: &str, state: &mut watch::Receiver<State>) {
+        ended(state).await;
+        if !state.borrow().has_run {
+            *state = self.begin(name);
+            ended(state).await;
+        }
     }
 
     /// Begins a lookup of `name`, unless one is running.
@@ -131,13 +143,17 @@ impl Resolver {
         let (sender, state) = watch::channel(State {
             addresses,
             error: None,
+            has_run: false,
         });
         let (lookup, name) = (Arc::clone(&self.lookup), name.to_owned());
         spawn_blocking(move || {
             let found = lookup(&name);
-            sender.send_modify(|state| match found {
-                Ok(addresses) => state.addresses = Some(addresses),
-                Err(error) => state.error = Some(Arc::new(error)),
+            sender.send_modify(|state| {
+                state.has_run = true;
+                match found {
+                    Ok(addresses) => state.addresses = Some(addresses),
+                    Err(error) => state.error = Some(Arc::new(error)),
+                }
             });
         });
         state
@@ -224,5 +240,23 @@ mod tests {
             resolver.resolve("seed").await.expect("it has an address"),
             [IpAddr::from(OLD)]
         );
+    }
+
+    #[tokio::test]
+    async fn a_lookup_that_another_runtime_has_dropped_is_repeated() {
+        let resolver = Resolver::new(|_| Ok(vec![OLD.into()]));
+        let (lookup, state) = watch::channel(State::default());
+        let entry = Entry {
+            state,
+            last_call: 0,
+        };
+        resolver
+            .names
+            .lock()
+            .expect("no panic")
+            .entries
+            .insert("ana".to_owned(), entry);
+        let (found, ()) = tokio::join!(biased; resolver.resolve("ana"), async { drop(lookup) });
+        assert_eq!(found.expect("an address"), [IpAddr::from(OLD)]);
     }
 }

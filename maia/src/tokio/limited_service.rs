@@ -1,6 +1,7 @@
 //! A service that runs only so many requests at once, and answers the reservations of clients.
 
 use super::body::{BoxError, READ_TIMEOUT, read_body};
+use super::protocol_thread;
 use super::slot_messages::{
     self, AGE, CLIENT, DECLINED, DECLINED_BYTES, FULL, IF_FREE, MORE_SLOTS, RELEASE_PATH,
     RESERVE_PATH, RETURNED, SERVICE, SLOT, WANTED,
@@ -215,8 +216,11 @@ impl Slots {
 
     /// Holds a slot for a reservation, and returns its number.
     fn hold(&self, permit: Permit) -> u64 {
+        // The slot must expire even if the runtime of this request ends.
+        let runtime = protocol_thread::runtime();
+        let _entered = runtime.enter();
         let (number, expiry) = self.held.hold(permit, &self.clock);
-        tokio::spawn(async { drop(expiry.await) });
+        runtime.spawn(async { drop(expiry.await) });
         number
     }
 

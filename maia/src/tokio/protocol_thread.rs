@@ -2,6 +2,8 @@
 //!
 //! A task that computes without a pause occupies a worker thread of its runtime, and in a container with one processor that is
 //! the only one. Heartbeats must not wait for it: the other members would take the node for dead, and start its jobs again.
+//!
+//! Tasks that the callers of several runtimes share run here too, because this runtime never ends.
 
 use std::sync::OnceLock;
 use tokio::runtime::{Builder, Handle, Runtime};

@@ -1,5 +1,8 @@
 //! The slots that other members hold for the requests of this one.
+//!
+//! A reservation serves the requests of all runtimes, so it runs on the protocol thread.
 
+use super::protocol_thread;
 use super::replay_body::AttemptBody;
 use super::sender::{Deadline, Sender};
 use super::slot_messages::{self, AGE, CLIENT, RELEASE_PATH, RESERVE_PATH, SLOT, WANTED};
@@ -19,6 +22,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct ReservedSlot {
     sender: Arc<Sender>,
     member: Member,
+    runtime: Runtime,
     /// `None` once a request has it.
     number: Option<u64>,
 }
@@ -32,12 +36,12 @@ impl ReservedSlot {
 
 impl Drop for ReservedSlot {
     fn drop(&mut self) {
-        let (Some(number), Ok(runtime)) = (self.number, Runtime::try_current()) else {
+        let Some(number) = self.number else {
             return;
         };
         let sender = Arc::clone(&self.sender);
         let member = self.member.clone();
-        runtime.spawn(async move {
+        self.runtime.spawn(async move {
             let request = Request::post(RELEASE_PATH).header(SLOT, number);
             call(
                 &sender,
@@ -54,7 +58,7 @@ impl Drop for ReservedSlot {
 pub(super) fn keep(sender: &Arc<Sender>, reservation: Reservation<ReservedSlot>) {
     let sender = Arc::clone(sender);
     let member = reservation.member().clone();
-    tokio::spawn(reservation.keep_many(move |client, age, count| {
+    protocol_thread::runtime().spawn(reservation.keep_many(move |client, age, count| {
         let millis = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let request = Request::post(RESERVE_PATH)
             .header(CLIENT, client)
@@ -71,6 +75,7 @@ async fn reserve(sender: Arc<Sender>, member: Member, request: Builder) -> Vec<R
     let slot = |number| ReservedSlot {
         sender: Arc::clone(&sender),
         member: member.clone(),
+        runtime: Runtime::current(),
         number: Some(number),
     };
     slot_messages::granted(&headers)

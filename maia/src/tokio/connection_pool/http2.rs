@@ -1,4 +1,5 @@
-//! HTTP/2: the requests to a member share a connection. If that is full, another one is opened.
+//! HTTP/2: the requests of one runtime to a member share a connection. If that is full,
+//! another one is opened.
 
 use super::Loan;
 use super::failure::{describe, invalid, not_connected, unsent};
@@ -17,6 +18,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::runtime::{self, Handle};
 use tokio::sync::OnceCell;
 
 /// A connection that has received nothing for this long is tested. Otherwise all requests would keep using one that the network has dropped.
@@ -34,13 +36,19 @@ const CONNECTION_WINDOW_BYTES: u32 = u32::MAX / 2;
 
 /// A connection that is open or is being opened. All requests that wait for it get the same result.
 /// The pool has one reference, and each call has one.
-pub(super) type Slot = Arc<OnceCell<io::Result<Connection>>>;
+pub(super) type Slot = Arc<SharedConnection>;
+
+#[derive(Debug)]
+pub(super) struct SharedConnection {
+    runtime: runtime::Id,
+    connection: OnceCell<io::Result<Connection>>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Connections(Mutex<BTreeMap<Url, Vec<Slot>>>);
 
 #[derive(Debug)]
-pub(super) struct Connection {
+struct Connection {
     sender: SendRequest<AttemptBody>,
     authority: Authority,
     breaker: Breaker,
@@ -56,10 +64,10 @@ impl Connections {
     ) -> Result<(Response<Incoming>, Loan), Cause> {
         loop {
             let slot = self.slot(to);
-            let is_reused = slot.initialized();
-            let connection = match slot.get() {
+            let is_reused = slot.connection.initialized();
+            let connection = match slot.connection.get() {
                 Some(connection) => connection,
-                None => Box::pin(slot.get_or_init(|| connect(transport, to))).await,
+                None => Box::pin(slot.connection.get_or_init(|| connect(transport, to))).await,
             };
             let connection = connection.as_ref().map_err(|it| not_connected(it))?;
             let mut uri = std::mem::take(request.uri_mut()).into_parts();
@@ -83,15 +91,18 @@ impl Connections {
         }
     }
 
-    /// The oldest connection to `to` that has room for a call, or a new one.
+    /// The oldest connection of this runtime to `to` that has room for a call, or a new one.
     fn slot(&self, to: &Url) -> Slot {
+        let runtime = Handle::current().id();
         let mut members = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(slots) = members.get_mut(to) {
-            let has_room = |slot: &&Slot| calls(slot) < MAX_CALLS && is_usable(slot);
+            let has_room = |slot: &&Slot| {
+                slot.runtime == runtime && calls(slot) < MAX_CALLS && is_usable(slot)
+            };
             if let Some(slot) = slots.iter().find(has_room).cloned() {
                 // Near the limit, a spare connection would be closed and opened again and again.
                 if calls(&slot) <= MAX_CALLS / 2 {
-                    slots.retain(|other| calls(other) > 0);
+                    slots.retain(|other| other.runtime != runtime || calls(other) > 0);
                 }
                 return slot;
             }
@@ -100,7 +111,10 @@ impl Connections {
             slots.retain(is_usable);
             !slots.is_empty()
         });
-        let slot = Slot::default();
+        let slot = Arc::new(SharedConnection {
+            runtime,
+            connection: OnceCell::new(),
+        });
         members
             .entry(to.clone())
             .or_default()
@@ -114,7 +128,7 @@ fn calls(slot: &Slot) -> usize {
 }
 
 fn is_usable(slot: &Slot) -> bool {
-    match slot.get() {
+    match slot.connection.get() {
         Some(connection) => connection.as_ref().is_ok_and(|it| !it.sender.is_closed()),
         // A request is opening it.
         None => calls(slot) > 0,
