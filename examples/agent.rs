@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut me = identity("prices", listener.local_addr()?)?;
     me.agents.push("prices".parse()?);
     let mesh = match std::env::var("ASTROMESH_KEY") {
-        Ok(key) => Mesh::join_with_key(config, me, &key.parse()?).await?,
+        Ok(key) => Mesh::builder(config, me).key(&key.parse()?).join().await?,
         Err(_) => Mesh::join(config, me).await?,
     };
     tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));

@@ -36,7 +36,7 @@ impl Selector for First {
         available: &[Candidate<'a>],
         _: &mut Rng,
     ) -> Option<Candidate<'a>> {
-        available.first().copied()
+        Some(available[0])
     }
 }
 
@@ -117,5 +117,14 @@ async fn a_selector_that_accepts_no_healthy_member_is_offered_the_others() {
     let mut choices = members.choose_service("mail");
     let member = choices.next().await.expect("the unreachable member");
     assert_eq!(member.name().as_str(), "bob");
+    assert!(choices.next().await.is_none());
+}
+
+#[tokio::test]
+async fn a_selector_is_not_asked_to_choose_among_none() {
+    let members = Balancer::new(servers(&["ana"]), ManualClock::default()).with_selector(First);
+    assert!(members.choose_service("unknown").next().await.is_none());
+    let mut choices = members.choose_service("mail");
+    choices.next().await.expect("a member").unreachable();
     assert!(choices.next().await.is_none());
 }

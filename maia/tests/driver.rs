@@ -160,6 +160,10 @@ fn single_node() -> (Driver<impl Transport, RealTime>, Handle) {
         "http://ana:8000".parse().expect("a URL"),
     );
     let transport = in_memory(&Network::default());
+    let me = Identity {
+        services: vec!["cache".parse().expect("a label")],
+        ..me
+    };
     Driver::new(Config::default(), me, transport, timer, Rng::from_seed(1)).expect("valid settings")
 }
 

@@ -51,8 +51,8 @@ async fn start(name: &str, seed: Option<&Url>, keys: Option<&Keys>) -> (Mesh, Ur
     let me = identity(name, listener.local_addr().expect("it has an address"));
     let me = me.expect("a valid name");
     let mesh = match keys {
-        Some(keys) => Mesh::join_with_key(config(seed), me, keys).await,
-        None => Mesh::join(config(seed), me).await,
+        Some(keys) => Mesh::builder(config(seed), me).key(keys).join().await,
+        None => Mesh::builder(config(seed), me).join().await,
     };
     let mesh = mesh.expect("valid settings");
     tokio::spawn(mesh.serve(listener));

@@ -3,6 +3,8 @@
 //! Programs that use these items must compile with every later release, and work as before. If a change of the library breaks one
 //! of these tests, it breaks programs, too. Struct literals and patterns name all fields, because an additional field breaks them.
 
+#![expect(deprecated, reason = "superseded items must keep working")]
+
 mod balancing;
 mod jobs;
 mod keys;

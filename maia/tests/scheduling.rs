@@ -115,7 +115,7 @@ impl Service {
                 }
                 limit.reserve(client, age).await.ok()
             };
-            reservation.keep(reserve).await;
+            reservation.keep_many(|_, age, _| reserve(age)).await;
         });
     }
 

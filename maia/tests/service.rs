@@ -76,8 +76,8 @@ async fn start(name: &str, seed: Option<&Url>, keys: Option<&Keys>) -> Member {
         ..Config::default()
     };
     let mesh = match keys {
-        Some(keys) => Mesh::join_with_key(config, me, keys).await,
-        None => Mesh::join(config, me).await,
+        Some(keys) => Mesh::builder(config, me).key(keys).join().await,
+        None => Mesh::builder(config, me).join().await,
     };
     let mesh = mesh.expect("valid settings");
     Member {

@@ -171,7 +171,7 @@ impl MemberLoad {
         (self.counts.load(Ordering::Relaxed) & FROM_HERE) as u32
     }
 
-    /// Those of them that were sent. The others still [wait](crate::selector::Selection::wait) at this node, and may go elsewhere.
+    /// Those of them that were sent. The others still [wait](crate::selector::Selection::wait_as) at this node, and may go elsewhere.
     pub fn sent_from_here(&self) -> u32 {
         self.sent.load(Ordering::Relaxed)
     }

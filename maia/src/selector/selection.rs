@@ -56,6 +56,8 @@ pub struct Selection<S> {
     tried: Vec<NodeId>,
     /// The healthier members that the selector did not accept before it chose the last one.
     passed_over: BTreeSet<NodeId>,
+    /// The members whose slots the selector has refused. The request no longer waits for them.
+    refused: BTreeSet<NodeId>,
     may_decline: bool,
     /// Whether another member could run the request in place of the one that was chosen last.
     has_alternative: bool,
@@ -75,8 +77,8 @@ enum Binding {
     Late,
     /// This member has declined it.
     Declined(NodeId),
-    /// This member holds a slot for it.
-    Granted(NodeId),
+    /// This member holds a slot for it. `is_chosen` says whether the selector has chosen it.
+    Granted { member: NodeId, is_chosen: bool },
     /// No member takes reservations, so it waits in the queue of the chosen one.
     Early,
 }
@@ -89,6 +91,7 @@ impl<S: Selector> Selection<S> {
             rng,
             tried: Vec::new(),
             passed_over: BTreeSet::new(),
+            refused: BTreeSet::new(),
             may_decline: false,
             has_alternative: false,
             expects_members: false,
@@ -119,15 +122,10 @@ impl<S: Selector> Selection<S> {
         suits: impl Fn(&mut Candidate<'a>) -> bool,
     ) -> Option<Candidate<'a>> {
         self.passed_over.clear();
-        let mut granted = None;
-        if let Binding::Granted(id) = &self.binding {
-            let mut member = candidates.iter().find(|member| member.id() == id);
-            granted = member.take_if(self.untried(candidates, request, &suits));
-        }
+        let granted = self.granted(candidates, request, &suits);
         let (mut chosen, suitable) = loop {
             let suitable = candidates.suitable(self.untried(candidates, request, &suits));
-            let chosen =
-                granted.or_else(|| self.selector.select(request, &suitable, &mut self.rng));
+            let chosen = granted.or_else(|| self.select(request, &suitable));
             if let Some(chosen) = chosen {
                 break (chosen, suitable);
             }
@@ -182,7 +180,7 @@ impl<S: Selector> Selection<S> {
     }
 
     /// A chosen member has declined the request, so it can be chosen again. That is no failure: [cancel](ReplicaRequest::cancel) the
-    /// outcome. Then [wait](Selection::wait) for a slot.
+    /// outcome. Then [wait](Selection::wait_as) for a slot.
     pub fn declined(&mut self, member: &NodeId) {
         self.allow_again(member);
         self.binding = Binding::Declined(member.clone());
@@ -194,16 +192,8 @@ impl<S: Selector> Selection<S> {
         self.head_start = head_start;
     }
 
-    /// Waits until a member holds a slot for a [declined](Selection::declined) request, and returns its id with the grant.
-    /// [`Selection::next`] then chooses that member. `None` if no member takes reservations: then the request waits at the next one.
-    ///
-    /// `queue` names the requests that can use each other's slots: those of one client for one service or model. `candidates` returns the
-    /// current members, and `suits` is that of [`Selection::next`]. `start` spawns [`Reservation::keep`].
-    ///
-    /// The request waits for all available members with [slots](Candidate::slots), each after the [delay](Selector::spill_delay) of the
-    /// selector. It also waits for those that are only slow, after as much time as they need more. One that would have to
-    /// [warm up](Candidate::warm_up) counts only if it is less busy even with that. Meanwhile the request counts as load of the member that
-    /// has declined it. There is no time limit: drop the future to give up.
+    /// Like [`Selection::wait_as`], with `queue` as the name of both the queue and the client.
+    #[deprecated(note = "use `Selection::wait_as`")]
     pub async fn wait<G>(
         &mut self,
         list: &WaitingList<G>,
@@ -221,8 +211,17 @@ impl<S: Selector> Selection<S> {
         waiting.await.ok().flatten()
     }
 
-    /// Like [`Selection::wait`], in a queue that all clients share, so that the number of reservations does not grow with theirs. `start`
-    /// spawns [`Reservation::keep_for_clients`].
+    /// Waits until a member holds a slot for a [declined](Selection::declined) request, and returns its id with the grant.
+    /// [`Selection::next`] then chooses that member, unless the selector refuses it: drop the grant in that case. `None` if no member
+    /// takes reservations: then the request waits at the next one.
+    ///
+    /// `key` names the requests that can use each other's slots, and the client of this one. `candidates` returns the
+    /// current members, and `suits` is that of [`Selection::next`]. `start` spawns [`Reservation::keep_many`].
+    ///
+    /// The request waits for all available members with [slots](Candidate::slots), each after the [delay](Selector::spill_delay) of the
+    /// selector. It also waits for those that are only slow, after as much time as they need more. One that would have to
+    /// [warm up](Candidate::warm_up) counts only if it is less busy even with that. Meanwhile the request counts as load of the member that
+    /// has declined it. There is no time limit: drop the future to give up.
     ///
     /// # Errors
     /// If the list is [full](WaitingList::with_limit), now or later. The member that has declined the request then counts as tried.
@@ -253,7 +252,10 @@ impl<S: Selector> Selection<S> {
             }
         };
         self.binding = match &grant {
-            Some((member, _)) => Binding::Granted(member.clone()),
+            Some((member, _)) => Binding::Granted {
+                member: member.clone(),
+                is_chosen: matches!(&self.binding, Binding::Declined(id) if id == member),
+            },
             None => Binding::Early,
         };
         Ok(grant)
@@ -262,6 +264,44 @@ impl<S: Selector> Selection<S> {
     /// The member that was chosen last.
     pub(crate) fn last(&self) -> Option<&NodeId> {
         self.tried.last()
+    }
+
+    fn select<'a>(
+        &mut self,
+        request: &RequestInfo<'_>,
+        members: &[Candidate<'a>],
+    ) -> Option<Candidate<'a>> {
+        if members.is_empty() {
+            return None;
+        }
+        self.selector.select(request, members, &mut self.rng)
+    }
+
+    /// The member that holds a slot for the request, if it may run it.
+    fn granted<'a>(
+        &mut self,
+        candidates: &'a Candidates,
+        request: &RequestInfo<'_>,
+        suits: impl Fn(&mut Candidate<'a>) -> bool,
+    ) -> Option<Candidate<'a>> {
+        let Binding::Granted { member, is_chosen } = &self.binding else {
+            return None;
+        };
+        let mut found = candidates.iter().find(|it| it.id() == member);
+        let granted = found.take_if(self.untried(candidates, request, suits))?;
+        if *is_chosen || self.accepts(request, granted) {
+            return Some(granted);
+        }
+        self.refused.insert(member.clone());
+        None
+    }
+
+    /// Whether the selector chooses `member` if there is no other one.
+    fn accepts(&self, request: &RequestInfo<'_>, member: Candidate<'_>) -> bool {
+        let chosen = self
+            .selector
+            .select(request, &[member], &mut self.rng.clone());
+        chosen.is_some()
     }
 
     /// The hash of the affinity key, if that assigns the request to a member.
@@ -336,11 +376,12 @@ impl<S: Selector> Selection<S> {
         let delay = |member: &Candidate<'_>| {
             let delay = match chosen {
                 Some(chosen) if chosen.id() == member.id() => return Some(Duration::ZERO),
+                _ if self.refused.contains(member.id()) => return None,
                 Some(chosen) => self
                     .selector
                     .spill_delay(request, chosen, member)?
                     .max(self.head_start),
-                None => Duration::ZERO,
+                None => self.selector.spill_delay(request, member, member)?,
             };
             match member.turn() {
                 Turn::Waiting if member.keeps_missing() => None,

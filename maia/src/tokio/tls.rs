@@ -33,7 +33,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 
 /// TLS between the members of a mesh with a key. Clones are cheap and share the keys.
 ///
-/// [`Mesh::join_with_key`](super::Mesh::join_with_key) does this for you. Use this type if the mesh shares the port of
+/// [`MeshBuilder::key`](super::MeshBuilder::key) does this for you. Use this type if the mesh shares the port of
 /// your own HTTP server, or if you create your own [`Driver`](crate::Driver).
 /// ```
 /// use http_body_util::Full;

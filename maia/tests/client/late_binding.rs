@@ -1,6 +1,8 @@
 //! A client with late binding, and members with a limited service.
 
 mod changing_members;
+mod runtimes;
+mod selectors;
 
 use super::servers::{Error, Handler, Reply, channel, member, post, read};
 use http_body_util::BodyExt;

@@ -285,8 +285,8 @@ pub(crate) async fn member(
         ..Config::default()
     };
     let mesh = match keys {
-        Some(keys) => Mesh::join_with_key(config, me, keys).await,
-        None => Mesh::join(config, me).await,
+        Some(keys) => Mesh::builder(config, me).key(keys).join().await,
+        None => Mesh::builder(config, me).join().await,
     };
     (mesh.expect("valid settings"), listener)
 }

@@ -22,8 +22,8 @@ async fn start(seed: Option<&Url>, keys: Option<&Keys>) -> Mesh {
         ..Config::default()
     };
     let mesh = match keys {
-        Some(keys) => Mesh::join_with_key(config, me, keys).await,
-        None => Mesh::join(config, me).await,
+        Some(keys) => Mesh::builder(config, me).key(keys).join().await,
+        None => Mesh::builder(config, me).join().await,
     };
     let mesh = mesh.expect("a valid configuration");
     let (reporter, service) = tonic_health::server::health_reporter();

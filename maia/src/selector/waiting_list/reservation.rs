@@ -14,8 +14,8 @@ use std::time::Duration;
 /// make it again, and because a slot that is granted at that moment stays held.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The task to keep a reservation at one member, for as long as requests wait for it. Spawn [`Reservation::keep`].
-#[must_use = "the member gets no reservation unless `keep` runs"]
+/// The task to keep a reservation at one member, for as long as requests wait for it. Spawn [`Reservation::keep_many`].
+#[must_use = "the member gets no reservation unless `keep_many` runs"]
 pub struct Reservation<G> {
     list: WaitingList<G>,
     queue: Arc<str>,
@@ -44,19 +44,14 @@ impl<G> Reservation<G> {
         &self.member
     }
 
-    /// Reserves one slot after the other, until no request waits for the member.
-    ///
-    /// `reserve` gets the age of the oldest request. It asks the member, which calls
-    /// [`ConcurrencyLimit::reserve`](crate::selector::ConcurrencyLimit::reserve), and returns when the member holds a slot. It returns
-    /// `None` if the member refuses or cannot be reached; requests then ask again after half a second. Its future is dropped if no request
-    /// needs the slot any more.
+    /// Like [`keep_many`](Self::keep_many), for one client and one slot at a time.
+    #[deprecated(note = "use `Reservation::keep_many`, whose closure may also return an `Option`")]
     pub async fn keep<F: Future<Output = Option<G>>>(self, mut reserve: impl FnMut(Duration) -> F) {
-        self.keep_for_clients(|_, age| reserve(age)).await;
+        self.keep_many(|_, age, _| reserve(age)).await;
     }
 
-    /// Like [`keep`](Self::keep), for a queue with [several clients](super::QueueKey::client). `reserve` also gets the client in whose name
-    /// it is to ask. A request of another client may come for the slot, so the member should
-    /// [transfer](crate::selector::Permit::transfer) it.
+    /// Like [`keep_many`](Self::keep_many), for one slot at a time.
+    #[deprecated(note = "use `Reservation::keep_many`, whose closure may also return an `Option`")]
     pub async fn keep_for_clients<F: Future<Output = Option<G>>>(
         self,
         mut reserve: impl FnMut(&str, Duration) -> F,
@@ -64,9 +59,18 @@ impl<G> Reservation<G> {
         self.keep_many(|client, age, _| reserve(client, age)).await;
     }
 
-    /// Like [`keep_for_clients`](Self::keep_for_clients), but fills all free slots of the member in one round trip. `reserve` also gets the
-    /// number of slots that requests need. The member waits for the first one, and adds those that are
-    /// [free](crate::selector::ConcurrencyLimit::try_acquire) then. No slot at all is a refusal.
+    /// Reserves slots until no request waits for the member.
+    ///
+    /// `reserve` gets the [client](super::QueueKey::client) in whose name it is to ask, the age of
+    /// its oldest request, and the number of slots that requests need. It asks the member, and
+    /// returns the slots that the member holds, for example as an `Option` or a `Vec`. It returns
+    /// none if the member refuses or cannot be reached; requests then ask again after half a second.
+    /// Its future is dropped if no request needs a slot any more.
+    ///
+    /// The member [reserves](crate::selector::ConcurrencyLimit::reserve) the first slot, and adds
+    /// those that are [free](crate::selector::ConcurrencyLimit::try_acquire) then. A request of
+    /// another client may come for a slot, so the member should
+    /// [transfer](crate::selector::Permit::transfer) it.
     pub async fn keep_many<F>(mut self, mut reserve: impl FnMut(&str, Duration, usize) -> F)
     where
         F: Future<Output: IntoIterator<Item = G>>,

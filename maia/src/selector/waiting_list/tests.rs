@@ -49,7 +49,7 @@ impl Members {
             };
             let keep = |reservation: Reservation<Permit>| {
                 let limit = Arc::clone(&limits[reservation.member().id()]);
-                tokio::spawn(reservation.keep_for_clients(move |client, age| {
+                tokio::spawn(reservation.keep_many(move |client, age, _| {
                     let (limit, client) = (Arc::clone(&limit), client.to_owned());
                     async move { limit.reserve(&client, age).await.ok() }
                 }));
