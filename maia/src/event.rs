@@ -146,11 +146,11 @@ pub enum Event {
         /// The address that the other process advertises.
         url: Url,
     },
-    /// The [`MergePolicy`](crate::MergePolicy) of a member does not admit this node. [`Event::Forgotten`] follows for that member.
-    /// When no member is left, this node is a mesh of its own. It keeps calling them, and returns when it is admitted again.
+    /// The [`MergePolicy`](crate::MergePolicy) of each member rejects this node, so it does not lead. It keeps calling them, and
+    /// returns when one admits it again. Until then, [`View::is_rejected`](crate::View::is_rejected) is true.
     #[non_exhaustive]
     NotAdmitted {
-        /// The id of the member.
+        /// The id of the member that has rejected it last.
         by: NodeId,
         /// Its address.
         url: Url,
@@ -204,7 +204,7 @@ pub enum Reason {
     Outdated,
     /// Removed: the [`MergePolicy`](crate::MergePolicy) of this node no longer admits it.
     NotAdmitted,
-    /// Removed: its merge policy does not admit this node.
+    /// Its merge policy does not admit this node. No event has this reason, because such a member stays in the list.
     Rejected,
 }
 

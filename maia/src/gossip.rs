@@ -62,6 +62,7 @@ impl Node {
         self.claims.prune(self.now);
         self.forget_published();
         self.review_members();
+        self.rejections.begin_round(&self.config);
         self.gossip();
         self.find_lost();
         self.probe_unverified();

@@ -4,6 +4,7 @@
 //! introduces itself to some of them. A seed is one address here; the driver of the node resolves names. A seed at which the
 //! node itself answers is contacted again only if it is not the node's own address.
 
+pub(crate) mod failure;
 pub(crate) mod former;
 pub(crate) mod progress;
 mod recall;
@@ -17,6 +18,7 @@ use crate::message::{Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, Re
 use crate::node::Node;
 use crate::node::pending::Purpose;
 use crate::time::Instant;
+use failure::{FailedAttempt, SeedFailure};
 use std::time::Duration;
 
 /// Members that a new node introduces itself to, and how many at a time.
@@ -131,7 +133,7 @@ impl Node {
             return true;
         };
         let failure = self.admission.rejection("this node", rejected);
-        self.report_seed_failure(seed, failure);
+        self.report_seed_failure(seed, SeedFailure::NotAdmitted, failure);
         false
     }
 
@@ -189,15 +191,16 @@ impl Node {
             }
             other => other.to_string(),
         };
-        self.report_seed_failure(url, text);
+        self.report_seed_failure(url, SeedFailure::from_error(failure), text);
     }
 
-    fn report_seed_failure(&mut self, url: &Url, text: String) {
-        if self.join.has_failed(url, &text) {
+    fn report_seed_failure(&mut self, url: &Url, cause: SeedFailure, text: String) {
+        let failed = FailedAttempt { cause, text };
+        if self.join.has_failed(url, &failed) {
             self.publication.changed();
             self.report(Event::SeedFailed {
                 seed: url.clone(),
-                failure: text,
+                failure: failed.text,
             });
         }
     }

@@ -3,6 +3,8 @@
 //! A 0.40 node does not name itself in its answers, counts no rounds, and relays records for ever. It takes a request
 //! with the sender's record as a heartbeat, and may advertise `0.0.0.0` as its address.
 
+pub(crate) mod texts;
+
 use crate::address::Url;
 use crate::gossip;
 use crate::gossip::next_after;

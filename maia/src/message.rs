@@ -215,6 +215,8 @@ pub enum Reply {
 pub enum MeshRejection {
     /// Something in the request is wrong.
     Invalid(Invalid),
+    /// The record of the caller is well-formed, but this node does not accept it.
+    Record(RejectionCause, Invalid),
     /// The mesh has a key, and the caller has not proved that it has the key.
     NoKey,
     /// This request is accepted only from the node's own machine.
@@ -232,10 +234,19 @@ pub enum MeshRejection {
     OtherNode(MemberUpdate),
 }
 
+/// Why a node does not accept the record of a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejectionCause {
+    /// Its merge policy does not admit the caller.
+    NotAdmitted,
+    /// It may not call the address of the caller.
+    ForbiddenAddress,
+}
+
 impl fmt::Display for MeshRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Invalid(invalid) => invalid.fmt(f),
+            Self::Invalid(invalid) | Self::Record(_, invalid) => invalid.fmt(f),
             Self::NoKey => f.write_str(NO_KEY),
             Self::NotFromHere => f.write_str(
                 "node_id: \"self\" is accepted only from this node's own machine; call it on 127.0.0.1 there",
@@ -316,7 +327,14 @@ pub enum RequestError {
     Unreachable(String),
     /// The node answered with a server error (status 5xx). A later request may succeed.
     InTrouble(String),
-    /// The answer was not valid, or the request was rejected, with the reason.
+    /// A node has found fault with the request (status 400).
+    Rejected {
+        /// The cause, if it is the record of this node.
+        cause: Option<RejectionCause>,
+        /// The field and the reason, for people.
+        detail: String,
+    },
+    /// The answer was not valid or had an unexpected status, with the reason.
     Unusable(String),
     /// The two nodes do not have the same key, with an explanation.
     Key(String),
@@ -337,9 +355,15 @@ impl From<MeshRejection> for RequestError {
             MeshRejection::NoKey => Self::Key(rejection.to_string()),
             MeshRejection::OtherMesh { own, .. } => Self::OtherMesh(own),
             MeshRejection::OtherNode(own) => Self::OtherNode(own),
-            MeshRejection::Invalid(_) | MeshRejection::NotFromHere => {
-                Self::Unusable(rejection.to_string())
-            }
+            MeshRejection::Invalid(invalid) => Self::Rejected {
+                cause: None,
+                detail: invalid.to_string(),
+            },
+            MeshRejection::Record(cause, invalid) => Self::Rejected {
+                cause: Some(cause),
+                detail: invalid.to_string(),
+            },
+            MeshRejection::NotFromHere => Self::Unusable(rejection.to_string()),
         }
     }
 }
@@ -356,28 +380,15 @@ impl From<io::Error> for RequestError {
     }
 }
 
-const REFUSED: &str = "connection refused";
-const TIMED_OUT: &str = "no answer in time";
-const UNREACHABLE: &str = "cannot be reached";
-/// So does a load balancer without nodes behind it.
-const IN_TROUBLE: &str = "it answers with an error";
-
-/// Whether no node answered, by the text of a [`RequestError`].
-pub(crate) fn is_silence(error: &str) -> bool {
-    let texts = [REFUSED, TIMED_OUT, UNREACHABLE, IN_TROUBLE];
-    texts.iter().any(|text| error.starts_with(text))
-}
-
 impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refused => f.write_str(REFUSED),
-            Self::TimedOut => f.write_str(TIMED_OUT),
-            Self::Unreachable(why) => write!(f, "{UNREACHABLE}: {why}"),
-            Self::InTrouble(what) => write!(f, "{IN_TROUBLE}: {what}"),
-            // Only a node gives a reason with this status, such as that of its merge policy.
-            Self::Unusable(what) if what.starts_with("status 400 ") => {
-                write!(f, "it has rejected the request: {what}")
+            Self::Refused => f.write_str("connection refused"),
+            Self::TimedOut => f.write_str("no answer in time"),
+            Self::Unreachable(why) => write!(f, "cannot be reached: {why}"),
+            Self::InTrouble(what) => write!(f, "it answers with an error: {what}"),
+            Self::Rejected { detail, .. } => {
+                write!(f, "it has rejected the request: status 400 {detail}")
             }
             Self::Unusable(what) => write!(f, "it does not answer as a node does: {what}"),
             Self::SameId => f.write_str("it has the id of this node (give each process its own)"),

@@ -22,6 +22,7 @@
 pub mod chaos;
 mod connections;
 mod damage;
+mod deny_lists;
 mod faults;
 mod guarantees;
 mod history;

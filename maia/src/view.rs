@@ -9,10 +9,12 @@ use crate::election::quorum_problem::QuorumProblem;
 use crate::event::{Event, Reason};
 use crate::id::{Label, Name, NodeId};
 use crate::identity::{Identity, Load, Metadata};
+pub use crate::join::failure::SeedFailure;
+use crate::legacy::texts::is_silence;
 pub use crate::message::Status;
-use crate::message::is_silence;
 use crate::record::Record;
 use crate::time::Instant;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +80,7 @@ pub struct Member {
     /// call [`Handle::verify`](crate::driver::Handle::verify) before you send it confidential data.
     pub verified: bool,
     /// Whether requests to the member fail, from this node and from the members that probed it. Until one succeeds, it is
-    /// chosen only if no other member is left.
+    /// chosen only if no other member is left. That also holds while its [`MergePolicy`](crate::MergePolicy) rejects this node.
     pub is_unreachable: bool,
     /// Whether the member is this node.
     pub is_local: bool,
@@ -87,6 +89,10 @@ pub struct Member {
     pub(crate) needs_votes: bool,
     /// The problems that this node has with `expected_nodes`, if any.
     pub(crate) quorum_problems: Option<Arc<Vec<QuorumProblem>>>,
+    /// Why the seeds of this node have failed. Programs construct [`View`], so it gets no further fields.
+    pub(crate) seed_failures: Option<Arc<BTreeMap<Url, SeedFailure>>>,
+    /// Whether this node is rejected: by this member, or in its own entry by all members.
+    pub(crate) rejects_this_node: bool,
     /// Why it is suspect or dead.
     pub reason: Option<Reason>,
 }
@@ -106,11 +112,13 @@ pub struct SeedView {
     /// Its address.
     pub url: Url,
     /// `Ok` if it has answered, or why the last attempt failed; `None` during the first attempt.
+    /// The text is for people. [`View::seed_failure`] has the cause.
     pub outcome: Option<Result<(), String>>,
 }
 
 impl SeedView {
     /// Whether no node answered the last attempt: the seed is off, or out of reach. A node that rejects this one is not silent.
+    #[deprecated(note = "use `View::seed_failure`")]
     pub fn is_silent(&self) -> bool {
         matches!(&self.outcome, Some(Err(reason)) if is_silence(reason))
     }
@@ -160,6 +168,8 @@ impl Member {
             lease: None,
             needs_votes: false,
             quorum_problems: None,
+            seed_failures: None,
+            rejects_this_node: false,
             reason: None,
         }
     }
@@ -266,6 +276,18 @@ impl View {
         problems.map_or(&[], Vec::as_slice)
     }
 
+    /// Why the last attempt to join through one of the [`seeds`](Self::seeds) has failed. `None` if
+    /// the seed has answered, during the first attempt, and for any other address.
+    pub fn seed_failure(&self, seed: &Url) -> Option<SeedFailure> {
+        self.me()?.seed_failures.as_ref()?.get(seed).copied()
+    }
+
+    /// Whether the [`MergePolicy`](crate::MergePolicy) of each member rejects this node, or that of
+    /// a seed if it has no members. It then names no leader, and gets no lease.
+    pub fn is_rejected(&self) -> bool {
+        self.me().is_some_and(|me| me.rejects_this_node)
+    }
+
     /// How long this node has led alone; `None` if it does not lead, if another member that may be alive claims to, or if it lacks the
     /// majority of votes that `expected_nodes` requires. To decide whether this node may act, use `Mesh::lead`, or without it
     /// [`View::lease`].
@@ -273,6 +295,7 @@ impl View {
         let me = self.me()?;
         let is_rival = |member: &Member| {
             !member.is_local
+                && !member.rejects_this_node
                 && matches!(member.status, Status::Alive | Status::Suspect)
                 && member.record.is_rival_of(&me.record)
         };

@@ -1,5 +1,7 @@
 //! Merge policies: which nodes are admitted, and what becomes of the others.
 
+mod rejection;
+
 use maia::message::{MemberUpdate, MeshRequest};
 use maia::proto::NodeBuilder;
 use maia::sim::Sim;
@@ -185,6 +187,10 @@ fn rejections(mesh: &Sim, by: &str) -> Vec<String> {
     reasons
 }
 
+fn is_rejected(mesh: &Sim, name: &str) -> bool {
+    mesh.node(name).expect("it runs").view().is_rejected()
+}
+
 fn become_guest(mesh: &mut Sim, name: &str, value: &str) {
     let metadata = Metadata::new([("guest", value)]).expect("a valid pair");
     mesh.command(name, Command::UpdateMetadata(metadata));
@@ -208,8 +214,12 @@ fn a_member_that_the_policy_no_longer_admits_is_removed_and_learns_why() {
         });
         for time in [secs(3), secs(300)] {
             mesh.run_for(time);
-            assert_eq!(rejections(&mesh, denied), expected);
-            assert_eq!(mesh.node(denied).expect("it runs").present(), 0);
+            let reasons = rejections(&mesh, denied);
+            assert!(
+                matches!(&reasons[..], [reason] if expected.contains(reason)),
+                "{reasons:?}"
+            );
+            assert!(is_rejected(&mesh, denied));
         }
         assert_eq!(mesh.belief(others[0], others[1]), Some(Alive));
     }
@@ -224,6 +234,10 @@ fn a_removed_member_returns_when_it_is_admitted_again() {
         DENIED.set("");
         let returned = mesh.run_until(secs(6), Sim::agrees_on_members);
         assert!(returned.is_some(), "{denied}");
+        mesh.run_for(secs(4));
+        let view = mesh.node(denied).expect("it runs").view();
+        assert!(!view.is_rejected());
+        assert!(view.members.iter().all(Member::takes_requests));
     }
 }
 
@@ -234,7 +248,7 @@ fn a_member_whose_new_record_is_not_admitted_is_removed_at_once() {
     mesh.run_for(Duration::from_millis(100));
     assert_eq!(mesh.belief("ana", "bob"), None);
     assert_eq!(mesh.belief("eve", "bob"), None);
-    assert_eq!(rejections(&mesh, "bob").len(), 2);
+    assert_eq!(rejections(&mesh, "bob").len(), 1);
 
     mesh.run_for(secs(10));
     let view = mesh.node("bob").expect("it runs").view();
@@ -271,15 +285,17 @@ fn a_forged_record_removes_no_member() {
 
 /// dan has no policy, and keeps relaying the records of the others.
 #[test]
-fn a_rejected_node_reports_each_member_once_although_another_one_relays_it() {
+fn a_node_that_one_member_admits_goes_on_and_avoids_the_others() {
     let mut mesh = start(Config::default(), no_guests);
     mesh.start("dan", &["ana"]);
     mesh.run_for(secs(10));
     mesh.start("guest", &["dan"]);
     mesh.run_for(secs(120));
-    assert_eq!(rejections(&mesh, "guest").len(), 3);
-    assert_eq!(mesh.belief("guest", "ana"), None);
-    assert_eq!(mesh.belief("guest", "dan"), Some(Alive));
+    assert_eq!(rejections(&mesh, "guest").len(), 0);
+    let view = mesh.node("guest").expect("it runs").view();
+    let usable = view.members.iter().filter(|member| member.takes_requests());
+    let names: Vec<_> = usable.map(|member| member.name().as_str()).collect();
+    assert_eq!(names, ["guest", "dan"]);
 }
 
 #[test]

@@ -51,7 +51,8 @@ fn the_same_seed_gives_the_same_run() {
 #[test]
 fn every_kind_of_fault_occurs() {
     let mut missing = chaos::kinds();
-    for seed in 0..24 {
+    // Only every fifth run changes policies.
+    for seed in 0..5 * 24 {
         let struck = chaos::run(seed, 5, 6_000).struck;
         missing.retain(|kind| !struck.contains_key(kind));
         if missing.is_empty() {
@@ -75,4 +76,15 @@ fn regression_seeds_of_small_meshes_violate_no_invariant() {
         let outcome = chaos::run(seed, nodes, 11_000);
         assert!(outcome.violations.is_empty(), "{outcome:#?}");
     }
+}
+
+#[test]
+fn the_mesh_converges_after_policies_have_changed_and_disagreed() {
+    let mut bans = 0;
+    for run in 0..search_size(4, 24) {
+        let outcome = chaos::run(5 * run + 1, 3 + run as usize % 7, 20_000);
+        assert!(outcome.violations.is_empty(), "{outcome:#?}");
+        bans += outcome.struck.get("all policies deny a node").unwrap_or(&0);
+    }
+    assert!(bans > 0);
 }

@@ -1,6 +1,6 @@
 //! Encoding and decoding of recorded bodies of 0.40 nodes, and of invalid bodies.
 
-use maia::message::{MeshRequest, Reply, RequestError};
+use maia::message::{MeshRejection, MeshRequest, RejectionCause, Reply, RequestError};
 use maia::view::Status;
 use maia::wire::Endpoint;
 use maia::wire::codec::{decode_reply, decode_request, encode_reply, encode_request};
@@ -238,7 +238,7 @@ fn decoding_errors_name_the_invalid_field() {
 
 #[test]
 fn error_responses_are_decoded_as_failures() {
-    let rejected = Reply::Refused(maia::message::MeshRejection::Left);
+    let rejected = Reply::Refused(MeshRejection::Left);
     let response = encode_reply(&rejected);
     assert_eq!(response.status(), 409);
     assert_eq!(
@@ -248,7 +248,10 @@ fn error_responses_are_decoded_as_failures() {
     let unusable = decode_reply(Endpoint::Gossip, 400, b"{\"detail\":\"nodes: missing\"}");
     assert_eq!(
         unusable,
-        Err(RequestError::Unusable("status 400 nodes: missing".into()))
+        Err(RequestError::Rejected {
+            cause: None,
+            detail: "nodes: missing".into()
+        })
     );
     let in_trouble = decode_reply(Endpoint::Gossip, 503, b"{\"detail\":\"busy\"}");
     assert_eq!(
@@ -260,6 +263,48 @@ fn error_responses_are_decoded_as_failures() {
         assert!(
             matches!(answer, Err(RequestError::Unusable(_))),
             "{status} {body}"
+        );
+    }
+}
+
+#[test]
+fn the_cause_of_a_rejection_does_not_depend_on_its_wording() {
+    for cause in [
+        RejectionCause::NotAdmitted,
+        RejectionCause::ForbiddenAddress,
+    ] {
+        let rejection = MeshRejection::Record(cause, maia::Invalid::new("record", "other words"));
+        let response = encode_reply(&Reply::Refused(rejection));
+        assert_eq!(
+            decode_reply(Endpoint::Join, response.status().as_u16(), response.body()),
+            Err(RequestError::Rejected {
+                cause: Some(cause),
+                detail: "record: other words".into()
+            })
+        );
+    }
+}
+
+#[test]
+fn the_rejections_of_earlier_releases_have_a_cause() {
+    for (detail, cause) in [
+        (
+            "record: the merge policy of ana does not admit bob",
+            Some(RejectionCause::NotAdmitted),
+        ),
+        (
+            "url: nodes must not call http://127.0.0.1:8000",
+            Some(RejectionCause::ForbiddenAddress),
+        ),
+        ("name: found record: the merge policy of ana", None),
+    ] {
+        let body = json!({ "detail": detail }).to_string();
+        assert_eq!(
+            decode_reply(Endpoint::Join, 400, body.as_bytes()),
+            Err(RequestError::Rejected {
+                cause,
+                detail: detail.into()
+            })
         );
     }
 }

@@ -182,10 +182,12 @@ impl Node {
         }
     }
 
-    /// Whether this node is the leader, and no member that may be alive claims the same.
+    /// Whether this node is the leader, and no member that may be alive claims the same. A member
+    /// that rejects this node is no rival, because it would never yield.
     fn is_only_leader(&self) -> bool {
         let claims = |member: &MemberState| {
             matches!(member.status, Status::Alive | Status::Suspect)
+                && !member.rejects_this_node
                 && member.stated().is_rival_of(&self.local.record)
         };
         self.leadership.leader() == Some(self.local.id()) && !self.table.iter().any(claims)

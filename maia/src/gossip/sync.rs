@@ -244,7 +244,10 @@ impl Node {
 
     /// Sends complete records to a node that does not understand digests.
     pub(crate) fn digest_rejected(&mut self, url: &Url, failure: &RequestError) {
-        if !matches!(failure, RequestError::Unusable(_)) {
+        if !matches!(
+            failure,
+            RequestError::Unusable(_) | RequestError::Rejected { .. }
+        ) {
             return;
         }
         if let Some(id) = self.table.at(url).map(|member| member.id().clone()) {

@@ -1,8 +1,8 @@
 //! The members that a node had before it was restarted, or before it left.
 
+use super::failure::FailedAttempt;
 use crate::address::Url;
 use crate::id::{Name, NodeId};
-use crate::view::SeedView;
 
 /// The most former members that a node keeps.
 pub(crate) const MAX_FORMER: usize = 64;
@@ -46,7 +46,7 @@ pub(crate) struct FormerMembers {
 struct Called {
     member: FormerMember,
     /// The result of the last attempt to join.
-    outcome: Option<Result<(), String>>,
+    outcome: Option<Result<(), FailedAttempt>>,
     /// The node that answered there last.
     node: Option<NodeId>,
     /// How often in a row the node there has said that it has left.
@@ -154,8 +154,8 @@ impl FormerMembers {
     }
 
     /// Notes why an attempt to join has failed. Returns whether that is news.
-    pub(crate) fn has_failed(&mut self, url: &Url, failure: &str) -> bool {
-        let outcome = Some(Err(failure.to_owned()));
+    pub(crate) fn has_failed(&mut self, url: &Url, failure: &FailedAttempt) -> bool {
+        let outcome = Some(Err(failure.clone()));
         let called = self.get_mut(url);
         called.is_some_and(|called| {
             std::mem::replace(&mut called.outcome, outcome.clone()) != outcome
@@ -188,10 +188,11 @@ impl FormerMembers {
         })
     }
 
-    pub(crate) fn views(&self) -> impl Iterator<Item = SeedView> {
-        self.called.iter().map(|called| SeedView {
-            url: called.member.url.clone(),
-            outcome: called.outcome.clone(),
-        })
+    pub(crate) fn outcomes(
+        &self,
+    ) -> impl Iterator<Item = (&Url, &Option<Result<(), FailedAttempt>>)> {
+        self.called
+            .iter()
+            .map(|called| (&called.member.url, &called.outcome))
     }
 }

@@ -1,12 +1,13 @@
 //! How far a node has come with joining.
 
+use super::failure::{FailedAttempt, SeedFailure};
 use super::former::FormerMembers;
 use crate::address::Url;
 use crate::config::Config;
 use crate::id::NodeId;
 use crate::time::Instant;
 use crate::view::SeedView;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The longest pause between two attempts to join, in gossip intervals.
@@ -36,7 +37,7 @@ pub(crate) struct Join {
 struct Seed {
     url: Url,
     /// The result of the last attempt to join.
-    outcome: Option<Result<(), String>>,
+    outcome: Option<Result<(), FailedAttempt>>,
     /// The other node that answered there last.
     node: Option<NodeId>,
     /// Whether this node itself has answered there since.
@@ -147,15 +148,30 @@ impl Join {
         seeds.chain(self.former.urls())
     }
 
+    /// The result of the last attempt at each seed and each former member.
+    fn outcomes(&self) -> impl Iterator<Item = (&Url, &Option<Result<(), FailedAttempt>>)> {
+        let seeds = self.other_seeds().map(|seed| (&seed.url, &seed.outcome));
+        seeds.chain(self.former.outcomes().filter(|(url, _)| !self.is_seed(url)))
+    }
+
     pub(crate) fn seed_views(&self) -> Vec<SeedView> {
-        let seeds = self.other_seeds().map(|seed| SeedView {
-            url: seed.url.clone(),
-            outcome: seed.outcome.clone(),
+        let views = self.outcomes().map(|(url, outcome)| SeedView {
+            url: url.clone(),
+            outcome: outcome
+                .clone()
+                .map(|result| result.map_err(|failed| failed.text)),
         });
-        let former = self.former.views();
-        seeds
-            .chain(former.filter(|it| !self.is_seed(&it.url)))
-            .collect()
+        views.collect()
+    }
+
+    pub(crate) fn seed_failures(&self) -> BTreeMap<Url, SeedFailure> {
+        let mut failures = BTreeMap::new();
+        for (url, outcome) in self.outcomes() {
+            if let Some(Err(failed)) = outcome {
+                failures.insert(url.clone(), failed.cause);
+            }
+        }
+        failures
     }
 
     /// Replaces the seeds, and keeps the results of those that stay. New ones are tried at once.
@@ -196,11 +212,11 @@ impl Join {
     }
 
     /// Notes why a seed did not let this node join. Returns whether that is news.
-    pub(crate) fn has_failed(&mut self, url: &Url, failure: &str) -> bool {
+    pub(crate) fn has_failed(&mut self, url: &Url, failure: &FailedAttempt) -> bool {
         let is_news = self.former.has_failed(url, failure);
         let seed = self.seeds.iter_mut().find(|seed| seed.url == *url);
         seed.map_or(is_news, |seed| {
-            let outcome = Some(Err(failure.to_owned()));
+            let outcome = Some(Err(failure.clone()));
             std::mem::replace(&mut seed.outcome, outcome.clone()) != outcome
         })
     }

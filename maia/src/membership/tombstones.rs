@@ -27,8 +27,6 @@ pub(crate) struct Tombstone {
     left: bool,
     /// Whether its address is not contacted again, although the member itself may return.
     is_forgotten: bool,
-    /// Whether its merge policy does not admit this node. It is alive, so its records keep arriving.
-    is_rejecting: bool,
     since: Instant,
     /// When another node mentioned it last.
     mentioned: Instant,
@@ -55,7 +53,6 @@ impl Tombstones {
             url,
             left,
             is_forgotten: false,
-            is_rejecting: false,
             since: now,
             mentioned: now,
         };
@@ -98,23 +95,6 @@ impl Tombstones {
         there.for_each(|tombstone| tombstone.left = true);
     }
 
-    /// Blocks all records of the member `id`, whose merge policy does not admit this node.
-    pub(crate) fn mark_rejecting(&mut self, id: &NodeId) {
-        if let Some(tombstone) = self.entries.get_mut(id) {
-            tombstone.is_rejecting = true;
-        }
-    }
-
-    /// Notes that `id` has accepted a request. If it has rejected this node before, the other members, which have the same
-    /// policy, are no longer blocked either.
-    pub(crate) fn end_rejections_if_from(&mut self, id: &NodeId) {
-        if self.entries.get(id).is_some_and(|one| one.is_rejecting) {
-            for tombstone in self.entries.values_mut() {
-                tombstone.is_rejecting = false;
-            }
-        }
-    }
-
     /// The address of the member `id`.
     pub(crate) fn url_of(&self, id: &NodeId) -> Option<&Url> {
         self.entries.get(id).map(|one| &one.url)
@@ -136,15 +116,13 @@ impl Tombstones {
     }
 
     /// Whether `record` is outdated because its owner died or left. A dead member comes back with any newer record, a
-    /// member that left only with a later incarnation, and a member that rejects this node with no record.
+    /// member that left only with a later incarnation.
     pub(crate) fn block(&mut self, record: &Record, now: Instant) -> bool {
         let Some(tombstone) = self.entries.get_mut(&record.id) else {
             return false;
         };
         let last = tombstone.record.version;
-        let is_old = if tombstone.is_rejecting {
-            true
-        } else if tombstone.left {
+        let is_old = if tombstone.left {
             record.version.incarnation <= last.incarnation
         } else {
             record.version <= last

@@ -1,6 +1,5 @@
 //! The replaceable part of the gossip merge: which records enter the member list.
 
-use crate::message::RequestError;
 use crate::record::Record;
 use crate::view::Member;
 use std::fmt;
@@ -9,7 +8,7 @@ use std::sync::Arc;
 /// The longest reason of a policy.
 const MAX_REASON_CHARS: usize = 120;
 
-/// How a rejection begins. The rejected node recognizes it by these words, which all releases send.
+/// How a rejection begins. Nodes of 0.1.6 recognize it by these words.
 const REJECTION: &str = "the merge policy of ";
 
 /// A rule that decides which records of other nodes are merged into the member list. A closure that takes a `&Member` is one, too.
@@ -26,8 +25,8 @@ const REJECTION: &str = "the merge policy of ";
 /// - A node that is not admitted cannot join, and its event [`SeedFailed`](crate::Event::SeedFailed) says so, with the
 ///   [reason](MergePolicy::reason) of the policy.
 /// - A member that is no longer admitted is removed within a gossip round, whether its record or the answer of the policy has changed.
-///   It reports the reason in [`NotAdmitted`](crate::Event::NotAdmitted), and goes on as a mesh of its own. It returns when it is admitted
-///   again.
+///   Once all its members reject it, it reports [`NotAdmitted`](crate::Event::NotAdmitted), and does not lead. It returns when it is
+///   admitted again.
 /// - A member can always drain and leave. The policy is not asked about these records, from which services and agents are withdrawn.
 ///   So a member stays for as long as it drains.
 /// - **Give all nodes the same policy.** Nodes with different member lists send more gossip, and can name different leaders as in a
@@ -111,15 +110,6 @@ impl Admission {
         }
         text
     }
-}
-
-/// The words of the other node, if a request has failed because its policy does not admit this node.
-pub(crate) fn rejection_in(failure: &RequestError) -> Option<&str> {
-    let RequestError::Unusable(text) = failure else {
-        return None;
-    };
-    let (_, reason) = text.split_once("record: ")?;
-    reason.starts_with(REJECTION).then_some(reason)
 }
 
 fn unverified(record: &Arc<Record>) -> Member {

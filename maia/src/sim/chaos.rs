@@ -1,5 +1,6 @@
 //! Random runs: faults are drawn from a seed, for a given number of events. From time to time all faults end, and the
 //! mesh must converge. Runs with an odd seed set `expected_nodes`, and every other one of them has a lease of one second.
+//! In every fifth run, the merge policies of the nodes change and disagree.
 //!
 //! Each run leaves out some kinds of fault, because a fault that repairs or hides another one would otherwise always be
 //! present. (Groce et al., “Swarm Testing”, 2012.)
@@ -7,6 +8,7 @@
 mod fault;
 mod faults;
 mod operations;
+mod policies;
 
 use super::{Network, Outsider, Sim};
 use crate::config::Config;
@@ -81,7 +83,11 @@ fn run_chaos(mut chaos: Chaos, seed: u64, events: u64) -> ChaosReport {
 
 /// The kinds of fault, by the names in [`ChaosReport::struck`].
 pub fn kinds() -> BTreeSet<&'static str> {
-    fault::ALL.iter().map(|fault| fault.as_str()).collect()
+    fault::ALL
+        .iter()
+        .chain(fault::POLICIES)
+        .map(|fault| fault.as_str())
+        .collect()
 }
 
 #[derive(Debug)]
@@ -132,6 +138,9 @@ impl Chaos {
         if seed % 4 == 3 {
             let rules = |node: NodeBuilder| node.lease_duration(Duration::from_secs(1));
             chaos.sim.set_rules(rules);
+        }
+        if seed % 5 == 1 {
+            chaos.faults.extend(fault::POLICIES);
         }
         chaos.sim.watch();
         for place in 0..nodes {
@@ -185,6 +194,9 @@ impl Chaos {
     fn end_faults(&mut self) {
         *self.sim.network() = Network::default();
         self.cuts.clear();
+        for name in &self.names {
+            self.sim.admit_all(name);
+        }
         for name in std::mem::take(&mut self.starved) {
             self.sim.starve(&name, None);
         }

@@ -112,6 +112,17 @@ impl Sim {
         self.world.machines[machine].has_clock_jumped = true;
     }
 
+    /// Makes the merge policy on the machine `by` reject the node `name`, also after restarts. This
+    /// has no effect on a policy of [`Sim::set_rules`].
+    pub fn deny(&mut self, by: &str, name: &str) {
+        self.world.deny_lists.add(by, name);
+    }
+
+    /// Ends each [`Sim::deny`] on the machine `by`.
+    pub fn admit_all(&mut self, by: &str) {
+        self.world.deny_lists.clear(by);
+    }
+
     /// Cuts all links of `name`, in both directions.
     pub fn isolate(&mut self, name: &str) {
         self.split(&[name]);

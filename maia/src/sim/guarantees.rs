@@ -68,6 +68,7 @@ impl World {
         let is_duplicate = id.is_some_and(|id| self.processes_with(id) > 1);
         if is_forged
             || is_duplicate
+            || !self.deny_lists.are_empty()
             || self.network.has_faults()
             || self.machines.iter().any(is_held_up)
         {

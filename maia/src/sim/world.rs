@@ -1,6 +1,7 @@
 //! The state of the simulation: the machines, the messages in flight, and the schedule of events.
 
 use super::connections::Connections;
+use super::deny_lists::DenyLists;
 use super::history::History;
 use super::network::Network;
 use super::process::Process;
@@ -48,6 +49,7 @@ pub(super) struct World {
     pub(super) config: Config,
     /// Chooses the rules of each node that starts.
     pub(super) rules: fn(NodeBuilder) -> NodeBuilder,
+    pub(super) deny_lists: DenyLists,
     pub(super) network: Network,
     pub(super) machines: Vec<Machine>,
     pub(super) by_name: BTreeMap<String, usize>,
@@ -215,6 +217,7 @@ impl World {
             rng: Rng::from_seed(seed),
             config,
             rules: |builder| builder,
+            deny_lists: DenyLists::default(),
             network: Network::default(),
             machines: Vec::new(),
             by_name: BTreeMap::new(),
@@ -339,7 +342,8 @@ impl World {
         };
         let (wall, rng) = (self.wall(place), self.rng.split());
         let (former, left_behind) = std::mem::take(&mut self.machines[place].stored);
-        (self.rules)(NodeBuilder::new(config, me))
+        let policy = self.deny_lists.policy(&self.machines[place].name);
+        (self.rules)(NodeBuilder::new(config, me).merge_policy(policy))
             .former_members(former)
             .members_left_behind(left_behind)
             .build_core(self.local(place), wall, rng)

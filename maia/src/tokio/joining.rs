@@ -2,7 +2,7 @@
 
 use super::Mesh;
 use crate::address::Url;
-use crate::view::{SeedView, View};
+use crate::view::{SeedFailure, SeedView, View};
 use std::fmt;
 use std::time::Duration;
 
@@ -61,7 +61,10 @@ impl Mesh {
 
 impl JoinError {
     fn of_seeds(view: &View) -> Self {
-        let mut responding = view.seeds.iter().filter(|seed| !seed.is_silent());
+        let mut responding = view
+            .seeds
+            .iter()
+            .filter(|seed| view.seed_failure(&seed.url) != Some(SeedFailure::Silent));
         let rejection = responding.find_map(|seed| {
             let reason = seed.outcome.clone()?.err()?;
             let seed = seed.url.clone();

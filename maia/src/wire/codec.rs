@@ -9,9 +9,10 @@ use crate::election::candidacy::Candidacy;
 use crate::error::Invalid;
 use crate::id::{Label, MeshNames, Name, NodeId};
 use crate::identity::{Load, METADATA_FIELDS, Metadata, Percent};
+use crate::legacy;
 use crate::message::{
     ClusterState, Digest, DigestReply, LeaveTarget, MemberList, MemberUpdate, MeshRejection,
-    MeshRequest, ReceivedReply, Reply, RequestError, Status, Vote,
+    MeshRequest, ReceivedReply, RejectionCause, Reply, RequestError, Status, Vote,
 };
 use crate::record::{Extension, NodeInfo, Record, Timestamp, Version};
 use http::header::CONTENT_TYPE;
@@ -177,6 +178,13 @@ pub fn encode_reply(reply: &Reply) -> http::Response<Vec<u8>> {
         }),
         Reply::Refused(rejection) => to_json(&DetailJson {
             detail: rejection.to_string(),
+            cause: match rejection {
+                MeshRejection::Record(RejectionCause::NotAdmitted, _) => Some(NOT_ADMITTED.into()),
+                MeshRejection::Record(RejectionCause::ForbiddenAddress, _) => {
+                    Some(FORBIDDEN_ADDRESS.into())
+                }
+                _ => None,
+            },
             node: match rejection {
                 MeshRejection::OtherNode(own) => Some(own.clone()),
                 _ => None,
@@ -184,7 +192,7 @@ pub fn encode_reply(reply: &Reply) -> http::Response<Vec<u8>> {
         }),
     };
     let status = match reply {
-        Reply::Refused(MeshRejection::Invalid(_)) => 400,
+        Reply::Refused(MeshRejection::Invalid(_) | MeshRejection::Record(..)) => 400,
         Reply::Refused(MeshRejection::NotFromHere) => 403,
         Reply::Refused(MeshRejection::NoKey) => UNAUTHORIZED,
         Reply::Refused(MeshRejection::Left) => 409,
@@ -206,11 +214,16 @@ const UNAUTHORIZED: u16 = 401;
 /// The status of a rejection because of another mesh, or because the request is meant for another node.
 const MISDIRECTED: u16 = 421;
 
+/// The values of `cause` in a rejection.
+const NOT_ADMITTED: &str = "not_admitted";
+const FORBIDDEN_ADDRESS: &str = "forbidden_address";
+
 /// Parses the reply to a request to `endpoint`.
 ///
 /// # Errors
 /// [`RequestError::Left`] if the node has left; [`RequestError::Key`] if it requires a key; [`RequestError::InTrouble`] for status
-/// 5xx; [`RequestError::Unusable`] for every other rejection, and for an invalid body.
+/// 5xx; [`RequestError::Rejected`] for status 400 with a reason; [`RequestError::Unusable`] for every other rejection,
+/// and for an invalid body.
 pub fn decode_reply(endpoint: Endpoint, status: u16, body: &[u8]) -> Result<Reply, RequestError> {
     match status {
         200 => read_reply(endpoint, body).map_err(|invalid| {
@@ -218,9 +231,17 @@ pub fn decode_reply(endpoint: Endpoint, status: u16, body: &[u8]) -> Result<Repl
         }),
         409 => Err(RequestError::Left),
         _ => {
-            let detail =
-                from_json::<DetailJson>(body).map_or_else(|_| String::new(), |it| it.detail);
-            let detail = on_one_line(&detail);
+            let json = from_json::<DetailJson>(body).unwrap_or_default();
+            let detail = on_one_line(&json.detail);
+            if status == 400 && !detail.is_empty() {
+                let cause = match json.cause.as_deref() {
+                    Some(NOT_ADMITTED) => Some(RejectionCause::NotAdmitted),
+                    Some(FORBIDDEN_ADDRESS) => Some(RejectionCause::ForbiddenAddress),
+                    Some(_) => None,
+                    None => legacy::texts::rejection_cause(&detail),
+                };
+                return Err(RequestError::Rejected { cause, detail });
+            }
             if status == UNAUTHORIZED && !detail.is_empty() {
                 return Err(RequestError::Key(detail));
             }
@@ -468,9 +489,12 @@ struct VoteJson {
     highest_term: u64,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Default, Deserialize, Serialize)]
 struct DetailJson {
     detail: String,
+    /// Why the record of the caller is not accepted. A later release may send further values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<String>,
     /// The answering node, if the request was meant for another one.
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<MemberUpdate>,

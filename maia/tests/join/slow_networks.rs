@@ -1,6 +1,7 @@
 //! Meshes whose names take long to resolve, or whose links have long round trips.
 
 use maia::sim::Sim;
+use maia::view::SeedFailure;
 use maia::{Config, Event};
 use std::time::Duration;
 
@@ -48,16 +49,15 @@ fn a_timeout_of_a_seed_names_the_setting_that_helps() {
     mesh.start("ana", &[]);
     mesh.start("bob", &["ana"]);
     mesh.run_for(secs(4));
-    let seed = &mesh.node("bob").expect("it runs").view().seeds[0];
+    let view = mesh.node("bob").expect("it runs").view();
+    let seed = &view.seeds[0];
+    assert_eq!(view.seed_failure(&seed.url), Some(SeedFailure::Silent));
     let reason = seed
         .outcome
         .clone()
         .expect("it has tried")
         .expect_err("too slow");
-    assert!(
-        seed.is_silent() && reason.contains("exchange_timeout"),
-        "{reason}"
-    );
+    assert!(reason.contains("exchange_timeout"), "{reason}");
 
     let mut mesh = with_round_trip(secs(2));
     mesh.config().exchange_timeout = secs(4);

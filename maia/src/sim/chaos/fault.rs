@@ -43,9 +43,31 @@ pub(super) enum Fault {
     RestartWithMembers,
     KeptId,
     DuplicateId,
+    DenyOne,
+    Ban,
+    WrongList,
+    RepairList,
+    PolicyAlone,
 }
 
-/// All kinds. Frequent ones are listed more than once.
+/// The changes of merge policies, which some runs have in addition.
+pub(super) const POLICIES: &[Fault] = {
+    use Fault::*;
+    &[
+        DenyOne,
+        DenyOne,
+        DenyOne,
+        Ban,
+        Ban,
+        WrongList,
+        RepairList,
+        RepairList,
+        RepairList,
+        PolicyAlone,
+    ]
+};
+
+/// All other kinds. Frequent ones are listed more than once.
 pub(super) const ALL: &[Fault] = {
     use Fault::*;
     &[
@@ -162,6 +184,11 @@ impl Fault {
             Self::RestartWithMembers => "restart with former members",
             Self::KeptId => "restart with the same id",
             Self::DuplicateId => "start with the id of another node",
+            Self::DenyOne => "one policy denies a node",
+            Self::Ban => "all policies deny a node",
+            Self::WrongList => "one policy denies all nodes",
+            Self::RepairList => "repair a policy",
+            Self::PolicyAlone => "change policies in a healthy mesh",
         }
     }
 

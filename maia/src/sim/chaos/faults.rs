@@ -78,6 +78,11 @@ impl Chaos {
             Fault::RestartWithMembers => self.restart_with_former_members(),
             Fault::KeptId => self.restart_with_same_id(),
             Fault::DuplicateId => self.start_duplicate(),
+            Fault::DenyOne => Some(self.deny_one()),
+            Fault::Ban => Some(self.ban()),
+            Fault::WrongList => Some(self.deny_all()),
+            Fault::RepairList => Some(self.repair_list()),
+            Fault::PolicyAlone => Some(self.change_policies_in_healthy_mesh()),
             Fault::Peace => {
                 self.end_faults();
                 Some(String::new())
@@ -85,7 +90,7 @@ impl Chaos {
         }
     }
 
-    fn random_node(&mut self) -> String {
+    pub(super) fn random_node(&mut self) -> String {
         self.names[self.rng.below(self.names.len())].clone()
     }
 
