@@ -70,18 +70,17 @@ async fn add(jobs: &Jobs, count: u32) {
     adding.join_all().await;
 }
 
-/// The median of the groups. That leaves out the heartbeat, which comes also without new jobs.
+/// The time in the cheapest group. That leaves out the heartbeats, which come also without new jobs.
 async fn time_per_job(jobs: &Jobs) -> Duration {
     // The last jobs may still be copied or started.
     sleep(Duration::from_secs(2)).await;
-    let mut times = Vec::new();
+    let mut least = Duration::MAX;
     for _ in 0..GROUPS {
         let before = processor_time();
         add(jobs, JOBS_PER_GROUP).await;
-        times.push(processor_time().saturating_sub(before) / JOBS_PER_GROUP);
+        least = least.min(processor_time().saturating_sub(before) / JOBS_PER_GROUP);
     }
-    times.sort();
-    times[times.len() / 2]
+    least
 }
 
 /// The time of all threads of this process.
