@@ -580,6 +580,8 @@ async fn a_run_whose_killed_node_may_have_acted_names_the_tool() {
         let reason = format!("{owner} stopped while it called d: it may have acted");
         let body = String::from_utf8_lossy(&answer.body).into_owned();
         assert!(body.contains(&reason), "{body}");
+        assert!(body.contains("has called a and b and c and d"), "{body}");
+        assert_eq!(answer.headers.contains_key("x-should-retry"), !is_stream);
         assert_eq!(tools.requests().len(), 4);
     }
 }
