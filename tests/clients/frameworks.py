@@ -47,7 +47,7 @@ class Model(model_server.Handler):
 
 
 def blocks(language):
-    return re.findall(rf"```{language}\n(.*?)```", GUIDE, re.S)
+    return re.findall(rf"```{language}\n(.*?)```", GUIDE, re.DOTALL)
 
 
 @contextmanager
