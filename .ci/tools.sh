@@ -41,9 +41,11 @@ pip_install() {
     python3 -m venv "$2" && "$2/bin/pip" install --quiet --disable-pip-version-check "$1"
 }
 
-# cargo_tool CRATE@VERSION: without optimizations, which would take longer than all runs of the tool.
+# cargo_tool CRATE@VERSION: without optimizations, which would take longer than all runs of the tool. Some tools ask
+# for them even in a debug build.
 cargo_tool() {
-    tool_folder "${1/@/-}" env CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 cargo install --quiet --locked --debug "$1" --root
+    tool_folder "${1/@/-}" env CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 \
+        cargo install --quiet --locked --debug --config 'profile.dev.package."*".opt-level=0' "$1" --root
 }
 
 # rust_toolchain VERSION: puts this release of Rust on the PATH.
