@@ -107,7 +107,7 @@ impl ApiFormat {
     }
 
     /// The body of an error.
-    pub(crate) fn body(
+    pub fn body(
         self,
         status: StatusCode,
         param: Option<&str>,

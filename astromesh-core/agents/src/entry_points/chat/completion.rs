@@ -6,7 +6,6 @@ use crate::run::outcome::{RunEnd, RunOutcome};
 use crate::run::reader::{Progress, RunReader};
 use astromesh_core::api::{RunAnswer, Usage};
 use astromesh_core::clock;
-use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{Response, event_stream, forbid_retry, is_event_stream, json};
 use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_models::ApiFormat;
@@ -69,7 +68,7 @@ impl ChatCompletion {
                 self.whole(&[choice], answer.usage)
             }
             Err(error) => {
-                let mut response = json(error.status, &error_body(&error).await);
+                let mut response = json(error.status, &error_body(&error));
                 if error.may_have_acted {
                     forbid_retry(&mut response);
                 }
@@ -95,7 +94,7 @@ impl ChatCompletion {
                     send(self.end(&answer));
                 }
                 // OpenAI's clients take a stream that only lacks `[DONE]` for a complete answer.
-                Err(error) => send(to_event(&error_body(&error).await)),
+                Err(error) => send(to_event(&error_body(&error))),
             }
         }))
     }
@@ -161,12 +160,8 @@ fn finish_reason(answer: &RunAnswer) -> &'static str {
 }
 
 /// The error in the format of OpenAI, with the steps of a run that may have acted.
-async fn error_body(error: &RunError) -> Value {
-    let body = ApiFormat::OpenAi
-        .error(error.status, &error.detail)
-        .into_body();
-    let body = read_bounded(body, usize::MAX).await.unwrap_or_default();
-    let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
+fn error_body(error: &RunError) -> Value {
+    let mut body = ApiFormat::OpenAi.body(error.status, None, None, &error.detail);
     if error.may_have_acted {
         body["error"]["may_have_acted"] = true.into();
         body["error"]["steps"] = json!(error.steps);
@@ -177,7 +172,7 @@ async fn error_body(error: &RunError) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_core::http::full;
+    use astromesh_core::http::{full, read_bounded};
     use astromesh_core::streams::sse::Parser;
 
     #[tokio::test]
