@@ -56,8 +56,9 @@ async fn serve(mut stream: TcpStream, status: &str) {
     }
 }
 
-/// Starts a server that reads a request and closes the connection. Also returns the number of requests.
-async fn broken_server() -> (SocketAddr, Arc<AtomicUsize>) {
+/// Starts a server that reads a request and closes the connection. Also returns the number of requests. Unless it `is_alive`, it
+/// closes health checks too, like a proxy before a dead node.
+async fn broken_server(is_alive: bool) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     let count = Arc::new(AtomicUsize::new(0));
@@ -68,6 +69,9 @@ async fn broken_server() -> (SocketAddr, Arc<AtomicUsize>) {
             let read = stream.read(&mut buffer).await.unwrap_or(0);
             if buffer[..read].starts_with(b"POST") {
                 counted.fetch_add(1, Ordering::SeqCst);
+            } else if is_alive {
+                let answer = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}";
+                drop(stream.write_all(answer).await);
             }
         }
     });
@@ -121,7 +125,7 @@ fn count_hosts(gateway: &Daemon) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn a_run_with_an_unknown_outcome_is_repeated_only_if_its_file_permits_it() {
-    let (broken, _) = broken_server().await;
+    let (broken, _) = broken_server(false).await;
     let (server, folder) = (agent_server("200 OK").await, TempDir::new().unwrap());
     for (agent, rule) in [
         ("once", ""),
@@ -273,14 +277,17 @@ async fn a_request_on_a_closing_connection_is_retried_only_if_it_may_run_twice()
 
 #[tokio::test(start_paused = true)]
 async fn an_idempotent_request_returns_502_if_every_node_fails() {
-    let (broken, count) = broken_server().await;
-    let spec = format!(
-        "services: {{agents: false}}\npeers: [{{name: a, url: \"http://{broken}\"}}, {{name: b, url: \"http://{broken}\"}}]"
-    );
-    let gateway = start_node("gateway", &spec).await;
-    let answer = post(&gateway, CHAT, QUESTION).await;
-    assert_eq!(answer.status, 502, "{}", answer.detail());
-    assert_eq!(count.load(Ordering::SeqCst), 2);
+    // A closed connection of a living node is no failed run, and a dead node does not get the last run.
+    for (is_alive, attempts) in [(true, 3), (false, 1)] {
+        let (broken, count) = broken_server(is_alive).await;
+        let peers = ["a", "b", "c"].map(|name| format!("{{name: {name}, url: 'http://{broken}'}}"));
+        let spec = format!("services: {{agents: false}}\npeers: [{}]", peers.join(", "));
+        let gateway = start_node("gateway", &spec).await;
+        let answer = post(&gateway, CHAT, QUESTION).await;
+        assert_eq!(answer.status, 502, "{}", answer.detail());
+        assert!(!answer.headers.contains_key("x-should-retry"));
+        assert_eq!(count.load(Ordering::SeqCst), attempts);
+    }
 }
 
 #[tokio::test(start_paused = true)]
