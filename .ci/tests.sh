@@ -38,7 +38,7 @@ part_fuzz() {
 part_simulation() {
     local seed=${TEST_SEED:-$RANDOM}
     step "the tests with their whole searches, and TEST_SEED=$seed" env EXHAUSTIVE=1 TEST_SEED="$seed" cargo test --locked --workspace --tests
-    step '200 more random runs' cargo run --locked --release -q -p soak -- --from 20 --runs 200 --events 100000
+    step '200 more random runs' cargo run --locked --release -q -p soak -- --from 20 --runs 200 --events 100000 --minutes 60
     step 'same random runs in debug and release builds' tests/checks/same-trace.sh
 }
 
