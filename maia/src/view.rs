@@ -282,8 +282,8 @@ impl View {
         self.me()?.seed_failures.as_ref()?.get(seed).copied()
     }
 
-    /// Whether the [`MergePolicy`](crate::MergePolicy) of each member rejects this node, or that of
-    /// a seed if it has no members. It then names no leader, and gets no lease.
+    /// Whether the [`MergePolicy`](crate::MergePolicy) of each member rejects this node. Without members, a
+    /// rejection by a seed counts. The node then names no leader, and gets no lease.
     pub fn is_rejected(&self) -> bool {
         self.me().is_some_and(|me| me.rejects_this_node)
     }

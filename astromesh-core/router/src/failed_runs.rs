@@ -19,7 +19,7 @@ pub struct FailedRuns {
 }
 
 impl FailedRuns {
-    /// Those that the headers of a request or a response report.
+    /// Reads the count from the headers of a request or a response.
     pub fn read(headers: &HeaderMap) -> Self {
         let count = headers.get(BROKEN_HEADER);
         let count = count.and_then(|count| count.to_str().ok()?.parse().ok());
@@ -29,7 +29,7 @@ impl FailedRuns {
         }
     }
 
-    /// Reports them to another node.
+    /// Writes the count into the headers for another node.
     pub fn write(self, headers: &mut HeaderMap) {
         if self.count > 0 {
             headers.insert(BROKEN_HEADER, self.count.into());

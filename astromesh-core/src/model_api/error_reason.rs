@@ -21,7 +21,7 @@ pub fn error_reason(body: &[u8]) -> String {
     message.trim().chars().take(MAX_CHARS).collect()
 }
 
-/// The message of an error of which only the beginning was kept. The steps of a run may follow it,
+/// The message of a truncated error. The steps of a run may follow it,
 /// and their texts are not for the views of operators.
 fn leading_message(body: &[u8]) -> Option<String> {
     const BEGINNINGS: [&[u8]; 2] = [br#"{"detail":"#, br#"{"error":{"message":"#];

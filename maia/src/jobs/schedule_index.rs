@@ -18,7 +18,7 @@ pub(super) struct ScheduleIndex {
     pub(super) claims: usize,
     /// How often a list was examined.
     pub(super) examinations: u64,
-    /// For each machine, the lists of which it is the first replica.
+    /// The lists, grouped by their first replica.
     by_first_replica: BTreeMap<KeeperId, BTreeSet<ListId>>,
 }
 

@@ -4,7 +4,7 @@
 //! the member, and rejects its requests with the reason. It keeps calling it as it calls dead members, so
 //! the member returns when it is admitted again.
 //!
-//! The rejected node removes nobody. It would elect itself among those that remain, and the policy that
+//! The rejected node removes nobody. It would elect itself among the remaining members, and the policy that
 //! rejects it may be the wrong one. It acts only when all its members reject it.
 
 use super::rejection::Rejection;

@@ -24,7 +24,7 @@ pub enum RunReply {
 }
 
 impl Agents {
-    /// Answers a request for a run. A client that wants a stream is never without a sign of life for long.
+    /// Answers a request for a run. A client that wants a stream gets keep-alive events while it waits.
     pub async fn answer_run(
         self: &Arc<Self>,
         client: &HeaderValue,
