@@ -15,6 +15,7 @@ use astromesh_mesh::QUEUES_CLOSED;
 use astromesh_telemetry::requests::Recorder;
 use hyper::{Request, StatusCode};
 use maia::selector::{Permit, ReplicaRequest};
+use std::time::Duration;
 use tokio::time::Instant;
 
 impl<T: Target> Attempts<'_, T> {
@@ -49,18 +50,18 @@ impl<T: Target> Attempts<'_, T> {
             Ok(request) => request,
             Err(response) => return self.end_unreceived(&mut record, response),
         };
-        let arrived = Instant::now();
-        match self.acquire_slots(slot, &mut held, &mut record).await {
-            Ok(permits) => in_flight.permits = permits,
+        let (permits, queued) = match self.acquire_slots(slot, &mut held, &mut record).await {
+            Ok(acquired) => acquired,
             Err(end) => return end,
-        }
+        };
+        in_flight.permits = permits;
         let start = Instant::now();
         let ran = target.run(request, held.into_admission(slot)).await;
         let waited = start.elapsed();
         match ran {
             Ok(mut response) => {
                 self.responded(&mut record, &node.name, &response, waited);
-                headers::add_queue_time(response.headers_mut(), start - arrived);
+                headers::add_queue_time(response.headers_mut(), queued);
                 let response = record.end_with(guarded(response, in_flight), self.job.text_answer);
                 AttemptEnd::Responded(Routed {
                     waited,
@@ -78,16 +79,18 @@ impl<T: Target> Attempts<'_, T> {
     }
 
     /// Gets a slot of each limit of the job, from those that are `held` for it if possible.
+    /// Also returns the time in their queues. That is zero if all were free, however long a busy machine has paused this thread.
     async fn acquire_slots(
         &mut self,
         slot: SlotRequest,
         held: &mut HeldSlot,
         record: &mut AttemptRecord,
-    ) -> Result<[Option<Permit>; 2], AttemptEnd> {
+    ) -> Result<([Option<Permit>; 2], Duration), AttemptEnd> {
         let (context, client) = (&self.router.context, self.client());
         let name = &context.node.name;
         held.transfer(&client);
         let mut permits = [None, None];
+        let mut queued = Duration::ZERO;
         for (permit, limit) in permits
             .iter_mut()
             .zip(self.job.limits.into_iter().flatten())
@@ -103,6 +106,7 @@ impl<T: Target> Attempts<'_, T> {
             }
             // The reservation was for other limits, as before a reload. Its slots must not wait in a queue.
             *held = HeldSlot::default();
+            let start = Instant::now();
             let _waiting = self.recorder.as_ref().map(Recorder::wait);
             let acquired = tokio::select! {
                 biased;
@@ -114,6 +118,7 @@ impl<T: Target> Attempts<'_, T> {
                 }
                 acquired = limit.acquire(client.as_str()) => acquired,
             };
+            queued += start.elapsed();
             match acquired {
                 Ok(acquired) => *permit = Some(acquired),
                 Err(full) => {
@@ -125,7 +130,7 @@ impl<T: Target> Attempts<'_, T> {
                 }
             }
         }
-        Ok(permits)
+        Ok((permits, queued))
     }
 
     /// The body has not arrived, as the `response` says.
