@@ -56,12 +56,18 @@ impl ErrorWords {
 
     /// Whether the server says that it could not load the model, so that it has not run the request.
     pub(crate) fn is_load_failure(&self, body: &[u8]) -> bool {
-        const PHRASES: [&str; 6] = [
+        const PHRASES: [&str; 11] = [
             "requires more system memory",
             "unable to load model",
             "error loading model",
             "failed to load model",
             "model failed to load",
+            // Ollama has these words only for the start of its engine. (`Load` and `WaitUntilRunning` in its package `llm`)
+            "error starting llama-server",
+            "llama-server startup failed",
+            "llama-server process has terminated",
+            "waiting for llama-server to start",
+            "llama runner process has terminated",
             "waiting for llama runner to start",
         ];
         let text = self.text(body);

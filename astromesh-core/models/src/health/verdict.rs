@@ -538,6 +538,11 @@ mod tests {
                 error("model name=m failed to load"),
                 "Next failed, Error for 1s: responses m",
             ),
+            (
+                500,
+                error("llama-server process has terminated: cudaMalloc failed: out of memory"),
+                "Next failed, Error for 1s: responses m",
+            ),
             (502, String::new(), broken),
             (
                 400,
