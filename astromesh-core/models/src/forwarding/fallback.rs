@@ -6,14 +6,14 @@
 use crate::call::ModelCall;
 use crate::fit::ServerFit;
 use crate::health::record::PauseState;
-use crate::names::NameMatch;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::ATTEMPTS_HEADER;
+use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
-use astromesh_router::{FailedRuns, Routed};
+use astromesh_router::{FailedRuns, Routed, can_take_over};
 use hyper::StatusCode;
 use std::mem::replace;
 
@@ -33,7 +33,7 @@ impl ModelCall {
 
     /// Returns the result of a fallback provider, or the `failure` if none runs the request.
     pub(super) async fn try_fallback(&self, request: &ModelRequest, mut failure: Routed) -> Routed {
-        let Some(provider) = self.best_fallback(request) else {
+        let Some(provider) = self.best_fallback(request).await else {
             return failure;
         };
         let runs = FailedRuns::read(failure.response.headers());
@@ -73,17 +73,27 @@ impl ModelCall {
         routed
     }
 
-    /// The name of the fallback provider that fits the request best, on any node.
-    fn best_fallback(&self, request: &ModelRequest) -> Option<String> {
-        let wanted = request.wanted();
+    /// The name of the fallback provider that fits the request best, on any reachable node.
+    async fn best_fallback(&self, request: &ModelRequest) -> Option<String> {
+        let target = self.target(request).await.ok()?;
+        let nodes = self.models.router.nodes_with(Service::Inference);
+        let is_reachable = |id| {
+            nodes
+                .iter()
+                .any(|node| node.id() == id && can_take_over(&node))
+        };
         let own = self.models.providers_for(self.sender.is_local).servers();
         let others = self.models.router.inventory.others();
-        let others = others.lists().flat_map(|(_, node, _)| &node.models);
+        let others = others
+            .lists()
+            .filter(|(id, ..)| is_reachable(*id))
+            .flat_map(|(_, node, _)| &node.models);
         let fallbacks = own.iter().chain(others).filter(|server| server.fallback);
-        let fits = fallbacks.filter_map(|server| Some((ServerFit::of(server, &wanted)?, server)));
-        // A server that does not list the model would answer with another one.
+        let fits =
+            fallbacks.filter_map(|server| Some((ServerFit::of(server, &target.wanted)?, server)));
+        // A server with a worse match for the name would answer with another model.
         let usable = fits
-            .filter(|(fit, _)| fit.name == NameMatch::Listed && fit.pause != PauseState::Excluded);
+            .filter(|(fit, _)| fit.name <= target.worst_name && fit.pause != PauseState::Excluded);
         let (_, best) = usable.min_by_key(|(fit, _)| *fit)?;
         Some(best.name.clone())
     }

@@ -4,51 +4,82 @@ use super::{ENGINE_DIED, GOOD, WHOLE, runs};
 use crate::models::tls::authority;
 use crate::program;
 use crate::support::chats::CHAT;
+use crate::support::eventually;
+use astromesh_core::api::ServerList;
 use lab::servers::raw::{Mock, Step, answer};
 use lab::{DaemonProcess, free_port, spec};
+use maia::Url;
+use tempfile::NamedTempFile;
 
-/// Asks a node that has so many failing local servers, and two paid services with this `reply`. Returns the client's status, and the runs
-/// at both kinds of servers.
-async fn ask(local_count: usize, reply: Step) -> (u16, usize, usize) {
-    let (trusted, acceptor) = authority();
-    let (local, paid) = (
-        Mock::with(&["m"]).await,
-        Mock::with_tls(&["m"], acceptor).await,
-    );
-    local.respond_with(vec![answer(500, ENGINE_DIED)]);
-    paid.respond_with(vec![reply]);
-    let mut urls = vec![format!("http://{}", local.address); local_count];
-    urls.extend(vec![
-        format!("https://localhost:{}", paid.address.port());
-        2
-    ]);
-    let provider =
-        |(number, url)| format!("{{name: s{number}, base_url: '{url}/{number}/v1', models: [m]}}");
-    let providers: Vec<_> = urls.iter().enumerate().map(provider).collect();
+const LISTED: &str = "models: [m]";
 
-    // Only a process can be told which certificates to trust.
-    let mut command = program();
-    command.env("SSL_CERT_FILE", trusted.path());
-    let port = free_port(&["127.0.0.1"]);
-    let spec = spec(
-        "solo",
-        &format!("host: 127.0.0.1, port: {port}"),
-        "",
-        "",
-        &[],
-    );
-    let spec = format!(
-        "{}\n  providers: [{}]\n",
-        spec.trim_end(),
-        providers.join(", ")
-    );
-    let node =
-        DaemonProcess::start(command, "solo", &format!("http://127.0.0.1:{port}"), &spec).await;
-    let answer = node.post(CHAT, WHOLE).await;
-    if answer.status != 200 {
-        assert_eq!(answer.headers["x-should-retry"], "false");
+/// A local server that fails, and a paid service.
+struct Servers {
+    local: Mock,
+    paid: Mock,
+    trusted: NamedTempFile,
+}
+
+impl Servers {
+    async fn start(paid_reply: Step) -> Self {
+        let (trusted, acceptor) = authority();
+        let local = Mock::with(&["m"]).await;
+        let paid = Mock::with_tls(&["m"], acceptor).await;
+        local.respond_with(vec![answer(500, ENGINE_DIED)]);
+        paid.respond_with(vec![paid_reply]);
+        Self {
+            local,
+            paid,
+            trusted,
+        }
     }
-    (answer.status.as_u16(), runs(&local), runs(&paid))
+
+    /// Starts a node with so many local providers and so many paid ones, each with these `settings`.
+    async fn node(
+        &self,
+        name: &str,
+        [local_count, paid_count]: [usize; 2],
+        settings: &str,
+        seeds: &[&Url],
+    ) -> DaemonProcess {
+        let paid_url = format!("https://localhost:{}", self.paid.address.port());
+        let mut urls = vec![format!("http://{}", self.local.address); local_count];
+        urls.extend(vec![paid_url; paid_count]);
+        let provider = |(number, url)| {
+            format!("{{name: {name}-{number}, base_url: '{url}/{number}/v1', {settings}}}")
+        };
+        let providers: Vec<_> = urls.iter().enumerate().map(provider).collect();
+
+        // Only a process can be told which certificates to trust.
+        let mut command = program();
+        command.env("SSL_CERT_FILE", self.trusted.path());
+        let port = free_port(&["127.0.0.1"]);
+        let spec = spec(
+            name,
+            &format!("host: 127.0.0.1, port: {port}"),
+            "",
+            "",
+            seeds,
+        );
+        let spec = format!("{spec}  providers: [{}]\n", providers.join(", "));
+        DaemonProcess::start(command, name, &format!("http://127.0.0.1:{port}"), &spec).await
+    }
+
+    /// Returns the client's status, and the runs at both kinds of servers.
+    async fn ask(&self, node: &DaemonProcess) -> (u16, usize, usize) {
+        let answer = node.post(CHAT, WHOLE).await;
+        if answer.status != 200 {
+            assert_eq!(answer.headers["x-should-retry"], "false");
+        }
+        (answer.status.as_u16(), runs(&self.local), runs(&self.paid))
+    }
+}
+
+/// Asks a node that has so many failing local servers, and two paid services with this `reply`.
+async fn ask(local_count: usize, reply: Step) -> (u16, usize, usize) {
+    let servers = Servers::start(reply).await;
+    let node = servers.node("solo", [local_count, 2], LISTED, &[]).await;
+    servers.ask(&node).await
 }
 
 #[tokio::test]
@@ -61,4 +92,42 @@ async fn a_fallback_gets_one_attempt() {
 #[tokio::test]
 async fn a_second_fallback_gets_none() {
     assert_eq!(ask(1, answer(502, "bad gateway")).await, (502, 1, 1));
+}
+
+#[tokio::test]
+async fn a_fallback_needs_no_list_if_no_server_has_one() {
+    let servers = Servers::start(answer(200, GOOD)).await;
+    for server in [&servers.local, &servers.paid] {
+        server.respond_to_list_with(vec![answer(404, "")]);
+    }
+    let node = servers.node("solo", [3, 1], "", &[]).await;
+    assert_eq!(servers.ask(&node).await, (200, 2, 1));
+}
+
+#[tokio::test]
+async fn the_fallback_of_another_node_gets_the_attempt_unless_that_node_is_gone() {
+    let servers = Servers::start(answer(200, GOOD)).await;
+    let gateway = servers.node("gateway", [2, 0], LISTED, &[]).await;
+    let mut others = [
+        servers.node("ana", [2, 1], LISTED, &[&gateway.url]).await,
+        servers.node("bob", [2, 1], LISTED, &[&gateway.url]).await,
+    ];
+    eventually("the gateway knows both fallbacks", async || {
+        let list: ServerList = gateway.get("/v1/mesh/servers").await.json().unwrap();
+        let servers = list.nodes.iter().flat_map(|node| &node.models);
+        servers.filter(|server| server.fallback).count() == 2
+    })
+    .await;
+
+    // Of two equal fallbacks, that of the node with the lower id comes first.
+    let first = others
+        .iter_mut()
+        .min_by_key(|node| node.id.clone())
+        .unwrap();
+    first.kill();
+    eventually("the gateway has noticed", async || {
+        gateway.record(&first.id).await.unwrap()["status"] != "alive"
+    })
+    .await;
+    assert_eq!(servers.ask(&gateway).await, (200, 2, 1));
 }
