@@ -141,7 +141,7 @@ impl HostedAgents {
     /// Whether this node has run the session since its start, or has turns of it.
     pub(crate) fn has_history(&self, query: &HistoryQuery) -> bool {
         let session = &query.history_of;
-        let has_turns = || self.memory.sessions.turns(session).ids().next().is_some();
+        let has_turns = || self.memory.replicated.turns(session).ids().next().is_some();
         self.ran_here.get(session).is_some() || !query.without_copies && has_turns()
     }
 

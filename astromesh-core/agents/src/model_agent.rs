@@ -103,7 +103,7 @@ impl ModelAgent {
         let session_id = run.body.request.session_id.as_deref();
         let session = async {
             if session_id.is_some() {
-                self.memory.sessions.update(&run.session).await;
+                self.memory.replicated.update(&run.session).await;
             }
             let deleted = deleted_turns::read(&run.headers);
             self.memory.read(&run.session, &run.client, &deleted).await

@@ -164,7 +164,7 @@ impl Agents {
             Err(response) if has_choice() => return Err(response),
             Ok(None) | Err(_) => None,
         };
-        let sessions = &self.hosted.memory.sessions;
+        let sessions = &self.hosted.memory.replicated;
         deleted_turns::write(sessions, agent, &mut head.headers, |headers| {
             session_name(headers, known).ok()?
         });

@@ -9,7 +9,7 @@ use crate::run::Run;
 use crate::run::error::RunError;
 use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
-use crate::sessions::cache::SessionCache;
+use crate::sessions::replicated_store::ReplicatedStore;
 use crate::sessions::run_logs::key;
 use crate::sessions::turn_list::TurnId;
 use astromesh_core::api::Usage;
@@ -37,7 +37,7 @@ const CUT_OFF_TTL: Duration = Duration::from_secs(10);
 /// The log of one run. Dropping it removes all copies.
 #[derive(Debug)]
 pub(crate) struct RunLog {
-    logs: Arc<SessionCache>,
+    logs: Arc<ReplicatedStore>,
     /// `None` if no other node would go on with the run.
     key: Option<SessionKey>,
     client: ClientName,
@@ -101,7 +101,7 @@ impl RunLog {
     ///
     /// Fails if the run is resumed and there is no whole log. With `may_begin_again`, it begins again instead.
     pub(crate) async fn open(
-        logs: &Arc<SessionCache>,
+        logs: &Arc<ReplicatedStore>,
         run: &Run,
         id: Option<&HeaderValue>,
         may_begin_again: bool,

@@ -3,7 +3,7 @@
 //! A node that was off or cut off gets runs as soon as it is back, and tombstones only a moment later. Without this header, its model
 //! would see a deleted history in that moment, and the tombstone would then delete the new turn.
 
-use crate::sessions::cache::SessionCache;
+use crate::sessions::replicated_store::ReplicatedStore;
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
@@ -16,7 +16,7 @@ pub(crate) const TOMBSTONES: HeaderName = HeaderName::from_static("x-astromesh-t
 
 /// Adds the header to a run, if its session or its client was deleted. `session` finds the name of the session.
 pub(crate) fn write(
-    sessions: &SessionCache,
+    sessions: &ReplicatedStore,
     agent: &Label,
     headers: &mut HeaderMap,
     session: impl FnOnce(&HeaderMap) -> Option<String>,

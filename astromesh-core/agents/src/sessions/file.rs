@@ -3,8 +3,8 @@
 //! The first line says when it was written, and what was deleted. Each further line is a session, in the format in which nodes send it to
 //! each other. The file ends with [spare space](spare_space), so that a deletion also reaches a full disk.
 
-use crate::sessions::cache::{SessionCache, last_deleted};
 use crate::sessions::copies::SessionUpdate;
+use crate::sessions::replicated_store::{ReplicatedStore, last_deleted};
 use astromesh_core::clock;
 use astromesh_core::config::settings::{Settings, lock_folder, node_folder};
 use astromesh_core::deletion::spare_space;
@@ -35,7 +35,7 @@ const FILE_NAME: &str = "sessions.jsonl";
 /// The sessions of this node on its disk.
 #[derive(Debug)]
 pub(crate) struct SessionFile {
-    sessions: Arc<SessionCache>,
+    sessions: Arc<ReplicatedStore>,
     name: Name,
     state: Mutex<State>,
 }
@@ -76,7 +76,7 @@ fn now() -> u64 {
 
 impl SessionFile {
     /// Adds the sessions in the file of this node to those in memory.
-    pub(crate) fn open(settings: &Settings, sessions: &Arc<SessionCache>) -> Self {
+    pub(crate) fn open(settings: &Settings, sessions: &Arc<ReplicatedStore>) -> Self {
         // A node without agents, or with a session store, stores what was deleted.
         let folder = settings.environment.own_file().and_then(Path::parent);
         let state = folder.map_or(State::Closed, |folder| State::Waiting(folder.to_owned()));
@@ -168,7 +168,7 @@ impl OpenFile {
     }
 
     /// Reads the sessions. A file with something else is renamed. `None` if that is not possible.
-    fn read(self, sessions: &SessionCache) -> Option<Self> {
+    fn read(self, sessions: &ReplicatedStore) -> Option<Self> {
         let bytes = match fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Some(self),
             bytes => bytes,
@@ -194,7 +194,7 @@ impl OpenFile {
     }
 
     /// Replaces the file if a session has changed. If the disk is full, only what was deleted is removed from it.
-    fn save(&mut self, sessions: &SessionCache) -> io::Result<u64> {
+    fn save(&mut self, sessions: &ReplicatedStore) -> io::Result<u64> {
         let revision = Some(sessions.revision());
         if revision == self.written {
             return Ok(0);
@@ -221,7 +221,11 @@ impl OpenFile {
     }
 }
 
-fn write(file: &mut impl Write, sessions: &SessionCache, deleted: &Tombstones) -> io::Result<()> {
+fn write(
+    file: &mut impl Write,
+    sessions: &ReplicatedStore,
+    deleted: &Tombstones,
+) -> io::Result<()> {
     let header = Header {
         written_at: now(),
         deleted: deleted.clone(),
@@ -270,7 +274,7 @@ fn delete_in_place(path: &Path, tombstones: Tombstones) -> io::Result<()> {
 }
 
 /// Adds all sessions that can be read. Returns the first error.
-fn restore(bytes: &[u8], sessions: &SessionCache) -> Result<(), Box<dyn Error>> {
+fn restore(bytes: &[u8], sessions: &ReplicatedStore) -> Result<(), Box<dyn Error>> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     let header = lines.next().filter(|line| !line.is_empty());
     let header: Header = serde_json::from_slice(header.ok_or("it is empty")?)?;
@@ -310,7 +314,7 @@ mod tests {
         let mut settings = settings.expect("a built-in profile");
         settings.limits.session_timeout = Duration::from_millis(HOUR);
         change(&mut settings);
-        let sessions = SessionCache::new(&settings.limits);
+        let sessions = ReplicatedStore::new(&settings.limits);
         Arc::new(SessionFile::open(&settings, &Arc::new(sessions)))
     }
 

@@ -2,7 +2,7 @@
 
 use crate::MAX_BODY;
 use crate::run::session_key::SessionKey;
-use crate::sessions::cache::SessionCache;
+use crate::sessions::replicated_store::ReplicatedStore;
 use astromesh_core::config::settings::HttpLimits;
 use maia::Label;
 use std::time::Duration;
@@ -17,8 +17,8 @@ pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 const LOST_TTL: Duration = Duration::from_secs(3_600);
 
 /// The logs in the memory of this node. All of them may take as much as all sessions.
-pub(crate) fn logs(limits: &HttpLimits) -> SessionCache {
-    SessionCache::new(&HttpLimits {
+pub(crate) fn logs(limits: &HttpLimits) -> ReplicatedStore {
+    ReplicatedStore::new(&HttpLimits {
         session_messages: usize::MAX,
         session_bytes: MAX_BYTES,
         all_sessions_bytes: limits.all_sessions_bytes,

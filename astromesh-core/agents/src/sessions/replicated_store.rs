@@ -45,7 +45,7 @@ const COPIED_AGAIN_AT_ONCE: usize = 4;
 
 /// The sessions in the memory of this node.
 #[derive(Debug)]
-pub(crate) struct SessionCache {
+pub(crate) struct ReplicatedStore {
     pub(crate) limits: HttpLimits,
     /// Marks the turns of this node. Each start has another number.
     node: u64,
@@ -131,7 +131,7 @@ pub(crate) fn last_deleted_for(
     }
 }
 
-impl SessionCache {
+impl ReplicatedStore {
     pub(crate) fn new(limits: &HttpLimits) -> Self {
         // The cache has one limit. Each session counts with at least its share, so the number is limited, too.
         let share = limits.all_sessions_bytes / limits.sessions.max(1);
@@ -532,7 +532,7 @@ mod tests {
             (DataId::of_session("ana", "a"), 1),
             (DataId::of_client(&eve), 1),
         ] {
-            let [off, own] = [(); 2].map(|()| SessionCache::new(&HttpLimits::default()));
+            let [off, own] = [(); 2].map(|()| ReplicatedStore::new(&HttpLimits::default()));
             off.push(&key, &eve, turn("1"), None);
             own.add_tombstones(own.tombstones().next(deleted.clone()));
             own.push(&key, &eve, turn("2"), None);
@@ -548,14 +548,14 @@ mod tests {
     #[test]
     fn a_turn_of_a_node_that_had_lost_the_session_is_kept() {
         let [other, own] = [2, 100].map(|session_messages| {
-            SessionCache::new(&HttpLimits {
+            ReplicatedStore::new(&HttpLimits {
                 session_messages,
                 ..HttpLimits::default()
             })
         });
         let (key, client) = (SessionKey::of_client("a"), "eve".into());
         let turn = |text: &str| vec![HistoryMessage::new(&text)];
-        let texts = |cache: &SessionCache| {
+        let texts = |cache: &ReplicatedStore| {
             let turns = cache.turns(&key);
             let texts = turns.turns().flatten().map(HistoryMessage::parse::<String>);
             texts.collect::<Option<Vec<_>>>().expect("they are text")

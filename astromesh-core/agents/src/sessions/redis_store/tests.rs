@@ -1,0 +1,246 @@
+use super::redis_server::RedisServer;
+use super::*;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+const EXPIRY: Duration = Duration::from_secs(60);
+
+fn store(url: &str, mesh: &str) -> RedisStore {
+    let settings = settings::SessionStoreSettings {
+        url: url.to_owned(),
+        password: Some("hush".into()),
+        required: true,
+        mesh: mesh.to_owned(),
+    };
+    RedisStore::new(&settings).expect("a valid URL")
+}
+
+fn key() -> SessionKey {
+    SessionKey::of_client("s")
+}
+
+fn client() -> ClientName {
+    "eve".into()
+}
+
+/// The ids and the texts of the turns.
+async fn read(store: &RedisStore) -> (Vec<TurnId>, Vec<String>) {
+    let turns = store.read(&key(), 100).await;
+    turns.expect("it is available").into_iter().unzip()
+}
+
+async fn add(store: &RedisStore, turn: &str, removed: &[TurnId], expiry: Duration) {
+    let added = store
+        .append(&key(), &client(), &turn, removed, None, expiry)
+        .await;
+    added.expect("it is available");
+}
+
+/// The address of a server that can be replaced, as a managed Redis has one.
+struct Address {
+    url: String,
+    leads_to: Arc<Mutex<String>>,
+    /// Whether the connection of the next response closes instead.
+    breaks: Arc<AtomicBool>,
+    _connections: JoinSet<()>,
+}
+
+impl Address {
+    async fn of(server: &RedisServer) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        let leads_to = Arc::new(Mutex::new(server.url.clone()));
+        let breaks = Arc::new(AtomicBool::default());
+        let (target, is_broken) = (Arc::clone(&leads_to), Arc::clone(&breaks));
+        let mut connections = JoinSet::new();
+        connections.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((client, _)) = listener.accept().await {
+                let target = target.lock().await.replace("redis://", "");
+                let server = TcpStream::connect(target).await.expect("it runs");
+                connections.spawn(forward(client, server, Arc::clone(&is_broken)));
+            }
+        });
+        Self {
+            url: format!("redis://{address}"),
+            leads_to,
+            breaks,
+            _connections: connections,
+        }
+    }
+}
+
+async fn forward(mut client: TcpStream, mut server: TcpStream, breaks: Arc<AtomicBool>) {
+    let (mut requests, mut to_client) = client.split();
+    let (mut responses, mut to_server) = server.split();
+    let respond = async {
+        let mut bytes = [0; 4_096];
+        while let Ok(length @ 1..) = responses.read(&mut bytes).await {
+            let written = to_client.write_all(&bytes[..length]);
+            if breaks.swap(false, Ordering::Relaxed) || written.await.is_err() {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        _ = tokio::io::copy(&mut requests, &mut to_server) => {}
+        () = respond => {}
+    }
+}
+
+/// Makes a server a replica of another one, which does not accept it: it keeps its data and rejects changes.
+async fn replace(old: &RedisServer, new: &RedisServer) {
+    let port = new.url.rsplit(':').next().expect("it has a port");
+    let mut commands = pipe();
+    commands
+        .cmd("REPLICAOF")
+        .arg("127.0.0.1")
+        .arg(port)
+        .ignore();
+    let replaced: RedisResult<()> = store(&old.url, "m").send_once(&commands).await;
+    replaced.expect("it is available");
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn after_a_failover_new_connections_lead_to_the_new_primary() {
+    let [first, second, third] = [(); 3].map(|()| RedisServer::start());
+    let address = Address::of(&first).await;
+    let store = store(&address.url, "m");
+    add(&store, "1", &[], EXPIRY).await;
+    replace(&first, &second).await;
+    address.leads_to.lock().await.clone_from(&second.url);
+    add(&store, "2", &[], EXPIRY).await;
+    assert_eq!(read(&store).await.1, ["2"]);
+    // A run notices it before it calls its model.
+    replace(&second, &third).await;
+    address.leads_to.lock().await.clone_from(&third.url);
+    assert!(read(&store).await.1.is_empty());
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn a_turn_is_added_once_if_the_connection_closes_before_the_response() {
+    let server = RedisServer::start();
+    let address = Address::of(&server).await;
+    let store = store(&address.url, "m");
+    add(&store, "1", &[], EXPIRY).await;
+    for _ in 0..2 {
+        let (ids, _) = read(&store).await;
+        let last_id = ids.last();
+        address.breaks.store(true, Ordering::Relaxed);
+        let added = store
+            .append(&key(), &client(), &"2", &[], last_id, EXPIRY)
+            .await;
+        added.expect("it is available");
+    }
+    assert_eq!(read(&store).await.1, ["1", "2", "2"]);
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn turns_that_two_nodes_add_at_the_same_time_are_both_kept() {
+    let server = RedisServer::start();
+    let (a, b) = (store(&server.url, "m"), store(&server.url, "m"));
+    for text in ["1", "2"] {
+        add(&a, text, &[], EXPIRY).await;
+    }
+    let (ids, texts) = read(&b).await;
+    assert_eq!(texts, ["1", "2"]);
+    // Both have read the same turns, and remove the same one.
+    for (node, text) in [(&a, "3"), (&b, "4")] {
+        add(node, text, &ids[..1], EXPIRY).await;
+    }
+    assert_eq!(read(&a).await.1, ["2", "3", "4"]);
+    let newest: Vec<(TurnId, String)> = a.read(&key(), 1).await.expect("it is available");
+    assert_eq!(newest[0].1, "4");
+    assert!(read(&store(&server.url, "other")).await.1.is_empty());
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn sessions_expire_and_unknown_entries_are_left_out() {
+    let server = RedisServer::start();
+    let store = store(&server.url, "m");
+    let mut entries = pipe();
+    for (field, value) in [("new", "\"1\""), (TURN, "{"), (TURN, "\"2\"")] {
+        let add = entries
+            .cmd("XADD")
+            .arg(&store.keys(&name(&key()))[0])
+            .arg("*");
+        add.arg(field).arg(value).ignore();
+    }
+    let added: RedisResult<()> = store.send_once(&entries).await;
+    added.expect("it is available");
+    assert_eq!(read(&store).await.1, ["2"]);
+    add(&store, "3", &[], Duration::from_millis(50)).await;
+    let expired = async { while !read(&store).await.1.is_empty() {} };
+    let in_time = timeout(Duration::from_secs(30), expired).await;
+    in_time.expect("it expires");
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn a_lost_connection_is_replaced() {
+    let server = RedisServer::start();
+    let (store, other) = (store(&server.url, "m"), store(&server.url, "m"));
+    for text in ["1", "2", "3"] {
+        add(&store, text, &[], EXPIRY).await;
+        let mut kill = pipe();
+        kill.cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]).ignore();
+        let killed: RedisResult<()> = other.send(&kill, true).await;
+        killed.expect("it is available");
+    }
+    assert_eq!(read(&store).await.1, ["1", "2", "3"]);
+}
+
+#[tokio::test]
+async fn a_server_that_never_answers_costs_seconds() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("it is bound");
+    let url = format!("redis://{address}");
+    let store = store(&url, "m");
+    let key = key();
+    let reads = futures_util::future::join_all((0..5).map(|_| store.read::<String>(&key, 100)));
+    let errors = timeout(2 * TIMEOUT, reads).await.expect("it gives up");
+    for error in errors {
+        let error = error.expect_err("nobody answers");
+        assert!(error.contains(&url), "{error}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn the_sessions_of_a_client_are_deleted() {
+    let server = RedisServer::start();
+    let (store, other_mesh) = (store(&server.url, "m"), store(&server.url, "n"));
+    let key = SessionKey::of_client;
+    for (store, id, client) in [
+        (&store, "a/b", "eve"),
+        (&store, "c", "ben"),
+        (&store, "c", "eve"),
+        (&store, "d", "ben"),
+        (&other_mesh, "a/b", "eve"),
+    ] {
+        let (key, client) = (key(id), client.into());
+        let added = store.append(&key, &client, &"1", &[], None, EXPIRY);
+        added.await.expect("it is available");
+    }
+    let mut earlier_release = pipe();
+    let add = earlier_release.cmd("XADD").arg("astromesh/m/ana/old");
+    add.arg("*").arg(TURN).arg("[]").ignore();
+    let added: RedisResult<()> = store.send_once(&earlier_release).await;
+    added.expect("it is available");
+    let eve = DataToDelete::Client(client());
+    assert_eq!(store.delete(&eve).await, Ok((2, 1)));
+    assert_eq!(store.delete(&eve).await, Ok((0, 1)));
+    let session = DataToDelete::Session {
+        agent: "ana".to_owned(),
+        key: "d".to_owned(),
+    };
+    assert_eq!(store.delete(&session).await, Ok((1, 0)));
+    let turns = other_mesh.read::<String>(&key("a/b"), 9).await;
+    assert_eq!(turns.map(|turns| turns.len()), Ok(1));
+}
