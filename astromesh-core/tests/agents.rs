@@ -426,3 +426,15 @@ fn only_ordinary_files_are_read() {
         "{errors:?}"
     );
 }
+
+#[test]
+fn a_quoted_number_is_a_number_only_where_models_expect_one() {
+    let parameters = "{temperature: '0.2', max_tokens: '50', top_p: high, user: '123'}";
+    let spec = format!("  model: {{primary: {{provider: echo, parameters: {parameters}}}}}");
+    let AgentKind::Llm(llm) = agent(&spec).kind else {
+        panic!("the agent must have a model");
+    };
+    let expected =
+        serde_json::json!({"temperature": 0.2, "max_tokens": 50, "top_p": "high", "user": "123"});
+    assert_eq!(Some(&llm.parameters), expected.as_object());
+}

@@ -34,6 +34,22 @@ const RESERVED_PARAMETERS: [&str; 6] = [
     "stream_options",
 ];
 
+/// Fields of a model request that are numbers. Templates often put each value in quotes.
+const NUMERIC_PARAMETERS: [&str; 12] = [
+    "temperature",
+    "top_p",
+    "top_k",
+    "min_p",
+    "frequency_penalty",
+    "presence_penalty",
+    "repetition_penalty",
+    "max_tokens",
+    "max_completion_tokens",
+    "top_logprobs",
+    "seed",
+    "n",
+];
+
 /// Keys that only apply to an agent that a model runs.
 const KEYS_FOR_MODELS: [&str; 4] = [
     "spec.prompts.system",
@@ -306,6 +322,7 @@ impl Agent {
                     let key = format!("spec.model.primary.parameters.{name}");
                     ignore(&key, "the node sets this field itself: remove the key");
                 }
+                unquote_numbers(&mut primary.parameters);
                 // The built-in provider has one model.
                 let usual = (primary.provider == "echo").then(|| "echo".to_owned());
                 let Some(model) = primary.model.or(usual) else {
@@ -335,5 +352,16 @@ impl Agent {
             kind,
             warnings,
         })
+    }
+}
+
+fn unquote_numbers(parameters: &mut Map<String, Value>) {
+    for name in NUMERIC_PARAMETERS {
+        if let Some(value) = parameters.get_mut(name)
+            && let Some(text) = value.as_str()
+            && let Ok(number) = text.trim().parse()
+        {
+            *value = Value::Number(number);
+        }
     }
 }
