@@ -241,7 +241,9 @@ impl CheckedFile {
         let body = fields.body.filter(|body| body.get().starts_with('{'));
         let body = body.ok_or_else(|| missing("body", "an object"))?;
         if method != "POST" {
-            let message = format!("expected the method POST, found {}", excerpt(&method));
+            // The quotes show spaces around it.
+            let found = excerpt(&format!("{method:?}"));
+            let message = format!("expected the method \"POST\", found {found}");
             return Err(LineError::new("invalid_method", "method", message));
         }
         self.check_endpoint(&url)?;
@@ -358,6 +360,7 @@ mod tests {
         for (text, expected) in [
             (format!("[\n{GOOD},\n{GOOD}\n]"), "array"),
             (GOOD.replace('{', "{\n"), "incomplete"),
+            (GOOD.replace("POST", "POST "), r#"found "POST ""#),
             (GOOD.replace("}}", "},}"), "trailing comma at column"),
             (GOOD.replace(r#":"1""#, ":1"), "text in the field custom_id"),
             (GOOD.replace("url", "path"), "text in the field url"),
