@@ -59,17 +59,26 @@ fn slack(body: &Value) -> Option<ChatMessage> {
     Some(ChatMessage {
         // A message that mentions the program can come as two events, which both have these fields.
         id: [channel, time].join("/"),
-        text: unescape(without_mention(event["text"].as_str()?)),
+        text: unescape(without_own_mention(body, event["text"].as_str()?)),
         session: [channel, thread.unwrap_or_default()].join("/"),
         reply_to: json!({"channel": channel, "thread_ts": thread}),
     })
 }
 
-/// Removes the name of the program at the beginning: `<@U012AB3CD>`.
-fn without_mention(text: &str) -> &str {
-    let rest = text.trim_start().strip_prefix("<@");
-    let rest = rest.and_then(|rest| rest.split_once('>'));
-    rest.map_or(text, |(_, rest)| rest.trim_start())
+/// Removes the name of the app at the beginning: `<@U012AB3CD>`. The name of a person stays.
+fn without_own_mention<'a>(body: &Value, message: &'a str) -> &'a str {
+    let mention = message.trim_start().strip_prefix("<@");
+    let Some((user, rest)) = mention.and_then(|rest| rest.split_once('>')) else {
+        return message;
+    };
+    // An event names one installation of the app, which may be that of a person.
+    let installation = &body["authorizations"][0];
+    let is_own = if installation["is_bot"] == true {
+        user.split('|').next() == installation["user_id"].as_str()
+    } else {
+        body["event"]["type"] == "app_mention"
+    };
+    if is_own { rest.trim_start() } else { message }
 }
 
 /// Restores the characters that Slack escapes. (https://docs.slack.dev/messaging/formatting-message-text)
@@ -113,6 +122,9 @@ fn whatsapp(body: &Value) -> Vec<ChatMessage> {
     let message = |(own_number, message): (Value, Value)| {
         let texts = [
             "/text/body",
+            "/image/caption",
+            "/video/caption",
+            "/document/caption",
             "/button/text",
             "/interactive/button_reply/title",
             "/interactive/list_reply/title",
@@ -217,6 +229,45 @@ mod tests {
             json!({"ts": null}),
         ] {
             assert_eq!(with(ignored.clone()), [], "{ignored}");
+        }
+    }
+
+    #[test]
+    fn only_the_mention_of_the_app_is_removed() {
+        for (kind, is_bot, text, expected) in [
+            ("message", true, "<@APP> hi", "hi"),
+            (
+                "message",
+                true,
+                "<@BEN> needs access",
+                "<@BEN> needs access",
+            ),
+            (
+                "message",
+                false,
+                "<@BEN> needs access",
+                "<@BEN> needs access",
+            ),
+            (
+                "app_mention",
+                true,
+                "<@BEN> asks <@APP>",
+                "<@BEN> asks <@APP>",
+            ),
+        ] {
+            let event = json!({"type": kind, "channel": "C1", "ts": "1.5", "text": text});
+            let installation = json!({"user_id": "APP", "is_bot": is_bot});
+            let body = json!({"event": event, "authorizations": [installation]});
+            assert_eq!(found(ChatService::Slack, &body)[0].1, expected);
+        }
+    }
+
+    #[test]
+    fn a_caption_in_whatsapp_is_a_message() {
+        for kind in ["image", "video", "document"] {
+            let message = json!({"from": "1", "id": "a", "type": kind, kind: {"caption": "hi"}});
+            let body = json!({"entry": [{"changes": [{"value": {"messages": [message]}}]}]});
+            assert_eq!(found(ChatService::WhatsApp, &body)[0].1, "hi");
         }
     }
 
