@@ -2,6 +2,7 @@
 
 pub(crate) mod callback;
 pub(crate) mod chat_services;
+pub(crate) mod message_order;
 pub(crate) mod signature;
 
 pub use signature::is_signed;
@@ -17,6 +18,7 @@ use callback::Callback;
 use hyper::Request;
 use hyper::http::request::Parts;
 use maia::Label;
+use message_order::MessageOrder;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 use serde_json::Value;
@@ -37,6 +39,7 @@ pub struct Channels {
     pub(crate) permits: Arc<Semaphore>,
     /// The last events of chat services that are answered or in progress, each after the name of its channel.
     events: Cache<(Label, String), ()>,
+    pub(crate) order: Arc<MessageOrder>,
 }
 
 /// A channel, with the client for its callback.
@@ -53,6 +56,7 @@ impl Channels {
         let max_deliveries = settings.limits.callbacks.min(Semaphore::MAX_PERMITS);
         let channels = Self {
             open: ArcSwap::default(),
+            order: Arc::default(),
             permits: Arc::new(Semaphore::new(max_deliveries)),
             events: Cache::builder()
                 .eviction_policy(EvictionPolicy::lru())
@@ -79,6 +83,11 @@ impl Channels {
 
     pub(crate) fn get(&self, name: &Label) -> Option<Arc<OpenChannel>> {
         self.open.load().get(name).cloned()
+    }
+
+    /// Runs the messages that wait for earlier ones at once. Call this when the node begins to stop.
+    pub fn run_waiting_messages(&self) {
+        self.order.release_all();
     }
 
     /// Whether no answer is on its way to a callback.

@@ -1,6 +1,7 @@
 //! `POST /v1/channels/{name}`: a signed message from another program runs an agent. The answer is the response, or goes to the
 //! channel's callback.
 
+use crate::channels::message_order::Ticket;
 use crate::channels::{OpenChannel, chat_services, signature};
 use crate::{Agents, agent_name};
 use astromesh_core::api::{Accepted, ChannelAnswer};
@@ -21,6 +22,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
 use secrecy::ExposeSecret;
 use serde_json::Value;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
@@ -31,6 +33,15 @@ use uuid::Uuid;
 
 /// The `Retry-After` if too many answers are on their way to callbacks.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a message waits for earlier ones of its conversation: the default timeout of a run.
+const ORDER_WAIT: Duration = Duration::from_secs(120);
+
+/// The same if its sender waits for the answer. Proxies often close a connection after 60 s.
+const ORDER_WAIT_WITHOUT_CALLBACK: Duration = Duration::from_secs(30);
+
+/// How long the next message waits for the delivery of an answer, so that these keep their order.
+const DELIVERY_WAIT: Duration = Duration::from_secs(2);
 
 impl Agents {
     /// Answers a message to the channel `name`.
@@ -102,10 +113,14 @@ impl Agents {
     ) -> Result<Response, Response> {
         let question = channel.question(&message);
         let (query, session) = question.map_err(|reason| invalid(&reason))?;
+        let ticket = self.enqueue(channel, session.as_deref());
         let run = channel.request(head, &message, query, session);
         // The tree takes many times the memory of its text, and the run may wait for long.
         drop(message);
         if channel.callback.is_none() {
+            if let Some(ticket) = &ticket {
+                ticket.wait(ORDER_WAIT_WITHOUT_CALLBACK).await;
+            }
             let (client, agent) = (Some(&client.header_value), &channel.settings.agent);
             let (reader, response) = self.begin_run(client, agent, run).await;
             return Ok(reader.read(response).await.into_response());
@@ -115,7 +130,7 @@ impl Agents {
             message_id: message_id.clone(),
         };
         let reserved = self.reserve_delivery()?;
-        self.run_later(channel, run, message_id, None, reserved);
+        self.run_later(channel, run, message_id, None, reserved, ticket);
         Ok(json(StatusCode::ACCEPTED, &accepted))
     }
 
@@ -134,11 +149,29 @@ impl Agents {
             let reserved = self.reserve_delivery()?;
             if self.channels.is_new(&channel.name, &message.id) {
                 let session = Some(message.session);
+                let ticket = self.enqueue(channel, session.as_deref());
                 let run = channel.request(head.clone(), event, message.text, session);
-                self.run_later(channel, run, message.id, Some(message.reply_to), reserved);
+                self.run_later(
+                    channel,
+                    run,
+                    message.id,
+                    Some(message.reply_to),
+                    reserved,
+                    ticket,
+                );
             }
         }
         Ok(text(String::new()))
+    }
+
+    /// Puts a message behind the earlier ones of its session. `None` if it runs at once.
+    fn enqueue(&self, channel: &OpenChannel, session: Option<&str>) -> Option<Ticket> {
+        let ticket = self.channels.order.enqueue(&channel.name, session?);
+        // In this order, a stop either is seen here or finds the message in its queue.
+        if self.context.lifecycle.phase() != Phase::Running {
+            return None;
+        }
+        ticket
     }
 
     /// Reserves the delivery of an answer to a callback, which may last as long as the result.
@@ -161,9 +194,13 @@ impl Agents {
         message_id: String,
         reply_to: Option<Value>,
         reserved: OwnedSemaphorePermit,
+        ticket: Option<Ticket>,
     ) {
         let (agents, channel) = (Arc::clone(self), Arc::clone(channel));
         tokio::spawn(async move {
+            if let Some(ticket) = &ticket {
+                ticket.wait(ORDER_WAIT).await;
+            }
             let agent = &channel.settings.agent;
             let (reader, response) = agents.begin_run(None, agent, run).await;
             let limit = agents.context.settings.limits.node_idle_timeout;
@@ -178,7 +215,7 @@ impl Agents {
                 body,
             };
             let sent = match &channel.callback {
-                Some(callback) => callback.send(&answer).await,
+                Some(callback) => deliver(callback.send(&answer), ticket).await,
                 None => Ok(()),
             };
             let (name, id) = (&channel.name, &answer.message_id);
@@ -196,6 +233,16 @@ impl Agents {
             drop(reserved);
         });
     }
+}
+
+/// Waits for a delivery. A callback that is down does not hold up the next message.
+async fn deliver<T>(delivery: impl Future<Output = T>, ticket: Option<Ticket>) -> T {
+    let mut delivery = pin!(delivery);
+    if let Ok(result) = timeout(DELIVERY_WAIT, &mut delivery).await {
+        return result;
+    }
+    drop(ticket);
+    delivery.await
 }
 
 /// Breaks off a response that is silent for too long. No client is there to give up, and the run

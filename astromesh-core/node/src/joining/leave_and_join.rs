@@ -100,6 +100,7 @@ pub(crate) async fn confirm_drain(call: Call<'_>) -> HandlerResult {
 
 /// Hands the batches over, and then waits for the requests in flight.
 pub(crate) async fn finish_work(app: &App, deadline: Instant) {
+    app.agents.channels.run_waiting_messages();
     logged(batches::hand_over(app, time_until(deadline)), || {
         BATCHES.to_owned()
     })
