@@ -77,3 +77,9 @@ spec:
       url: https://tickets.example.com/mcp
       # Header fields for an MCP server, each with the variable that contains its value. None by default.
       headers_env: {Authorization: TICKETS_TOKEN}
+      # With true, all conversations use one session of the MCP server, and see each other's state there. By default
+      # each conversation has its own.
+      shared_session: false
+      # How many sessions of conversations stay open at the MCP server while no run uses them, for each node. 16 by
+      # default.
+      idle_sessions: 16

@@ -8,9 +8,9 @@ mod run_record;
 use crate::AgentRegistry;
 use crate::hosting::registry::RegisteredAgent;
 use crate::model_agent::run_log::IS_RESUMED;
-use crate::run::Run;
 use crate::run::run_request;
 use crate::run::session_key::SessionKey;
+use crate::run::{LocalClient, Run};
 use crate::sessions::copies::HistoryQuery;
 use crate::sessions::memory::AgentMemory;
 use arc_swap::ArcSwap;
@@ -29,7 +29,8 @@ use astromesh_models::Models;
 use astromesh_router::RecentSessions;
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
 use hyper::body::Bytes;
-use hyper::{HeaderMap, Request, StatusCode};
+use hyper::http::request::Parts;
+use hyper::{Request, StatusCode};
 use maia::Label;
 use secrecy::SecretString;
 use std::sync::Arc;
@@ -116,7 +117,7 @@ impl HostedAgents {
         span.set_text("gen_ai.operation.name", "invoke_agent");
         span.set_text("gen_ai.agent.name", name.as_str());
         let is_idempotent = agent.is_idempotent(head.headers.contains_key(IDEMPOTENCY_KEY));
-        let result = match prepare_run(name, is_idempotent, head.headers, &body, context, models) {
+        let result = match prepare_run(name, is_idempotent, head, &body, context, models) {
             Ok(run) => {
                 span.set_text("gen_ai.conversation.id", &run.session.public_id());
                 let is_named = run.body.request.session_id.is_some();
@@ -152,9 +153,7 @@ impl HostedAgents {
 
     /// Uses this password for the server with the history of sessions.
     pub fn set_store_password(&self, password: Option<&SecretString>) {
-        if let Some(store) = &self.memory.store {
-            store.set_password(password);
-        }
+        self.memory.set_password(password);
     }
 
     /// The number and size of the sessions in the memory of this node, with the logs of runs. Expired ones are removed first.
@@ -166,11 +165,12 @@ impl HostedAgents {
 fn prepare_run(
     agent: &Label,
     is_idempotent: bool,
-    headers: HeaderMap,
+    head: Parts,
     body: &[u8],
     context: &NodeContext,
     models: &Arc<Models>,
 ) -> Result<Run, String> {
+    let headers = head.headers;
     let is_resumed = headers.contains_key(IS_RESUMED);
     let sent = is_resumed.then(|| run_request::sent_text(body)).flatten();
     let body = run_request::parse(body)?;
@@ -191,5 +191,6 @@ fn prepare_run(
         body,
         sent,
         is_idempotent,
+        has_local_client: head.extensions.get::<LocalClient>().is_some(),
     })
 }

@@ -8,22 +8,24 @@ mod tool_loop;
 
 use crate::Depth;
 use crate::model_agent::deadline::Deadline;
-use crate::model_agent::run_log::{RUN_ID, RunLog};
+use crate::model_agent::run_log::{IS_RESUMED, RUN_ID, RunLog};
 use crate::model_agent::tool_loop::{RunContext, ToolLoop};
 use crate::run::Run;
 use crate::run::error::RunError;
 use crate::run::event_stream::{self, EventSender};
-use crate::run::history_message::text_bytes;
 use crate::run::question::Question;
+use crate::sessions::attempt::Attempt;
 use crate::sessions::deleted_turns;
 use crate::sessions::memory::{AgentMemory, StoredSession, removal};
 use crate::tools::ConfiguredTools;
 use crate::tools::call_context::ToolCaller;
+use crate::tools::mcp::session_pool::Conversation;
 use astromesh_core::api::{IDEMPOTENCY_KEY, RunAnswer};
 use astromesh_core::config::agent::{Agent, Llm};
 use astromesh_core::config::settings::{Environment, Settings};
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::session_id::is_minted;
+use std::collections::VecDeque;
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct ModelAgent {
     /// What its file says, with the defaults of the node.
     spec: Llm,
-    tools: ConfiguredTools,
+    pub(crate) tools: ConfiguredTools,
     /// Whether a tool may be called twice.
     repeats_calls: bool,
     /// Whether the servers of its tools recognise a repeated call by its `Idempotency-Key`.
@@ -54,7 +56,7 @@ impl ModelAgent {
     ) -> Result<Self, String> {
         spec.orchestration = spec.orchestration.or(&settings.defaults.orchestration);
         Ok(Self {
-            tools: ConfiguredTools::new(&spec.tools, &settings.environment)?,
+            tools: ConfiguredTools::new(&agent.name, &spec.tools, &settings.environment)?,
             spec,
             repeats_calls: agent.idempotent || agent.idempotency_key,
             recognises_keys: agent.idempotency_key,
@@ -93,7 +95,7 @@ impl ModelAgent {
         run.body.request.context = None;
         // Without tools, nothing has happened if it begins again.
         let id = run.headers.get(RUN_ID);
-        let id = id.filter(|_| !self.tools.is_empty());
+        let id = id.filter(|_| !self.tools.is_empty() && !run.has_local_client);
         let opened = RunLog::open(&self.memory.run_logs, &run, id, self.repeats_calls);
         let (log, logged) = opened.await?;
         // If the client sends no key, the run has one, which another node that goes on with the run uses as well.
@@ -101,27 +103,29 @@ impl ModelAgent {
         let key = run.headers.get(IDEMPOTENCY_KEY).or(run_key);
         let caller = ToolCaller::new(Depth::of(&run.headers), key.cloned());
         let session_id = run.body.request.session_id.as_deref();
-        let session = async {
-            if session_id.is_some() {
-                self.memory.replicated.update(&run.session).await;
-            }
-            let deleted = deleted_turns::read(&run.headers);
-            self.memory.read(&run.session, &run.client, &deleted).await
+        let session = self.read_session(&run);
+        let conversation = self.conversation(&run);
+        let tools = async {
+            Ok(self
+                .tools
+                .available(caller, &conversation, self.repeats_calls)
+                .await)
         };
-        let tools = async { Ok(self.tools.available(caller, self.repeats_calls).await) };
         let prepared = deadline
             .wait(Box::pin(async { tokio::try_join!(session, tools) }))
             .await;
         let has_called_tools = log.begins_again || !logged.is_empty();
         let (session, tools) =
             prepared.map_err(|error| error.acted_if(has_called_tools && !run.is_idempotent))?;
-        let is_lost = session.turns.is_empty() && session_id.is_some_and(is_minted);
-        let mut history = session.turns.clone();
-        let history_bytes = self.spec.orchestration.history_bytes;
-        while text_bytes(history.iter().flatten()) > history_bytes.unwrap_or(usize::MAX) {
-            history.pop_front();
-        }
-        let too_long = session.turns.len() - history.len();
+        let (stored_turns, history) = match &session {
+            Some(session) => (
+                session.turns.len(),
+                session.history(self.spec.orchestration.history_bytes),
+            ),
+            None => (0, VecDeque::new()),
+        };
+        let is_lost = stored_turns == 0 && session_id.is_some_and(is_minted);
+        let too_long = stored_turns - history.len();
         let context = RunContext {
             run: &run,
             events,
@@ -131,15 +135,19 @@ impl ModelAgent {
         let mut tool_loop = ToolLoop::new(&self.spec, context, tools, history, question);
         let ((), answer) = tokio::join!(log.begin(), tool_loop.answer(logged));
         log.end();
+        tool_loop.report_lost_tool_state();
         let (answer, turn) = match answer {
             Ok(answered) => answered,
             Err(error) => return Err(self.fail(tool_loop, session, error).await),
         };
-        let removed_turns = session.turns.len() - tool_loop.history.len();
-        let mut removals = match self.memory.append(session, turn, removed_turns).await {
-            Ok(removals) => removals,
-            Err(error) => return Err(tool_loop.fail(error)),
-        };
+        let mut removals = Vec::new();
+        if let Some(session) = session {
+            let removed_turns = stored_turns - tool_loop.history.len();
+            match self.memory.append(session, turn, removed_turns).await {
+                Ok(steps) => removals = steps,
+                Err(error) => return Err(tool_loop.fail(error)),
+            }
+        }
         if too_long > 0 {
             let reason = "the history exceeds spec.orchestration.history_bytes of the agent";
             removals.push(removal(too_long, reason));
@@ -166,15 +174,52 @@ impl ModelAgent {
         })
     }
 
+    /// A chat has no session: it brings its history, and its client never learns the id.
+    async fn read_session(&self, run: &Run) -> Result<Option<StoredSession>, RunError> {
+        if run.chat_user().is_some() {
+            return Ok(None);
+        }
+        if run.body.request.session_id.is_some() {
+            self.memory.replicated.update(&run.session).await;
+        }
+        let deleted = deleted_turns::read(&run.headers);
+        let id = run.headers.get(RUN_ID).and_then(|id| id.to_str().ok());
+        let attempt = id.map(|id| Attempt::new(id, run.headers.contains_key(IS_RESUMED)));
+        Ok(Some(
+            self.memory
+                .read(&run.session, &run.client, &deleted, attempt)
+                .await?,
+        ))
+    }
+
+    /// The conversation that owns the MCP sessions of a run.
+    fn conversation(&self, run: &Run) -> Conversation {
+        let last_deletion = self.memory.last_deletion(&run.session, &run.client);
+        match run.chat_user() {
+            Some(user) => Conversation::Chat {
+                client: run.client.clone(),
+                user: user.as_bytes().to_vec(),
+                last_deletion,
+            },
+            None => Conversation::Session {
+                key: run.session.clone(),
+                last_deletion,
+            },
+        }
+    }
+
     /// Ends a run without an answer. If it may have acted, the session keeps its tool calls, so that
     /// the model does not repeat them at the next question.
     async fn fail(
         &self,
         mut tool_loop: ToolLoop<'_>,
-        session: StoredSession,
+        session: Option<StoredSession>,
         error: RunError,
     ) -> RunError {
-        if tool_loop.forbids_retry() {
+        if tool_loop.forbids_retry()
+            && let Some(mut session) = session
+        {
+            session.mark_failed();
             let stored = self
                 .memory
                 .append(session, tool_loop.failed_turn(), 0)

@@ -17,9 +17,17 @@ use astromesh_core::identity::client_name::ClientName;
 use astromesh_models::Models;
 use astromesh_telemetry::traces::TraceHeaders;
 use hyper::HeaderMap;
+use hyper::header::{HeaderName, HeaderValue};
 use run_request::RunBody;
 use session_key::SessionKey;
 use std::sync::Arc;
+
+/// Marks the run of a chat. It has a hash of the client and of the `user` of the request.
+pub(crate) const CHAT_USER: HeaderName = HeaderName::from_static("x-astromesh-chat-user");
+
+/// Marks a request whose client is connected to this node, so no other node would resume the run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LocalClient;
 
 /// One run of an agent.
 pub(crate) struct Run {
@@ -35,4 +43,16 @@ pub(crate) struct Run {
     pub(crate) sent: Option<String>,
     /// Whether the file of the agent allows a repetition of this request, whatever it has done.
     pub(crate) is_idempotent: bool,
+    /// Whether its request has the mark [`LocalClient`].
+    pub(crate) has_local_client: bool,
+}
+
+impl Run {
+    /// Identifies the user, if this is the run of a chat.
+    pub(crate) fn chat_user(&self) -> Option<&HeaderValue> {
+        if self.body.request.session_id.is_some() {
+            return None;
+        }
+        self.headers.get(CHAT_USER)
+    }
 }

@@ -1,13 +1,16 @@
-//! What agents remember. `memory` is the interface for runs. It keeps the sessions in `cache`, with
-//! `copies` on other nodes and a `file` on the disk, or else in the `store` that all nodes share.
+//! What agents remember. `memory` is the interface for runs, and keeps the sessions in a `store`:
+//! the `replicated_store`, with `copies` on other nodes and a `file`, or the `redis_store`.
 
+pub(crate) mod attempt;
 pub(crate) mod copies;
 pub(crate) mod deleted_turns;
 pub(crate) mod file;
+mod history_limit;
 mod last_use;
 pub(crate) mod memory;
 pub(crate) mod redis_store;
 pub(crate) mod replicated_store;
 pub(crate) mod run_logs;
+mod store;
 pub(crate) mod thoughts;
 pub(crate) mod turn_list;

@@ -13,7 +13,9 @@ pub(crate) mod tool_names;
 
 use crate::run::text::{STEP_CHARS, excerpt};
 use crate::tools::call_context::{ToolCallContext, ToolCaller};
-use crate::tools::mcp::client::{McpServer, McpTool};
+use crate::tools::mcp::client::{CallError, McpServer, McpTool};
+use crate::tools::mcp::session_pool::{Conversation, SessionLease, SessionPool};
+use crate::tools::mcp::tool_list::ToolList;
 use astromesh_core::config::agent::tool::{ToolKind, ToolSpec};
 use astromesh_core::config::settings::Environment;
 use astromesh_core::http::outbound::OutboundClient;
@@ -22,6 +24,7 @@ use astromesh_telemetry::traces::TraceHeaders;
 use endpoint::{Arguments, ToolEndpoint};
 use futures_util::future::join_all;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use maia::Label;
 use secrecy::ExposeSecret;
 use serde_json::{Value, json as value};
 use std::collections::BTreeSet;
@@ -44,7 +47,7 @@ const MAX_REJECTED: usize = 16;
 #[derive(Debug)]
 pub(crate) struct ConfiguredTools {
     tools: Vec<Arc<CallableTool>>,
-    servers: Vec<ToolServer>,
+    servers: Vec<Arc<ToolServer>>,
 }
 
 /// An MCP server in an agent file.
@@ -53,16 +56,27 @@ struct ToolServer {
     /// The names of its tools begin with it.
     name: String,
     server: Arc<McpServer>,
+    list: Arc<ToolList>,
+    /// `None` if all conversations share one session.
+    sessions: Option<Arc<SessionPool>>,
     /// The variables and files with its secrets.
     headers_env: Vec<(HeaderName, String)>,
     /// For a call of one of its tools.
     timeout: Option<Duration>,
 }
 
+/// An MCP server as one run uses it.
+#[derive(Debug)]
+struct LeasedServer {
+    entry: Arc<ToolServer>,
+    lease: Option<SessionLease>,
+}
+
 /// The tools for one run.
 #[derive(Debug)]
 pub(crate) struct Tools {
     tools: Vec<Arc<CallableTool>>,
+    servers: Vec<Arc<LeasedServer>>,
     /// What is missing, with the reason: the name of a tool, or of an MCP server without some of its tools.
     pub(crate) missing: Vec<(String, String)>,
     /// How many tools the model's server has rejected.
@@ -89,7 +103,7 @@ enum ToolBackend {
     DatetimeNow,
     HttpRequest(OutboundClient),
     Remote(Box<ToolEndpoint>),
-    Mcp(Arc<McpServer>, Arc<McpTool>),
+    Mcp(Arc<LeasedServer>, Arc<McpTool>),
 }
 
 /// How a call has ended.
@@ -112,7 +126,11 @@ pub(crate) struct ToolError {
 
 impl ConfiguredTools {
     /// Fails if a secret for a server is missing from `environment`.
-    pub(crate) fn new(specs: &[ToolSpec], environment: &Environment) -> Result<Self, String> {
+    pub(crate) fn new(
+        agent: &Label,
+        specs: &[ToolSpec],
+        environment: &Environment,
+    ) -> Result<Self, String> {
         let (mut tools, mut servers) = (Vec::new(), Vec::new());
         for spec in specs {
             let (kind, description, parameters) = match &spec.kind {
@@ -135,15 +153,31 @@ impl ConfiguredTools {
                     description.clone(),
                     value!(parameters),
                 ),
-                ToolKind::Mcp { url, headers_env } => {
+                ToolKind::Mcp {
+                    url,
+                    headers_env,
+                    shared_session,
+                    idle_sessions,
+                } => {
                     let headers = secret_headers(headers_env, environment)?;
                     let endpoint = ToolEndpoint::new(url, headers);
-                    servers.push(ToolServer {
+                    let server = Arc::new(McpServer::new(endpoint));
+                    let sessions = if *shared_session {
+                        None
+                    } else {
+                        Some(Arc::new(SessionPool::new(
+                            Arc::clone(&server),
+                            *idle_sessions,
+                        )))
+                    };
+                    servers.push(Arc::new(ToolServer {
                         name: spec.name.clone(),
-                        server: Arc::new(McpServer::new(endpoint)),
+                        list: Arc::new(ToolList::new(agent.clone(), Arc::clone(&server))),
+                        sessions,
+                        server,
                         headers_env: headers_env.clone(),
                         timeout: spec.timeout,
-                    });
+                    }));
                     continue;
                 }
             };
@@ -171,12 +205,39 @@ impl ConfiguredTools {
         self.tools.is_empty() && self.servers.is_empty()
     }
 
-    /// The tools for a run that begins now.
-    pub(crate) async fn available(&self, caller: ToolCaller, repeats_calls: bool) -> Tools {
-        let lists = join_all(self.servers.iter().map(|entry| entry.server.tools())).await;
+    /// The lists of its MCP servers.
+    pub(crate) fn lists(&self) -> impl Iterator<Item = &Arc<ToolList>> {
+        self.servers.iter().map(|entry| &entry.list)
+    }
+
+    /// Closes the MCP sessions of all conversations.
+    pub(crate) async fn close_sessions(&self) {
+        let mut closing = Vec::new();
+        for entry in &self.servers {
+            closing.extend(entry.sessions.as_deref().map(SessionPool::close_all));
+        }
+        join_all(closing).await;
+    }
+
+    /// The tools for a run of this conversation that begins now.
+    pub(crate) async fn available(
+        &self,
+        caller: ToolCaller,
+        conversation: &Conversation,
+        repeats_calls: bool,
+    ) -> Tools {
+        let mut servers = Vec::new();
+        for entry in &self.servers {
+            servers.push(Arc::new(LeasedServer {
+                entry: Arc::clone(entry),
+                lease: entry.sessions.as_ref().map(|pool| pool.lease(conversation)),
+            }));
+        }
+        let lists = join_all(self.servers.iter().map(|entry| entry.list.get())).await;
         let (mut listed, mut missing) = (Vec::new(), Vec::new());
         let mut known = BTreeSet::new();
-        for (entry, list) in self.servers.iter().zip(lists) {
+        for (server, list) in servers.iter().zip(lists) {
+            let entry = &server.entry;
             let list = match list {
                 Ok(list) => list,
                 Err(reason) => {
@@ -191,7 +252,7 @@ impl ConfiguredTools {
                     continue;
                 }
                 if self.tools.len() + listed.len() < MAX_TOOLS {
-                    listed.push((full_name, (entry, tool)));
+                    listed.push((full_name, (server, tool)));
                 } else {
                     left_out.push(tool.name.clone());
                 }
@@ -211,17 +272,18 @@ impl ConfiguredTools {
         let names = tool_names::valid_names(&full_names);
         let names = names.into_iter().skip(self.tools.len());
         let listed = listed.into_iter().zip(names);
-        let listed = listed.map(|((full_name, (entry, tool)), name)| {
+        let listed = listed.map(|((full_name, (server, tool)), name)| {
             Arc::new(CallableTool {
-                definition: definition(&name, &tool.description, &tool.input_schema),
+                definition: definition(&name, tool.description(), &tool.input_schema),
                 full_name,
                 name,
-                kind: ToolBackend::Mcp(Arc::clone(&entry.server), tool),
-                timeout: entry.timeout,
+                kind: ToolBackend::Mcp(Arc::clone(server), tool),
+                timeout: server.entry.timeout,
             })
         });
         Tools {
             tools: self.tools.iter().cloned().chain(listed).collect(),
+            servers,
             missing,
             rejected: 0,
             repeats_calls,
@@ -293,6 +355,39 @@ impl Tools {
     /// Counts a call that another node has made, so that later calls get the same keys as there.
     pub(crate) fn skip_call(&self, name: &str, arguments: &str) {
         drop(self.begin_call(name, arguments));
+        if let Some(server) = self.find_server(name)
+            && let Some(lease) = &server.lease
+        {
+            lease.record_call_elsewhere();
+        }
+    }
+
+    /// The names of the MCP servers at which this run has got a new session in place of an earlier
+    /// one. `earlier_calls` are the names of the tools in the history.
+    pub(crate) fn servers_with_lost_state(
+        &self,
+        earlier_calls: &(impl Iterator<Item = String> + Clone),
+    ) -> Vec<String> {
+        let mut names = Vec::new();
+        for server in &self.servers {
+            let is_its_tool = |name: String| {
+                self.find_server(&name)
+                    .is_some_and(|found| Arc::ptr_eq(found, server))
+            };
+            if let Some(lease) = &server.lease
+                && lease.check_for_loss(|| earlier_calls.clone().any(is_its_tool))
+            {
+                names.push(server.entry.name.clone());
+            }
+        }
+        names
+    }
+
+    fn find_server(&self, tool: &str) -> Option<&Arc<LeasedServer>> {
+        match &self.find(tool)?.kind {
+            ToolBackend::Mcp(server, _) => Some(server),
+            _ => None,
+        }
     }
 
     /// Whether a second call does no harm. Without such a tool or valid arguments, there is no call.
@@ -380,11 +475,29 @@ impl ToolBackend {
             Self::DatetimeNow => datetime::now(arguments),
             Self::HttpRequest(client) => http_request::send(client, arguments, context).await,
             Self::Remote(server) => server.for_model(server.call(arguments, context).await),
-            Self::Mcp(server, tool) => {
-                let result = server.call(tool, arguments, context).await;
-                server.endpoint.for_model(result)
-            }
+            Self::Mcp(server, tool) => server.call(tool, arguments, context).await,
         }
+    }
+}
+
+impl LeasedServer {
+    async fn call(
+        &self,
+        tool: &McpTool,
+        arguments: &Arguments,
+        context: &ToolCallContext,
+    ) -> Result<String, String> {
+        let server = &self.entry.server;
+        let own = self.lease.as_ref().map(|lease| &*lease.session);
+        let result = match server.call(own, tool, arguments, context).await {
+            Ok(text) => Ok(text),
+            Err(CallError::Tool(text)) => Err(text),
+            Err(CallError::Server(text)) => {
+                self.entry.list.request_check();
+                Err(text)
+            }
+        };
+        server.endpoint.for_model(result)
     }
 }
 

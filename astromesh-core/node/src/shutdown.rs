@@ -59,7 +59,7 @@ pub(crate) async fn shut_down(app: &Arc<App>, listener: &mut Listener) {
         () = save_now => (),
         () = drain => (),
     }
-    save_state(app, deadline).await;
+    tokio::join!(save_state(app, deadline), app.agents.close_tool_sessions());
 }
 
 async fn drain_and_leave(app: &Arc<App>, deadline: Instant) {

@@ -118,6 +118,9 @@ pub struct AgentServer {
     /// Why the node cannot run it now. Absent if it can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    /// How many of its MCP servers do not list their tools. Absent if all do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_tool_servers: Option<usize>,
     /// How many of its runs the node does at once: its slots. Absent for nodes of earlier releases, which take no reservations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<usize>,

@@ -258,6 +258,9 @@ fn earlier_server(
     request: &ReceivedRequest,
     _: usize,
 ) -> Option<hyper::Response<astromesh_core::http::Body>> {
+    if request.method == "DELETE" {
+        return reply(405, "text/plain", "");
+    }
     assert_eq!(request.headers["authorization"], "Bearer secret-token");
     let message = request.json();
     let session = request.headers.get("mcp-session-id");
@@ -412,6 +415,9 @@ async fn tools_work_at_once_after_their_server_was_restarted() {
         let session = Arc::new(AtomicUsize::new(0));
         let current = Arc::clone(&session);
         let server = MockServer::new(move |request, _| {
+            if request.method == "DELETE" {
+                return reply(405, "text/plain", "");
+            }
             let (message, session) = (request.json(), current.load(Ordering::SeqCst));
             let known = request.headers.get("mcp-session-id");
             let result = match message["method"].as_str().unwrap() {
@@ -429,7 +435,10 @@ async fn tools_work_at_once_after_their_server_was_restarted() {
             response
         })
         .await;
-        let tools = format!("{{name: t, type: mcp, url: '{}'}}", server.url("/mcp"));
+        let tools = format!(
+            "{{name: t, type: mcp, url: '{}', shared_session: true}}",
+            server.url("/mcp")
+        );
         let (node, _model, _folder) = node_that_calls(&tools, &["t_look", "t_look"]).await;
         run(&node, "ana", "hi").await;
         session.store(1, Ordering::SeqCst);
@@ -683,7 +692,11 @@ async fn an_empty_page_does_not_end_a_list_of_tools() {
     let (node, model, _folder) = node_with_tools(&tools, &[]).await;
     run(&node, "ana", "hi").await;
     assert_eq!(offered(&model.requests()[0]), ["web_search"]);
-    assert_eq!(server.requests().len(), 3 + 100);
+    assert_eq!(
+        server.requests().len(),
+        3 + 2,
+        "a repeated cursor ends a list"
+    );
     node.kill().await;
 }
 

@@ -6,9 +6,11 @@ mod completion;
 
 use crate::run::outcome::with_run_headers;
 use crate::run::question::{self, is_text};
-use crate::run::run_request;
+use crate::run::{CHAT_USER, run_request};
 use crate::{Agents, MAX_BODY};
 use astromesh_core::http::response::Response;
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::identity::session_owner::hmac_digits;
 use astromesh_core::json_tree;
 use astromesh_core::text::excerpt;
 use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};
@@ -33,8 +35,22 @@ struct ChatRequest {
     stream: Option<bool>,
     #[serde(default)]
     stream_options: Value,
+    #[serde(default)]
+    user: Value,
     #[serde(flatten)]
     others: Map<String, Value>,
+}
+
+/// What a chat asks for.
+#[derive(Debug)]
+struct Chat {
+    /// The body of the run.
+    run: Value,
+    is_stream: bool,
+    /// Whether a stream ends with the number of tokens.
+    has_usage: bool,
+    /// The field `user` as JSON.
+    user: String,
 }
 
 impl Agents {
@@ -53,15 +69,26 @@ impl Agents {
                 &format!("no node has an agent {:?}", excerpt(name)),
             );
         };
-        let (run, is_stream, has_usage) = match read(body) {
-            Ok(run) => run,
+        let Chat {
+            run,
+            is_stream,
+            has_usage,
+            user,
+        } = match read(body) {
+            Ok(chat) => chat,
             Err(reason) => return error(StatusCode::BAD_REQUEST, &reason),
         };
         let completion = ChatCompletion::new(agent.clone(), is_stream, has_usage);
         if run["query"].as_str().is_some_and(is_background_task) {
             return completion.nothing();
         }
-        let request = run_request::for_agent(head, &agent, into_body(run));
+        let user = hmac_digits(
+            ClientName::of_request(&head.headers).as_str().as_bytes(),
+            &user.into_bytes(),
+        );
+        let user = HeaderValue::from_str(&user).expect("digits are visible ASCII");
+        let mut request = run_request::for_agent(head, &agent, into_body(run));
+        request.headers_mut().insert(CHAT_USER, user);
         let (reader, response) = self.begin_run(client, &agent, request).await;
         let headers = response.headers().clone();
         with_run_headers(completion.translate(reader, response).await, headers)
@@ -81,8 +108,7 @@ fn into_body(mut run: Value) -> String {
     text
 }
 
-/// Returns the body of the run, whether the client wants a stream, and whether that ends with the number of tokens.
-fn read(body: &[u8]) -> Result<(Value, bool, bool), String> {
+fn read(body: &[u8]) -> Result<Chat, String> {
     let request: ChatRequest =
         json_tree::parse_lossy(body).map_err(|error| format!("expected a chat: {error}"))?;
     let mut messages = request.messages;
@@ -109,11 +135,12 @@ fn read(body: &[u8]) -> Result<(Value, bool, bool), String> {
     if !messages.is_empty() {
         run["context"]["conversation"] = Value::Array(messages);
     }
-    Ok((
+    Ok(Chat {
         run,
         is_stream,
-        request.stream_options["include_usage"] == true,
-    ))
+        has_usage: request.stream_options["include_usage"] == true,
+        user: request.user.to_string(),
+    })
 }
 
 /// The form of the answer that the client prescribes. Fails if agents do not support it, because the client could read no other form.
@@ -180,11 +207,14 @@ mod tests {
             ),
         ] {
             let body = value!({ "messages": messages }).to_string();
-            let run = read(body.as_bytes()).expect("a chat");
-            assert_eq!(run, (expected, false, false));
+            let chat = read(body.as_bytes()).expect("a chat");
+            assert_eq!(
+                (chat.run, chat.is_stream, chat.has_usage),
+                (expected, false, false)
+            );
         }
         let null = r#"{"messages":[{"role":"user","content":"a"}],"stream":null}"#;
-        assert!(read(null.as_bytes()).is_ok_and(|(_, is_stream, _)| !is_stream));
+        assert!(read(null.as_bytes()).is_ok_and(|chat| !chat.is_stream));
         for bad in [
             "{}",
             "7",
@@ -208,7 +238,7 @@ mod tests {
         ] {
             let messages = value!([{"role": "user", "content": "a"}]);
             let body = value!({"messages": messages, field: value}).to_string();
-            let run = read(body.as_bytes()).map(|(run, ..)| run.get(RESPONSE_FORMAT).cloned());
+            let run = read(body.as_bytes()).map(|chat| chat.run.get(RESPONSE_FORMAT).cloned());
             let found = run.as_ref().map_err(|reason| reason.split_once(':'));
             let found = found.map_err(|parts| parts.map_or("", |(name, _)| name));
             assert_eq!(found.cloned(), expected, "{body}");

@@ -33,7 +33,12 @@ impl AgentRegistry {
     /// Checks all servers again and again, and notifies `changed` when an agent becomes available or unavailable. Never ends.
     pub(crate) async fn keep_checking(&self, changed: &Notify) {
         let checks = self.checks(|_| true);
-        join_all(checks.iter().map(|check| check.repeat(changed))).await;
+        let servers = join_all(checks.iter().map(|check| check.repeat(changed)));
+        let mut tool_servers = Vec::new();
+        for tools in self.tools() {
+            tool_servers.extend(tools.lists().map(|list| list.keep_checking()));
+        }
+        tokio::join!(servers, join_all(tool_servers));
         pending::<()>().await;
     }
 

@@ -8,11 +8,15 @@ use crate::http_agent::server::Server;
 use crate::model_agent::ModelAgent;
 use crate::run::Run;
 use crate::sessions::memory::AgentMemory;
-use astromesh_core::api::{AgentServer, QueuedRequests, ServiceKind, Withheld};
+use crate::tools::ConfiguredTools;
+use astromesh_core::api::{
+    AgentServer, QueuedRequests, ReplicaReport, ReplicaState, ServiceKind, Withheld,
+};
 use astromesh_core::config::agent::{Agent, AgentKind, Llm};
 use astromesh_core::config::settings::{Environment, Service, Settings};
 use astromesh_core::http::Pool;
 use astromesh_core::http::response::{Response, error_response};
+use astromesh_core::text::excerpt;
 use astromesh_telemetry::replica_log::ReplicaLog;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
@@ -183,6 +187,14 @@ impl AgentRegistry {
         agents.filter_map(|(name, agent)| Some((name, agent.http_server()?)))
     }
 
+    /// The tools of each agent that a model runs.
+    pub(crate) fn tools(&self) -> Vec<&ConfiguredTools> {
+        self.agents
+            .values()
+            .filter_map(|agent| agent.tools())
+            .collect()
+    }
+
     /// Whether any agent has a run at this host and port.
     pub(crate) fn has_runs_at(&self, address: &Url) -> bool {
         let running = self.agents.values().filter(|agent| agent.active_runs() > 0);
@@ -257,7 +269,45 @@ impl RegisteredAgent {
             parallel: Some(self.slots),
             recent_requests: Vec::new(),
             active_requests: self.active_runs(),
-            health: self.log.report(),
+            health: self.health(),
+            failing_tool_servers: self.failing_tool_servers(),
+        }
+    }
+
+    /// How many of its MCP servers do not list their tools. `None` if all do.
+    pub(crate) fn failing_tool_servers(&self) -> Option<usize> {
+        let count = self
+            .tools()?
+            .lists()
+            .filter(|list| list.is_failing())
+            .count();
+        (count > 0).then_some(count)
+    }
+
+    /// How its runs have ended. Without its tools it is at best degraded, although runs succeed.
+    fn health(&self) -> Option<ReplicaReport> {
+        let mut health = self.log.report();
+        for list in self.tools().into_iter().flat_map(ConfiguredTools::lists) {
+            let Some(error) = list.last_error() else {
+                continue;
+            };
+            let report = health.get_or_insert_default();
+            let reason = format!("it cannot reach its tools: {}", excerpt(&error));
+            if list.is_failing() && report.state != ReplicaState::Failing {
+                report.state = ReplicaState::Degraded;
+                report.reason = Some(reason);
+            } else {
+                // Other nodes report a recovery only if the reason stays.
+                report.reason.get_or_insert(reason);
+            }
+        }
+        health
+    }
+
+    fn tools(&self) -> Option<&ConfiguredTools> {
+        match &self.runner {
+            Runner::Llm(agent) => Some(&agent.tools),
+            Runner::Echo | Runner::Http(_) => None,
         }
     }
 

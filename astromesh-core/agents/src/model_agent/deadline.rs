@@ -41,7 +41,7 @@ impl Deadline {
     /// The pause before a model is asked again that has failed with `error`, after pauses that add
     /// up to `waited`. `None` if that is no rate limit, or lasts too long.
     pub(super) fn rate_limit_pause(self, error: &RunError, waited: Duration) -> Option<Duration> {
-        if error.status != StatusCode::TOO_MANY_REQUESTS {
+        if error.status != StatusCode::TOO_MANY_REQUESTS || error.is_final {
             return None;
         }
         let time_left = MAX_RATE_LIMIT_WAIT.saturating_sub(waited);

@@ -8,7 +8,7 @@ use crate::run::event_stream::EventSender;
 use crate::run::nesting::number;
 use astromesh_core::api::{HOPS_HEADER, PROVIDER_HEADER};
 use astromesh_core::http::read_bounded;
-use astromesh_core::http::response::Response;
+use astromesh_core::http::response::{Response, is_retry_forbidden};
 use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_core::model_api::{SentText, is_too_long};
 use hyper::StatusCode;
@@ -65,6 +65,7 @@ async fn read_error(response: Response) -> RunError {
     );
     RunError {
         retry_after: head.headers.get(RETRY_AFTER).cloned(),
+        is_final: is_retry_forbidden(&head.headers),
         rejection: rejection(head.status, &message),
         ..RunError::new(status, detail)
     }

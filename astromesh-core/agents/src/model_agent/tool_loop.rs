@@ -369,6 +369,19 @@ impl<'a> ToolLoop<'a> {
         }
     }
 
+    /// Adds a step for each MCP server whose state from earlier calls was gone in this run.
+    pub(super) fn report_lost_tool_state(&mut self) {
+        const REASON: &str = "the state of earlier calls is lost, because the conversation has a new session at this MCP server: the server has ended the last one, more than idle_sessions were unused, or the node has changed";
+        let earlier_calls = self
+            .history
+            .iter()
+            .flatten()
+            .flat_map(HistoryMessage::called_tools);
+        for name in self.tools.servers_with_lost_state(&earlier_calls) {
+            self.add_step(value!({"type": "tool_session", "tool": name, "reason": REASON}));
+        }
+    }
+
     pub(crate) fn add_step(&mut self, step: Value) {
         self.events.send(&value!({ "step": step }));
         self.steps.push(step);

@@ -7,8 +7,9 @@ use crate::MAX_RUN_RESPONSE_BYTES;
 use crate::run::error::RunError;
 use crate::run::outcome::with_run_headers;
 use astromesh_core::api::AGENT_SERVER_HEADER;
-use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{Response, is_retry_forbidden};
+use astromesh_core::http::{full, read_bounded};
+use astromesh_core::json_tree;
 use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_router::Routed;
 use hyper::StatusCode;
@@ -29,11 +30,23 @@ pub(super) async fn mark_acted(response: Response) -> Response {
 
 /// Many clients and proxies know no `X-Should-Retry`, and take 429 and 503 for "nothing was done".
 /// The server of an agent decides that for its own errors.
-pub(super) fn replace_status(response: &mut Response) {
-    if matches!(response.status().as_u16(), 429 | 503)
-        && is_retry_forbidden(response.headers())
-        && !response.headers().contains_key(AGENT_SERVER_HEADER)
+pub(super) async fn replace_status(response: Response) -> Response {
+    if !matches!(response.status().as_u16(), 429 | 503)
+        || !is_retry_forbidden(response.headers())
+        || response.headers().contains_key(AGENT_SERVER_HEADER)
     {
-        *response.status_mut() = StatusCode::BAD_GATEWAY;
+        return response;
     }
+    let (mut head, body) = response.into_parts();
+    let Ok(body) = read_bounded(body, MAX_RUN_RESPONSE_BYTES).await else {
+        let error = RunError::bad_gateway("the run has failed, and its error broke off");
+        return with_run_headers(error.acted_if(true).into_response(), head.headers);
+    };
+    // The header alone may be that of a model, in a run that has done nothing.
+    let is_harmless =
+        json_tree::outline_lossy(&body).is_ok_and(|error| error["may_have_acted"] != true);
+    if !is_harmless {
+        head.status = StatusCode::BAD_GATEWAY;
+    }
+    Response::from_parts(head, full(body))
 }

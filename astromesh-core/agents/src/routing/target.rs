@@ -4,8 +4,11 @@ use crate::MAX_BODY;
 use crate::model_agent::run_log::RUN_ID;
 use crate::routing::request_body::SESSION_LOOKUP;
 use crate::routing::retry_advice::{self, is_unknown};
+use crate::run::LocalClient;
 use crate::service::Agents;
-use astromesh_core::api::{AgentServer, HOPS_HEADER, IDEMPOTENCY_KEY, NodeServers, SlotTarget};
+use astromesh_core::api::{
+    AgentServer, HOPS_HEADER, IDEMPOTENCY_KEY, NodeServers, ReplicaState, SlotTarget,
+};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::body_limit::UploadTimeout;
 use astromesh_core::http::response::{Response, error_response};
@@ -13,19 +16,22 @@ use astromesh_core::http::{Body, full};
 use astromesh_core::text::text_file::plain_json;
 use astromesh_router::{
     Admission, ErrorResponses, FindQueues, Job, LocalRunner, Need, NotRun, Ranking, Rejection,
-    RequestOrigin, Routed, Session, Target,
+    RequestOrigin, Routed, Session, Target, can_take_over,
 };
 use http_body_util::BodyExt;
 use hyper::header::HeaderValue;
 use hyper::{Request, StatusCode};
-use maia::Label;
 use maia::selector::Candidate;
 use maia::view::Capability;
+use maia::{Label, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a run whose node died waits for the lists of agents of other nodes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Puts a replica behind all others, also if it has the session, which counts 1.
+const WITHOUT_TOOLS: u8 = 2;
 
 /// The id of a run whose client comes back for the answer.
 #[derive(Clone, Debug)]
@@ -36,6 +42,8 @@ pub(crate) struct AgentRun<'a> {
     agents: &'a Arc<Agents>,
     agent: &'a Label,
     attempt: RunAttempt,
+    /// The node that has the session of the run.
+    session_node: Option<NodeId>,
 }
 
 /// What happens to a run if its node dies.
@@ -55,6 +63,7 @@ impl<'a> AgentRun<'a> {
             agents,
             agent,
             attempt,
+            session_node: None,
         }
     }
 
@@ -91,12 +100,19 @@ impl<'a> AgentRun<'a> {
         let has_key = request.headers().contains_key(IDEMPOTENCY_KEY);
         // A node with static peers is no member, and only this header shows that it is a node.
         let is_forwarded = origin.is_node() || request.headers().contains_key(HOPS_HEADER);
-        let mut routed = router.route(origin, client, &job, self, request).await;
+        let target = Self {
+            session_node: job
+                .session
+                .as_ref()
+                .and_then(|session| session.node.clone()),
+            ..*self
+        };
+        let mut routed = router.route(origin, client, &job, &target, request).await;
         if is_unknown(&routed) && !self.is_idempotent(has_key) {
             routed.response = retry_advice::mark_acted(routed.response).await;
         }
         if !is_forwarded {
-            retry_advice::replace_status(&mut routed.response);
+            routed.response = retry_advice::replace_status(routed.response).await;
         }
         if let (Some(session), Some(node)) = (&job.session, routed.answered_by()) {
             router.remember_session(session, node.clone());
@@ -136,6 +152,50 @@ impl<'a> AgentRun<'a> {
         others + usize::from(self.is_here(|server| server.resumes))
     }
 
+    /// Puts a member last that cannot reach `failing` of its tool servers, if a working replica
+    /// reaches more. An ejection does not count here: runs with tools are the slower ones.
+    fn rank_by_tools(&self, member: &mut Candidate<'_>, failing: usize) {
+        let Some(mesh) = &self.agents.context.mesh else {
+            return;
+        };
+        // A node that resumes no runs makes no copies, so its session would lose the history.
+        if self.session_node.as_ref() == Some(member.id())
+            && !self.has_replica(member, |server| server.resumes)
+        {
+            return;
+        }
+        let is_better = |server: &AgentServer| {
+            let state = server.health.as_ref().map(|health| health.state);
+            server.failing_tool_servers.unwrap_or(0) < failing
+                && state != Some(ReplicaState::Failing)
+        };
+        let nodes = mesh.routing.candidates(Capability::Agent(self.agent));
+        if nodes
+            .iter()
+            .any(|node| can_take_over(&node) && self.has_replica(&node, is_better))
+        {
+            member.preference += WITHOUT_TOOLS;
+        }
+    }
+
+    /// Whether a member has a replica of the agent that meets `condition`.
+    fn has_replica(
+        &self,
+        member: &Candidate<'_>,
+        condition: impl Fn(&AgentServer) -> bool,
+    ) -> bool {
+        if member.is_local {
+            return self.is_here(condition);
+        }
+        let others = self.agents.router.inventory.others();
+        let Some(list) = others.get(member.id()) else {
+            return false;
+        };
+        list.agents
+            .iter()
+            .any(|server| server.name == self.agent.as_str() && condition(server))
+    }
+
     /// Whether this node has the agent, and that is so.
     fn is_here(&self, is_so: impl Fn(&AgentServer) -> bool) -> bool {
         let agent = self.agents.hosted.agent(self.agent);
@@ -166,7 +226,11 @@ impl Ranking for AgentRun<'_> {
         let is_resumed = self.attempt == RunAttempt::Resumed;
         let count = |slots: usize| u32::try_from(slots).unwrap_or(u32::MAX);
         if member.is_local {
-            member.slots = (self.agents.hosted.agent(self.agent)).map(|agent| count(agent.slots));
+            let agent = self.agents.hosted.agent(self.agent);
+            member.slots = agent.as_ref().map(|agent| count(agent.slots));
+            if let Some(failing) = agent.and_then(|agent| agent.failing_tool_servers()) {
+                self.rank_by_tools(member, failing);
+            }
             return !is_resumed || self.is_here(|server| server.resumes);
         }
         let others = self.agents.router.inventory.others();
@@ -176,6 +240,9 @@ impl Ranking for AgentRun<'_> {
             .flat_map(|list| &list.agents);
         let server = agents.find(|server| server.name == self.agent.as_str());
         member.slots = server.and_then(|server| server.parallel).map(count);
+        if let Some(failing) = server.and_then(|server| server.failing_tool_servers) {
+            self.rank_by_tools(member, failing);
+        }
         !is_resumed || server.is_some_and(|server| server.resumes)
     }
 }
@@ -202,8 +269,7 @@ impl LocalRunner for AgentRun<'_> {
     async fn run(&self, mut request: Request<Body>, _: Admission) -> Result<Response, NotRun> {
         let has_client = request.extensions().get::<BackgroundRun>().is_none();
         if self.attempt == RunAttempt::Resumable && has_client {
-            // If this node dies, the client has no connection any more.
-            request.headers_mut().remove(RUN_ID);
+            request.extensions_mut().insert(LocalClient);
         }
         let (head, body) = request.into_parts();
         let body = body.collect().await;

@@ -24,6 +24,9 @@ pub(crate) struct RunError {
     pub(crate) steps: Vec<Value>,
     #[serde(skip)]
     pub(crate) retry_after: Option<HeaderValue>,
+    /// Whether the response of the model forbids a retry, for example because it kills servers.
+    #[serde(skip)]
+    pub(crate) is_final: bool,
     /// Set if the model server rejected the request.
     #[serde(skip)]
     pub(crate) rejection: Option<ModelRejection>,
@@ -49,6 +52,7 @@ impl RunError {
             session_id: None,
             steps: Vec::new(),
             retry_after: None,
+            is_final: false,
             rejection: None,
         }
     }
@@ -78,9 +82,12 @@ impl RunError {
     /// The response has the status of the cause, by which nodes judge the health of the agent.
     pub(crate) fn into_response(self) -> Response {
         let mut response = json(self.status, &self);
-        if self.may_have_acted {
+        if self.may_have_acted || self.is_final {
             forbid_retry(&mut response);
-        } else if let Some(after) = self.retry_after {
+        }
+        if !self.may_have_acted
+            && let Some(after) = self.retry_after
+        {
             response.headers_mut().insert(RETRY_AFTER, after);
         }
         response

@@ -32,6 +32,14 @@ impl HistoryMessage {
         Self::new(&value!({"role": "tool", "tool_call_id": call_id, "content": text}))
     }
 
+    /// The names of the tools that the message calls.
+    pub(crate) fn called_tools(&self) -> Vec<String> {
+        let message: Value = self.parse().unwrap_or_default();
+        let calls = message["tool_calls"].as_array().into_iter().flatten();
+        let names = calls.filter_map(|call| call["function"]["name"].as_str());
+        names.map(str::to_owned).collect()
+    }
+
     /// Earlier releases stored the messages of a model with all fields.
     pub(crate) fn without_empty_fields(self) -> Self {
         let json = self.0.get();

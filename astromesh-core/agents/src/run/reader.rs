@@ -95,8 +95,10 @@ impl RunReader {
     fn read_error(&self, status: StatusCode, headers: HeaderMap, body: Bytes) -> RunOutcome {
         let json = json_tree::outline_lossy(&body).unwrap_or_default();
         let is_of_node = json["detail"].is_string() && !headers.contains_key(AGENT_SERVER_HEADER);
-        let mut error = parse_error(status, &json, &body).acted_if(is_retry_forbidden(&headers));
+        let mut error = parse_error(status, &json, &body);
         if !is_of_node {
+            // A node says this in the body, because its header may be that of a model.
+            error.may_have_acted |= is_retry_forbidden(&headers);
             let colon = if error.detail.is_empty() { "" } else { ": " };
             error.detail = format!(
                 "agent {:?}: its server answered with {status}{colon}{}",

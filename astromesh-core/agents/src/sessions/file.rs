@@ -298,6 +298,7 @@ fn restore(bytes: &[u8], sessions: &ReplicatedStore) -> Result<(), Box<dyn Error
 mod tests {
     use super::*;
     use crate::run::session_key::SessionKey;
+    use crate::sessions::attempt::Attempt;
     use crate::sessions::turn_list::TurnList;
     use astromesh_core::config::settings::{Environment, Flags};
     use astromesh_core::deletion::tombstones::DataId;
@@ -462,6 +463,24 @@ mod tests {
         assert_eq!(ids(&new), ["after", "before"]);
         drop(new);
         assert_eq!(ids(&start(home.path(), |_| ())), ["after", "before"]);
+    }
+
+    #[test]
+    fn a_released_file_has_the_attempts_of_its_turns() {
+        let sample = include_str!("../../../../tests/released/0.1.7/node/sessions.jsonl");
+        let line = sample.lines().nth(1).expect("a session");
+        let stored: SessionUpdate = serde_json::from_str(line).expect("it opens");
+        let sessions = ReplicatedStore::new(&Default::default());
+        sessions.merge(&stored.session, stored.turns);
+        let turns = sessions.turns(&stored.session).stored_turns();
+        let attempts: Vec<_> = turns.iter().map(|turn| turn.attempt).collect();
+        assert_eq!(
+            attempts,
+            [
+                Some(Attempt::new("a", false)),
+                Some(Attempt::new("b", true))
+            ]
+        );
     }
 
     #[test]

@@ -1,22 +1,25 @@
 //! What this node remembers for agents: the sessions, in its memory or on a server that nodes share, and the logs of runs.
 
 use crate::run::error::RunError;
-use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
+use crate::sessions::attempt::Attempt;
 use crate::sessions::copies::{self, SessionCopies, SessionReply, SessionUpdate};
+use crate::sessions::history_limit::HistoryLimit;
 use crate::sessions::redis_store::RedisStore;
 use crate::sessions::replicated_store::{ReplicatedStore, last_deleted_for};
 use crate::sessions::run_logs;
+use crate::sessions::store::{NewTurn, SessionStore};
 use crate::sessions::thoughts::with_short_thoughts;
 use crate::sessions::turn_list::{Turn, TurnId};
-use astromesh_core::api::{DataToDelete, DeletionRequest, NodeDeletion, SessionStatus};
+use astromesh_core::api::{DeletionRequest, NodeDeletion, SessionStatus};
 use astromesh_core::config::error::ConfigError;
 use astromesh_core::config::settings::{HttpLimits, Settings};
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_mesh::Membership;
 use astromesh_router::Router;
-use serde_json::{Value, json as value};
+use secrecy::SecretString;
+use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,9 +27,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The sessions and the logs of runs.
 #[derive(Debug)]
 pub(crate) struct AgentMemory {
-    /// Empty if there is a server.
+    /// It has the tombstones, also if the sessions are in another store.
     pub(crate) replicated: Arc<ReplicatedStore>,
-    pub(crate) store: Option<RedisStore>,
+    store: Arc<dyn SessionStore>,
     pub(crate) run_logs: Arc<ReplicatedStore>,
     /// How many runs continued a session without a history.
     lost: AtomicU64,
@@ -39,6 +42,8 @@ pub(crate) struct StoredSession {
     /// The turns, the oldest first.
     pub(crate) turns: VecDeque<Turn>,
     ids: Vec<TurnId>,
+    last_read: Option<TurnId>,
+    attempt: Option<Attempt>,
     /// The client of the run.
     client: ClientName,
     /// What deletes the session, if it is deleted: the session itself, and all data of each client that is known to have taken part.
@@ -49,25 +54,40 @@ pub(crate) struct StoredSession {
     last_deleted: TurnId,
 }
 
+impl StoredSession {
+    /// The turns for a model that gets at most `max_bytes` of them.
+    pub(crate) fn history(&self, max_bytes: Option<usize>) -> VecDeque<Turn> {
+        let limit = HistoryLimit::from_bytes(max_bytes.unwrap_or(usize::MAX));
+        let trimmed = self.turns.len() - limit.count_kept(self.turns.iter());
+        self.turns.range(trimmed..).cloned().collect()
+    }
+
+    /// Marks the turn of this run as one without an answer.
+    pub(crate) fn mark_failed(&mut self) {
+        self.attempt = self.attempt.map(Attempt::failed);
+    }
+}
+
 /// The step of an answer that says what the session or the model has lost.
 pub(crate) fn removal(turns: usize, reason: &str) -> Value {
-    value!({"type": "history", "removed_turns": turns, "reason": reason})
+    json!({"type": "history", "removed_turns": turns, "reason": reason})
 }
 
 impl AgentMemory {
     /// Fails if the URL of the session store is wrong.
     pub(crate) fn new(settings: &Settings) -> Result<Self, ConfigError> {
-        let store = settings.session_store.as_ref().map(RedisStore::new);
-        Ok(Self {
-            store: store.transpose()?,
-            ..Self::without_store(&settings.limits)
-        })
+        let mut memory = Self::on_nodes(&settings.limits);
+        if let Some(server) = &settings.session_store {
+            memory.store = Arc::new(RedisStore::new(server, &settings.limits)?);
+        }
+        Ok(memory)
     }
 
-    fn without_store(limits: &HttpLimits) -> Self {
+    fn on_nodes(limits: &HttpLimits) -> Self {
+        let replicated = Arc::new(ReplicatedStore::new(limits));
         Self {
-            replicated: Arc::new(ReplicatedStore::new(limits)),
-            store: None,
+            replicated: Arc::clone(&replicated),
+            store: replicated,
             run_logs: Arc::new(run_logs::logs(limits)),
             lost: AtomicU64::new(0),
         }
@@ -76,10 +96,17 @@ impl AgentMemory {
     /// Keeps copies on other nodes from now on, if the settings permit it.
     pub(crate) fn share(&self, settings: &Settings, router: &Arc<Router>, mesh: &Arc<Membership>) {
         let copies = |ask_timeout| SessionCopies::new(settings, router, mesh, ask_timeout);
-        self.run_logs.share(copies(run_logs::ASK_TIMEOUT));
-        if self.store.is_none() {
-            self.replicated.share(copies(copies::ASK_TIMEOUT));
+        if let Some(copies) = copies(run_logs::ASK_TIMEOUT) {
+            self.run_logs.share(copies);
         }
+        if let Some(copies) = copies(copies::ASK_TIMEOUT) {
+            self.store.share(copies);
+        }
+    }
+
+    /// Uses this password for new connections to the store.
+    pub(crate) fn set_password(&self, password: Option<&SecretString>) {
+        self.store.set_password(password);
     }
 
     /// Answers another node that asks for turns or for the log of a run, or sends some. `None` if this node has no copies.
@@ -101,19 +128,21 @@ impl AgentMemory {
         let Some(data) = request.data else {
             return deletion;
         };
-        if let DataToDelete::Client(_) = data {
-            deletion.unnamed_sessions = self.replicated.unnamed();
-        }
-        if let Some(store) = &self.store {
-            match store.delete(&data).await {
-                Ok((deleted, unnamed)) => {
-                    deletion.sessions += deleted;
-                    deletion.unnamed_sessions = unnamed;
-                }
-                Err(error) => deletion.trouble = Some(error),
+        match self.store.delete(&data).await {
+            Ok(deleted) => {
+                deletion.sessions += deleted.sessions;
+                deletion.unnamed_sessions = deleted.unnamed_sessions;
             }
+            Err(error) => deletion.trouble = Some(error),
         }
         deletion
+    }
+
+    /// A number that changes with each deletion of the session or of the data of the client.
+    pub(crate) fn last_deletion(&self, key: &SessionKey, client: &ClientName) -> u64 {
+        let session = DataId::of_session(key.agent.as_str(), &key.stored_id);
+        self.replicated
+            .last_tombstone(&[session, DataId::of_client(client)])
     }
 
     /// Frees the memory of expired sessions and logs. It does not look at the others.
@@ -139,6 +168,7 @@ impl AgentMemory {
         key: &SessionKey,
         client: &ClientName,
         deleted: &Tombstones,
+        attempt: Option<Attempt>,
     ) -> Result<StoredSession, RunError> {
         let mut list = self.replicated.turns(key);
         let last_deleted = last_deleted_for(deleted, key, &list, client);
@@ -150,21 +180,23 @@ impl AgentMemory {
             .replicated
             .last_tombstone(&data)
             .max(deleted.last_number());
-        let (ids, turns) = match &self.store {
-            Some(store) => {
-                let turns = store
-                    .read(key, self.replicated.limits.session_messages)
-                    .await;
-                let turns = turns.map_err(RunError::unavailable)?.into_iter();
-                let clean = |turn: Turn| turn.into_iter().map(HistoryMessage::without_empty_fields);
-                turns.map(|(id, turn)| (id, clean(turn).collect())).unzip()
-            }
-            None => {
-                self.replicated.prolong(key);
-                list.ids().zip(list.turns().cloned()).unzip()
-            }
-        };
+        let mut turns = self
+            .store
+            .read(key, last_deleted)
+            .await
+            .map_err(RunError::unavailable)?;
+        let last_read = turns.last().map(|turn| turn.id);
+        if let Some(own) = attempt {
+            // The model would get the question twice.
+            turns.retain(|turn| turn.attempt.is_none_or(|other| other.run != own.run));
+        }
+        let (ids, turns) = turns
+            .into_iter()
+            .map(|turn| (turn.id, turn.messages))
+            .unzip();
         Ok(StoredSession {
+            last_read,
+            attempt,
             key: key.clone(),
             turns,
             ids,
@@ -178,13 +210,7 @@ impl AgentMemory {
     /// Counts a run whose session has lost its history. Returns a step that says so.
     pub(crate) fn record_loss(&self) -> Value {
         self.lost.fetch_add(1, Ordering::Relaxed);
-        let reason = match self.store {
-            Some(_) => "the session store has no history of this session",
-            None => {
-                "no node has a history of the session: the nodes that had it have stopped, or the session was unused for longer than spec.limits.session_timeout"
-            }
-        };
-        removal(1, reason)
+        removal(1, self.store.loss_reason())
     }
 
     /// Adds a turn to a session, after removing this number of its oldest turns and what exceeds the limits. Returns a step of
@@ -208,7 +234,8 @@ impl AgentMemory {
             .map(|message| with_short_thoughts(message, thoughts_bytes))
             .collect();
         let (messages, mut steps) = (turn.len(), Vec::new());
-        let Some(turn) = self.replicated.shorten(turn) else {
+        let limit = self.replicated.history_limit();
+        let Some(turn) = limit.shorten(turn) else {
             let reason = format!("this question and its answer alone exceed {LIMITS}");
             return Ok(vec![removal(1, &reason)]);
         };
@@ -218,27 +245,24 @@ impl AgentMemory {
         }
         let (ids, turns) = (&session.ids, &session.turns);
         let accepted = turns.iter().skip(removed_turns);
-        let kept = self
-            .replicated
-            .count_fitting(accepted.clone().chain([&turn]))
-            - 1;
+        let kept = limit.count_kept(accepted.clone().chain([&turn])) - 1;
         if kept < accepted.len() {
             let reason = format!("the session exceeds {LIMITS}");
             steps.push(removal(accepted.len() - kept, &reason));
         }
-        let removed = &ids[..turns.len() - kept];
-        let (key, client) = (&session.key, &session.client);
-        match &self.store {
-            Some(store) => {
-                let expiry = self.replicated.limits.session_timeout;
-                let stored = store.append(key, client, &turn, removed, ids.last(), expiry);
-                stored.await.map_err(RunError::bad_gateway)?;
-            }
-            None => {
-                let removed = removed.last().max(Some(&session.last_deleted));
-                self.replicated.add(key, client, turn, removed).await;
-            }
-        }
+        let turn = NewTurn {
+            key: &session.key,
+            client: &session.client,
+            messages: turn,
+            attempt: session.attempt,
+            trimmed: &ids[..turns.len() - kept],
+            last_read: session.last_read,
+            last_deleted: session.last_deleted,
+        };
+        self.store
+            .append(turn)
+            .await
+            .map_err(RunError::bad_gateway)?;
         Ok(steps)
     }
 }

@@ -2,25 +2,30 @@
 //!
 //! A session is a stream with one entry for each turn. A node adds its own entry and removes old ones by their ids, in one
 //! transaction. So two nodes that run turns of a session at the same time keep both.
+//!
+//! A session has one key, because a server evicts keys one by one. The names of its clients are the
+//! consumer groups of the stream, which a deletion can list without reading the turns.
 
+mod deletion;
+
+use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
-use crate::sessions::turn_list::TurnId;
+use crate::sessions::attempt;
+use crate::sessions::store::{Deletion, NewTurn, SessionStore, StoreResult};
+use crate::sessions::turn_list::{StoredTurn, Turn, TurnId};
 use arc_swap::ArcSwap;
 use astromesh_core::api::DataToDelete;
 use astromesh_core::config::error::ConfigError;
-use astromesh_core::config::settings;
-use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::config::settings::{self, HttpLimits};
 use redis::aio::MultiplexedConnection;
-use redis::streams::StreamRangeReply;
+use redis::streams::{StreamId, StreamRangeReply};
 use redis::{
     AsyncConnectionConfig, Client, FromRedisValue, IntoConnectionInfo, Pipeline, RedisError,
     RedisResult, pipe,
 };
 use secrecy::{ExposeSecret, SecretString};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,8 +47,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The field of an entry that contains the messages of the turn as JSON.
 const TURN: &str = "turn";
 
-/// How many sessions the server looks at for one answer.
-const AT_ONCE: usize = 1_000;
+/// The field of an entry with the attempt that has made the turn, as JSON.
+const ATTEMPT: &str = "attempt";
+
+/// The name under which a write is tried. The name of each session contains a slash.
+const PROBE: &str = "probe";
 
 /// The connection to the server.
 #[derive(Debug)]
@@ -53,84 +61,152 @@ pub(crate) struct RedisStore {
     client: ArcSwap<Client>,
     connection: Mutex<Option<MultiplexedConnection>>,
     is_available: AtomicBool,
+    /// The size of the write that each run tries first. It is 0 unless the last turn was refused.
+    probe_bytes: AtomicUsize,
+    max_turns: usize,
+    /// A session expires after this time without a turn.
+    expiry_ms: i64,
+}
+
+impl SessionStore for RedisStore {
+    fn read<'a>(&'a self, key: &'a SessionKey, _: TurnId) -> StoreResult<'a, Vec<StoredTurn>> {
+        Box::pin(async move { self.check(in_time(self.read_turns(key)).await) })
+    }
+
+    fn append<'a>(&'a self, turn: NewTurn<'a>) -> StoreResult<'a, ()> {
+        Box::pin(async move {
+            // A set of an earlier release must last as long as its session. This is no part of the
+            // transaction, because a cluster allows only one key there.
+            let mut prolong = pipe();
+            prolong
+                .pexpire(self.client_set_key(&name(turn.key)), self.expiry_ms)
+                .ignore();
+            let (result, _) = tokio::join!(
+                in_time(self.add_turn(&turn)),
+                in_time(self.send_once::<()>(&prolong))
+            );
+            self.check(result)
+        })
+    }
+
+    fn delete<'a>(&'a self, data: &'a DataToDelete) -> StoreResult<'a, Deletion> {
+        Box::pin(async move {
+            self.delete_data(data)
+                .await
+                .map_err(|error| self.describe(&error))
+        })
+    }
+
+    fn loss_reason(&self) -> &'static str {
+        "the session store has no history of this session"
+    }
+
+    fn set_password(&self, password: Option<&SecretString>) {
+        if let Ok(client) = client(&self.settings.url, password) {
+            self.client.store(Arc::new(client));
+        }
+    }
 }
 
 impl RedisStore {
     /// Does not connect yet: a node can start before the server.
-    pub(crate) fn new(settings: &settings::SessionStoreSettings) -> Result<Self, ConfigError> {
+    pub(crate) fn new(
+        settings: &settings::SessionStoreSettings,
+        limits: &HttpLimits,
+    ) -> Result<Self, ConfigError> {
         Ok(Self {
             settings: settings.clone(),
             client: ArcSwap::from_pointee(client(&settings.url, settings.password.as_ref())?),
             connection: Mutex::default(),
             is_available: AtomicBool::new(true),
+            probe_bytes: AtomicUsize::new(0),
+            max_turns: limits.session_messages,
+            expiry_ms: i64::try_from(limits.session_timeout.as_millis()).unwrap_or(i64::MAX),
         })
     }
 
-    /// Uses this password for new connections.
-    pub(crate) fn set_password(&self, password: Option<&SecretString>) {
-        if let Ok(client) = client(&self.settings.url, password) {
-            self.client.store(Arc::new(client));
-        }
-    }
-
-    /// The last turns of a session, the oldest first, each with its id. Entries that this version cannot read are left out.
-    pub(crate) async fn read<T: DeserializeOwned>(
-        &self,
-        session: &SessionKey,
-        max_turns: usize,
-    ) -> Result<Vec<(TurnId, T)>, String> {
-        let ([key, _], mut commands) = (self.keys(&name(session)), pipe());
+    /// The last turns of a session. Entries that this version cannot read are left out.
+    async fn read_turns(&self, session: &SessionKey) -> RedisResult<Vec<StoredTurn>> {
+        let key = self.key(&name(session));
+        let mut commands = pipe();
         if self.settings.required {
-            // No entry has this id. The command fails if the server accepts no changes: the run ends before its model is paid.
+            self.probe().await?;
+            // No entry has this id. The command fails on a replica, before the run has acted.
             commands.xdel(&key, &["0-0"]).ignore();
         }
-        commands.xrevrange_count(&key, "+", "-", max_turns);
-        let result = in_time(self.send(&commands, true)).await;
-        let (newest_first,): (StreamRangeReply,) = self.check(result)?;
-        let turns = newest_first.ids.iter().rev().filter_map(|entry| {
-            let turn: Vec<u8> = entry.get(TURN)?;
-            Some((turn_id(&entry.id)?, serde_json::from_slice(&turn).ok()?))
-        });
-        Ok(turns.collect())
+        commands.xrevrange_count(&key, "+", "-", self.max_turns);
+        let (newest_first,): (StreamRangeReply,) = self.send(&commands, true).await?;
+        let mut turns: Vec<_> = newest_first
+            .ids
+            .iter()
+            .rev()
+            .filter_map(parse_entry)
+            .collect();
+        let attempts = turns
+            .iter()
+            .filter_map(|turn| Some((turn.id, turn.attempt?)));
+        for (replaced, _) in attempt::replaced(attempts) {
+            turns.retain(|turn| turn.id != replaced);
+            let mut remove = pipe();
+            remove.xdel(&key, &[entry_id(&replaced)]).ignore();
+            // If this fails, the next run tries it again.
+            drop(self.send_once::<()>(&remove).await);
+        }
+        Ok(turns)
     }
 
-    /// Adds a turn, and removes those with the ids `removed`. The session expires after `expiry` without another turn. `last` is the id of
-    /// the last turn that the run has read.
-    pub(crate) async fn append(
-        &self,
-        session: &SessionKey,
-        client: &ClientName,
-        turn: &impl Serialize,
-        removed: &[TurnId],
-        last: Option<&TurnId>,
-        expiry: Duration,
-    ) -> Result<(), String> {
-        let [key, clients] = self.keys(&name(session));
-        let turn = serde_json::to_string(turn).expect("messages always make JSON");
-        let expiry = i64::try_from(expiry.as_millis()).unwrap_or(i64::MAX);
-        let mut commands = pipe();
-        commands.atomic().xadd(&key, "*", &[(TURN, &turn)]).ignore();
-        if !removed.is_empty() {
-            let removed: Vec<String> = removed.iter().map(entry_id).collect();
-            commands.xdel(&key, &removed).ignore();
+    /// After a refused turn, writes a session that expires at once.
+    async fn probe(&self) -> RedisResult<()> {
+        let bytes = self.probe_bytes.load(Ordering::Relaxed);
+        if bytes == 0 {
+            return Ok(());
         }
-        commands.sadd(&clients, client.as_str()).ignore();
-        commands.pexpire(&key, expiry).ignore();
-        commands.pexpire(&clients, expiry).ignore();
-        let result = in_time(async {
-            match self.send(&commands, false).await {
-                // The server may have added the turn before the connection closed.
-                Err(error) if error.is_connection_dropped() && !is_not_ready(&error) => {
-                    match self.has_turn(&key, last, &turn).await? {
-                        true => Ok(()),
-                        false => self.send(&commands, false).await,
-                    }
+        let commands = add_entry(
+            &self.key(PROBE),
+            PROBE,
+            &[(TURN, " ".repeat(bytes))],
+            &[],
+            0,
+        );
+        self.send(&commands, true).await
+    }
+
+    async fn add_turn(&self, turn: &NewTurn<'_>) -> RedisResult<()> {
+        let key = self.key(&name(turn.key));
+        let messages = serde_json::to_string(&turn.messages).expect("messages always make JSON");
+        let mut fields = vec![(TURN, messages.clone())];
+        if let Some(attempt) = turn.attempt {
+            fields.push((ATTEMPT, serde_json::json!(attempt).to_string()));
+        }
+        let commands = add_entry(
+            &key,
+            turn.client.as_str(),
+            &fields,
+            turn.trimmed,
+            self.expiry_ms,
+        );
+        let result = match self.send(&commands, false).await {
+            // The server may have added the turn before the connection closed.
+            Err(error) if error.is_connection_dropped() && !is_not_ready(&error) => {
+                if self
+                    .has_turn(&key, turn.last_read.as_ref(), &messages)
+                    .await?
+                {
+                    return Ok(());
                 }
-                // After a timeout, the server may still add it.
-                result => result,
+                self.send(&commands, false).await
             }
-        });
-        self.check(result.await)
+            // After a timeout, the server may still add it.
+            result => result,
+        };
+        let probe_bytes = match &result {
+            Ok(()) => 0,
+            // A request counts as used memory, so a full server can still accept a shorter one.
+            Err(error) if has_code(error, &["OOM"]) => messages.len(),
+            Err(_) => 1,
+        };
+        self.probe_bytes.store(probe_bytes, Ordering::Relaxed);
+        result
     }
 
     /// Whether a turn was added after `last`. An equal turn of another run at the same time counts, too.
@@ -143,67 +219,36 @@ impl RedisStore {
         Ok(new.any(|entry| entry.get::<String>(TURN).is_some_and(|text| text == turn)))
     }
 
-    /// Deletes a session, or all of a client. Returns how many there were, and how many remain whose clients are not known.
-    pub(crate) async fn delete(&self, data: &DataToDelete) -> Result<(u64, u64), String> {
-        let deleted = match data {
-            DataToDelete::Client(client) => self.delete_client(client).await,
-            DataToDelete::Session { agent, key } => {
-                let deleted = self.delete_sessions(&[&format!("{agent}/{key}")]).await;
-                deleted.map(|deleted| (deleted, 0))
-            }
+    /// The key of a session. Names of meshes and agents contain no slash.
+    fn key(&self, session: &str) -> String {
+        format!("astromesh/{}/{session}", self.settings.mesh)
+    }
+
+    /// The key of the set in which releases up to 0.1.6 name the clients of a session.
+    fn client_set_key(&self, session: &str) -> String {
+        format!("astromesh-clients/{}/{session}", self.settings.mesh)
+    }
+
+    fn describe(&self, error: &RedisError) -> String {
+        let advice = if has_code(error, &["OOM"]) {
+            "; it is full: raise its maxmemory, or set its maxmemory-policy to volatile-lru"
+        } else if has_code(error, &["MOVED", "ASK"]) {
+            "; it is a cluster with several shards: use a server with one shard"
+        } else {
+            ""
         };
-        let url = &self.settings.url;
-        deleted.map_err(|error| format!("the session store {url} is unavailable: {error}"))
-    }
-
-    async fn delete_client(&self, client: &ClientName) -> RedisResult<(u64, u64)> {
-        let [streams, sets] = self.keys("");
-        let (mut all, mut named, mut cursor) = (0, Vec::new(), 0_u64);
-        loop {
-            let mut scan = pipe();
-            scan.cmd("SCAN").arg(cursor).arg("COUNT").arg(AT_ONCE);
-            scan.arg("MATCH").arg("astromesh*");
-            let ((next, keys),): ((u64, Vec<String>),) = self.send(&scan, true).await?;
-            all += keys.iter().filter(|key| key.starts_with(&streams)).count();
-            let sessions = keys.iter().filter_map(|key| key.strip_prefix(&sets));
-            named.extend(sessions.map(str::to_owned));
-            cursor = next;
-            if cursor == 0 {
-                break;
+        // Each command of a transaction repeats the cause.
+        let cause = match error.clone().into_server_errors().as_deref() {
+            Some([(_, first), ..]) => {
+                format!("{} {}", first.code(), first.details().unwrap_or_default())
             }
-        }
-        let mut deleted = 0;
-        for sessions in named.chunks(AT_ONCE) {
-            let mut commands = pipe();
-            for session in sessions {
-                commands.sismember(format!("{sets}{session}"), client.as_str());
-            }
-            let is_member: Vec<bool> = self.send(&commands, true).await?;
-            let sessions = sessions.iter().zip(is_member);
-            let own = sessions.filter_map(|(session, is_own)| is_own.then_some(session.as_str()));
-            deleted += self.delete_sessions(&own.collect::<Vec<_>>()).await?;
-        }
-        Ok((deleted, all.saturating_sub(named.len()) as u64))
-    }
-
-    async fn delete_sessions(&self, sessions: &[&str]) -> RedisResult<u64> {
-        if sessions.is_empty() {
-            return Ok(0);
-        }
-        let mut commands = pipe();
-        for session in sessions {
-            let [key, clients] = self.keys(session);
-            commands.del(key).del(clients).ignore();
-        }
-        let deleted: Vec<u64> = self.send(&commands, true).await?;
-        Ok(deleted.into_iter().sum())
-    }
-
-    /// The keys of a session: its stream, and a set with the names of its clients. Names of meshes and agents contain no slash.
-    fn keys(&self, session: &str) -> [String; 2] {
-        let mesh = &self.settings.mesh;
-        let prefixes = ["astromesh", "astromesh-clients"];
-        prefixes.map(|prefix| format!("{prefix}/{mesh}/{session}"))
+            _ => error.to_string(),
+        };
+        format!(
+            "the session store {} is unavailable: {}{advice}",
+            self.settings.url,
+            cause.trim_end_matches('.')
+        )
     }
 
     /// Sends the commands. If they were not run, or do no harm twice, they are sent once more on a new connection: the last one may have
@@ -264,7 +309,7 @@ impl RedisStore {
                 }
                 return Ok(value);
             }
-            Err(error) => format!("the session store {url} is unavailable: {error}"),
+            Err(error) => self.describe(&error),
         };
         if was_available {
             log::warn!("{error}");
@@ -274,6 +319,43 @@ impl RedisStore {
             false => Ok(T::default()),
         }
     }
+}
+
+/// The transaction that adds an entry of a client to a session.
+fn add_entry(
+    key: &str,
+    client: &str,
+    fields: &[(&str, String)],
+    trimmed: &[TurnId],
+    expiry_ms: i64,
+) -> Pipeline {
+    let mut commands = pipe();
+    // `Pipeline::atomic` loses the cause if the server refuses only the `EXEC`.
+    commands.cmd("MULTI").ignore();
+    commands.xadd(key, "*", fields).ignore();
+    if !trimmed.is_empty() {
+        let trimmed: Vec<String> = trimmed.iter().map(entry_id).collect();
+        commands.xdel(key, &trimmed).ignore();
+    }
+    // It is an error to create a group that exists.
+    commands.xgroup_destroy(key, client).ignore();
+    commands.xgroup_create(key, client, "$").ignore();
+    commands.pexpire(key, expiry_ms).ignore();
+    commands.cmd("EXEC");
+    commands
+}
+
+fn parse_entry(entry: &StreamId) -> Option<StoredTurn> {
+    let messages: Turn = serde_json::from_slice(&entry.get::<Vec<u8>>(TURN)?).ok()?;
+    let attempt: Vec<u8> = entry.get(ATTEMPT).unwrap_or_default();
+    Some(StoredTurn {
+        id: turn_id(&entry.id)?,
+        messages: messages
+            .into_iter()
+            .map(HistoryMessage::without_empty_fields)
+            .collect(),
+        attempt: serde_json::from_slice(&attempt).ok(),
+    })
 }
 
 /// The name of a session in its keys.
@@ -293,9 +375,18 @@ fn client(url: &str, password: Option<&SecretString>) -> Result<Client, ConfigEr
 
 /// Whether nothing was run, because there is no primary at the address now.
 fn is_not_ready(error: &RedisError) -> bool {
+    error.is_connection_refusal() || has_code(error, &NOT_READY)
+}
+
+/// Whether the server has answered a command with one of these errors.
+fn has_code(error: &RedisError, codes: &[&str]) -> bool {
     let errors = error.clone().into_server_errors();
     let mut errors = errors.iter().flat_map(|errors| errors.iter());
-    error.is_connection_refusal() || errors.any(|(_, error)| NOT_READY.contains(&error.code()))
+    errors.any(|(_, error)| match (error.code(), error.details()) {
+        // It quotes the error that is its cause.
+        ("EXECABORT", Some(details)) => details.split(' ').any(|word| codes.contains(&word)),
+        (code, _) => codes.contains(&code),
+    })
 }
 
 /// The server gives each entry two numbers as its id.

@@ -5,8 +5,12 @@
 
 use crate::run::history_message::text_bytes;
 use crate::run::session_key::SessionKey;
+use crate::sessions::attempt::Attempt;
 use crate::sessions::copies::{SessionCopies, SessionReply, SessionUpdate};
-use crate::sessions::turn_list::{Turn, TurnId, TurnList};
+use crate::sessions::history_limit::HistoryLimit;
+use crate::sessions::store::{Deletion, NewTurn, SessionStore, StoreResult};
+use crate::sessions::turn_list::{StoredTurn, Turn, TurnId, TurnList};
+use astromesh_core::api::DataToDelete;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::identity::client_name::ClientName;
@@ -20,6 +24,7 @@ use moka::sync::Cache;
 use parking_lot::RwLock;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -154,9 +159,9 @@ impl ReplicatedStore {
         }
     }
 
-    /// Keeps copies on other nodes from now on, if there are to be any.
-    pub(crate) fn share(&self, copies: Option<SessionCopies>) {
-        copies.map(|copies| self.copies.set(copies));
+    /// The limit for each session.
+    pub(super) fn history_limit(&self) -> HistoryLimit {
+        HistoryLimit::from_settings(&self.limits)
     }
 
     /// Whether other nodes have copies.
@@ -202,7 +207,7 @@ impl ReplicatedStore {
 
     /// Adds the turns of another node to a session in memory.
     pub(crate) fn merge(&self, key: &SessionKey, mut turns: TurnList) {
-        turns.change(|turn| self.shorten(turn));
+        turns.change(|turn| self.history_limit().shorten(turn));
         let has_turns = turns.ids().next().is_some();
         if has_turns || self.sessions.contains_key(key) {
             self.change(key.clone(), |session| {
@@ -263,7 +268,7 @@ impl ReplicatedStore {
     }
 
     /// How many sessions in memory cannot be found by the name of a client.
-    pub(crate) fn unnamed(&self) -> u64 {
+    fn unnamed(&self) -> u64 {
         let sessions = self.sessions.iter();
         let is_unnamed = |session: &Session| session.turns.clients().next().is_none();
         sessions.filter(|(_, session)| is_unnamed(session)).count() as u64
@@ -288,7 +293,7 @@ impl ReplicatedStore {
     }
 
     /// Keeps a session from expiring while a run uses it.
-    pub(crate) fn prolong(&self, key: &SessionKey) {
+    fn prolong(&self, key: &SessionKey) {
         if self.sessions.contains_key(key) {
             self.change(key.clone(), |session| session.turns.use_now());
         }
@@ -368,24 +373,6 @@ impl ReplicatedStore {
         }
     }
 
-    /// Adds a turn to a session and to the copies on other nodes, and removes the turns up to `removed`.
-    pub(crate) async fn add(
-        &self,
-        key: &SessionKey,
-        client: &ClientName,
-        turn: Turn,
-        removed: Option<&TurnId>,
-    ) {
-        let id = self.push(key, client, turn.clone(), removed);
-        if let Some(copies) = self.copies.get() {
-            let found = copies.copy_to_near(key, &self.turns(key)).await;
-            found.into_iter().for_each(|turns| self.merge(key, turns));
-        }
-        if self.has_copies() && self.push_again(key, id, client, turn) {
-            self.copy_last(key).await;
-        }
-    }
-
     /// Gives other nodes the last turn of a session, and earlier ones that they lack.
     pub(crate) async fn copy_last(&self, key: &SessionKey) {
         self.copy(key, &self.turns(key)).await;
@@ -400,17 +387,24 @@ impl ReplicatedStore {
         turn: Turn,
     ) -> Option<TurnId> {
         let last_turn = || self.turns(key).ids().last().unwrap_or_default();
-        let id = (last_turn() == last).then(|| self.push(key, client, turn, None))?;
+        let id = (last_turn() == last).then(|| self.push(key, client, turn, None, None))?;
         (last_turn() == id && self.turns(key).is_whole()).then_some(id)
     }
 
     /// Adds a turn again, with the next number. If no other node answered before the run, the turn may have the number of a removed one,
     /// and then the others have removed it.
-    fn push_again(&self, key: &SessionKey, id: TurnId, client: &ClientName, turn: Turn) -> bool {
+    fn push_again(
+        &self,
+        key: &SessionKey,
+        id: TurnId,
+        client: &ClientName,
+        turn: Turn,
+        attempt: Option<Attempt>,
+    ) -> bool {
         let known = self.turns(key);
-        let is_lost = known.ids().next().is_some() && !known.ids().any(|known| known == id);
+        let is_lost = !known.is_empty() && !known.knows(id);
         if is_lost {
-            self.push(key, client, turn, None);
+            self.push(key, client, turn, attempt, None);
         }
         is_lost
     }
@@ -420,6 +414,7 @@ impl ReplicatedStore {
         key: &SessionKey,
         client: &ClientName,
         turn: Turn,
+        attempt: Option<Attempt>,
         removed: Option<&TurnId>,
     ) -> TurnId {
         let mut added = TurnId::default();
@@ -431,6 +426,9 @@ impl ReplicatedStore {
             let after = TurnId::deleted(tombstones.last_number());
             drop(tombstones);
             added = turns.push(self.node, client, after, turn);
+            if let Some(attempt) = attempt {
+                turns.set_attempt(added, attempt);
+            }
             session.last_run = Some((added, Instant::now()));
             session.copied_to = self.recipients(key);
         });
@@ -452,7 +450,7 @@ impl ReplicatedStore {
         self.sessions.entry(key).and_compute_with(|current| {
             let mut session = current.map_or_else(Session::default, |entry| entry.into_value());
             change(&mut session);
-            let kept = self.count_fitting(session.turns.turns());
+            let kept = self.history_limit().count_fitting(session.turns.turns());
             session.turns.keep_last(kept);
             match session.turns.age() < self.limits.session_timeout {
                 true if kept > 0 => Op::Put(session),
@@ -462,20 +460,6 @@ impl ReplicatedStore {
         self.changes.fetch_add(1, Ordering::Relaxed);
         // Without this, the cache exceeds its limit for a while.
         self.sessions.run_pending_tasks();
-    }
-
-    /// How many of the last turns a session may have.
-    pub(crate) fn count_fitting<'a>(
-        &self,
-        turns: impl DoubleEndedIterator<Item = &'a Turn>,
-    ) -> usize {
-        let (mut messages, mut bytes) = (0, 0);
-        let fits = |turn: &&Turn| {
-            messages += turn.len();
-            bytes += text_bytes(*turn);
-            messages <= self.limits.session_messages && bytes <= self.limits.session_bytes
-        };
-        turns.rev().take_while(fits).count()
     }
 
     /// Frees the memory of expired sessions. The cache has no thread of its own for that.
@@ -494,15 +478,57 @@ impl ReplicatedStore {
         let sizes = sessions.map(|(key, session)| memory(&key, &session));
         sizes.fold((0, 0), |(sessions, sum), bytes| (sessions + 1, sum + bytes))
     }
+}
 
-    /// The turn, or only its question and answer if it is too long for a session, or `None` if these are too long as well.
-    pub(crate) fn shorten(&self, turn: Turn) -> Option<Turn> {
-        let fits = |turn: &Turn| self.count_fitting([turn].into_iter()) == 1;
-        let ends = vec![turn.first()?.clone(), turn.last()?.clone()];
-        if fits(&turn) {
-            return Some(turn);
+impl SessionStore for ReplicatedStore {
+    fn read<'a>(
+        &'a self,
+        key: &'a SessionKey,
+        last_deleted: TurnId,
+    ) -> StoreResult<'a, Vec<StoredTurn>> {
+        self.prolong(key);
+        let mut turns = self.turns(key);
+        turns.remove_to(last_deleted);
+        Box::pin(ready(Ok(turns.stored_turns())))
+    }
+
+    fn append<'a>(&'a self, turn: NewTurn<'a>) -> StoreResult<'a, ()> {
+        Box::pin(async move {
+            let key = turn.key;
+            let removed = turn.trimmed.last().max(Some(&turn.last_deleted));
+            let id = self.push(
+                key,
+                turn.client,
+                turn.messages.clone(),
+                turn.attempt,
+                removed,
+            );
+            if let Some(copies) = self.copies.get() {
+                for found in copies.copy_to_near(key, &self.turns(key)).await {
+                    self.merge(key, found);
+                }
+                if self.push_again(key, id, turn.client, turn.messages, turn.attempt) {
+                    self.copy_last(key).await;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn delete<'a>(&'a self, data: &'a DataToDelete) -> StoreResult<'a, Deletion> {
+        let mut deletion = Deletion::default();
+        if let DataToDelete::Client(_) = data {
+            deletion.unnamed_sessions = self.unnamed();
         }
-        fits(&ends).then_some(ends)
+        Box::pin(ready(Ok(deletion)))
+    }
+
+    fn loss_reason(&self) -> &'static str {
+        "no node has a history of the session: the nodes that had it have stopped, or the session was unused for longer than spec.limits.session_timeout"
+    }
+
+    fn share(&self, copies: SessionCopies) {
+        drop(self.copies.set(copies));
     }
 }
 
@@ -533,9 +559,9 @@ mod tests {
             (DataId::of_client(&eve), 1),
         ] {
             let [off, own] = [(); 2].map(|()| ReplicatedStore::new(&HttpLimits::default()));
-            off.push(&key, &eve, turn("1"), None);
+            off.push(&key, &eve, turn("1"), None, None);
             own.add_tombstones(own.tombstones().next(deleted.clone()));
-            own.push(&key, &eve, turn("2"), None);
+            own.push(&key, &eve, turn("2"), None, None);
             let (of_off, of_own) = (off.turns(&key), own.turns(&key));
             own.merge(&key, of_off);
             off.merge(&key, of_own);
@@ -561,16 +587,16 @@ mod tests {
             texts.collect::<Option<Vec<_>>>().expect("they are text")
         };
         for text in ["1", "2", "3", "4"] {
-            other.push(&key, &client, turn(text), None);
+            other.push(&key, &client, turn(text), None, None);
         }
         let copy = || {
             other.merge(&key, own.turns(&key));
             own.merge(&key, other.turns(&key));
         };
-        let id = own.push(&key, &client, turn("5"), None);
+        let id = own.push(&key, &client, turn("5"), None, None);
         copy();
         assert_eq!(texts(&own), ["3", "4"]);
-        assert!(own.push_again(&key, id, &client, turn("5")));
+        assert!(own.push_again(&key, id, &client, turn("5"), None));
         copy();
         assert_eq!(texts(&own), ["4", "5"]);
         assert_eq!(texts(&other), ["4", "5"]);

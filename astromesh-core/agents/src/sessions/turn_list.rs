@@ -4,6 +4,7 @@
 //! depends only on the turns and not on the order of the merges, so all nodes end with every turn, in one order.
 
 use crate::run::history_message::HistoryMessage;
+use crate::sessions::attempt::{self, Attempt};
 use crate::sessions::last_use::LastUse;
 use astromesh_core::identity::client_name::ClientName;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,14 @@ pub(crate) type Turn = Vec<HistoryMessage>;
 )]
 pub(crate) struct TurnId(pub(crate) u64, pub(crate) u64);
 
+/// A turn as a store returns it.
+#[derive(Debug)]
+pub(super) struct StoredTurn {
+    pub(super) id: TurnId,
+    pub(super) messages: Turn,
+    pub(super) attempt: Option<Attempt>,
+}
+
 /// The turns of a session, the oldest first.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct TurnList {
@@ -31,6 +40,10 @@ pub(crate) struct TurnList {
     /// The clients that have asked the questions, each with its last turn. Nodes of release 0.1.2 do not send them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     clients: Vec<(ClientName, TurnId)>,
+    /// The attempts that have made the turns, in the order of the ids. Nodes up to release 0.1.6
+    /// drop them. The entry of a replaced turn stays in memory, because they send that turn again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    attempts: Vec<(TurnId, Attempt)>,
 }
 
 impl TurnId {
@@ -51,12 +64,65 @@ impl TurnList {
         turn: Turn,
     ) -> TurnId {
         let last = self.turns.last().map_or(self.removed, |(id, _)| *id);
+        // The id of a replaced turn is not used again.
+        let last = self.attempts.last().map_or(last, |(id, _)| last.max(*id));
         let id = TurnId(last.max(after).0.saturating_add(1), node);
         self.turns.push((id, turn));
         self.clients.retain(|(known, _)| known != client);
         self.clients.push((client.clone(), id));
         self.use_now();
         id
+    }
+
+    /// Records which attempt has made the turn that was pushed last.
+    pub(super) fn set_attempt(&mut self, id: TurnId, attempt: Attempt) {
+        self.attempts.push((id, attempt));
+        self.remove_replaced();
+    }
+
+    /// Keeps one turn of each run.
+    fn remove_replaced(&mut self) {
+        let present = self.attempts.iter().filter(|(id, _)| self.has_turn(*id));
+        for (replaced, best) in attempt::replaced(present.copied()) {
+            self.turns.retain(|(id, _)| *id != replaced);
+            // A deletion must find the client for as long as any of its turns may remain.
+            let last = self
+                .ids()
+                .filter(|id| *id < replaced)
+                .fold(best, TurnId::max);
+            for (_, id) in &mut self.clients {
+                if *id == replaced {
+                    *id = last;
+                }
+            }
+        }
+    }
+
+    fn has_turn(&self, id: TurnId) -> bool {
+        self.turns.binary_search_by_key(&id, |(id, _)| *id).is_ok()
+    }
+
+    fn attempt(&self, id: TurnId) -> Option<Attempt> {
+        let index = self
+            .attempts
+            .binary_search_by_key(&id, |(id, _)| *id)
+            .ok()?;
+        Some(self.attempts[index].1)
+    }
+
+    /// Whether the list has this turn, or has replaced it.
+    pub(super) fn knows(&self, id: TurnId) -> bool {
+        self.has_turn(id) || self.attempt(id).is_some()
+    }
+
+    /// The turns with their ids and attempts, the oldest first.
+    pub(super) fn stored_turns(&self) -> Vec<StoredTurn> {
+        let turns = self.turns.iter().map(|(id, messages)| StoredTurn {
+            id: *id,
+            messages: messages.clone(),
+            attempt: self.attempt(*id),
+        });
+        turns.collect()
     }
 
     /// The session is used now.
@@ -84,22 +150,35 @@ impl TurnList {
         self.turns.extend(other.turns);
         self.turns.sort_by_key(|(id, _)| *id);
         self.turns.dedup_by_key(|(id, _)| *id);
-        self.clients.extend(other.clients);
+        for (id, attempt) in other.attempts {
+            if self.has_turn(id) {
+                self.attempts.push((id, attempt));
+            }
+        }
+        self.attempts.sort_by_key(|(id, _)| *id);
+        self.attempts.dedup_by_key(|(id, _)| *id);
+        for (client, id) in other.clients {
+            if self.has_turn(id) {
+                self.clients.push((client, id));
+            }
+        }
         self.clients.sort_by(|one, next| next.cmp(one));
         self.clients.dedup_by(|next, one| next.0 == one.0);
         self.remove_to(other.removed);
+        self.remove_replaced();
     }
 
     /// Removes the turn with this id, and all before it.
     pub(crate) fn remove_to(&mut self, id: TurnId) {
         self.removed = self.removed.max(id);
         self.turns.retain(|(id, _)| *id > self.removed);
+        self.attempts.retain(|(id, _)| *id > self.removed);
         let turns = &self.turns;
         let has_turn = |id: &TurnId| turns.binary_search_by_key(id, |(id, _)| *id).is_ok();
         self.clients.retain(|(_, id)| has_turn(id));
     }
 
-    /// Removes the oldest turns, except so many.
+    /// Keeps this number of the newest turns.
     pub(crate) fn keep_last(&mut self, turns: usize) {
         if let Some(last) = self.turns.len().checked_sub(turns + 1) {
             self.remove_to(self.turns[last].0);
@@ -136,17 +215,19 @@ impl TurnList {
     /// The turns whose ids are selected.
     pub(crate) fn select(&self, is_selected: impl Fn(&TurnId) -> bool) -> Self {
         let turns = self.turns.iter().filter(|(id, _)| is_selected(id));
+        let attempts = self.attempts.iter().filter(|(id, _)| is_selected(id));
         Self {
             removed: self.removed,
             turns: turns.cloned().collect(),
             last_use: self.last_use,
             clients: self.clients.clone(),
+            attempts: attempts.copied().collect(),
         }
     }
 
     /// Those of `ids` whose turns this list neither has nor has removed.
     pub(crate) fn missing(&self, ids: &[TurnId]) -> Vec<TurnId> {
-        let is_missing = |id: &&TurnId| **id > self.removed && !self.ids().any(|own| own == **id);
+        let is_missing = |id: &&TurnId| **id > self.removed && !self.knows(**id);
         ids.iter().filter(is_missing).copied().collect()
     }
 
@@ -234,6 +315,56 @@ mod tests {
             let all = texts(&unite(&mut rng, &lists));
             assert!(all.contains(&turns.to_string()), "seed {seed}");
         }
+    }
+
+    fn push_attempt(list: &mut TurnList, node: u64, number: usize, attempt: Attempt) -> TurnId {
+        push(list, node, number);
+        let id = list.ids().last().expect("it was pushed");
+        list.set_attempt(id, attempt);
+        id
+    }
+
+    #[test]
+    fn all_nodes_keep_the_same_turn_of_a_run() {
+        let first = Attempt::new("run", false);
+        let resumed = Attempt::new("run", true);
+        for (second, expected) in [
+            (resumed, &["2"][..]),
+            (resumed.failed(), &["1"]),
+            (first, &["1"]),
+            (Attempt::new("other", true), &["2", "1"]),
+        ] {
+            let mut lists = [TurnList::default(), TurnList::default()];
+            push_attempt(&mut lists[0], 9, 1, first);
+            push_attempt(&mut lists[1], 8, 2, second);
+            for own in 0..2 {
+                let mut list = lists[own].clone();
+                list.merge(lists[1 - own].clone());
+                assert_eq!(texts(&list), expected, "{second:?}");
+                assert_eq!(list.clients().count(), 1);
+            }
+        }
+    }
+
+    #[test]
+    fn an_earlier_release_loses_no_turn_and_brings_no_replaced_one_back() {
+        let mut list = TurnList::default();
+        push(&mut list, 7, 1);
+        push(&mut list, 7, 1);
+        push_attempt(&mut list, 7, 2, Attempt::new("run", true));
+        let mut earlier = list.clone();
+        earlier.attempts.clear();
+        push(&mut earlier, 7, 3);
+        let replaced = push_attempt(&mut list, 7, 3, Attempt::new("run", false));
+        assert_eq!(list.missing(&[replaced]), []);
+        for copy in [earlier.clone(), earlier.select(|_| false)] {
+            list.merge(copy);
+            assert_eq!(texts(&list), ["1", "1", "2"]);
+            assert_eq!(list.clients().count(), 1, "a deletion finds the session");
+        }
+        push(&mut list, 7, 4);
+        list.merge(earlier);
+        assert_eq!(texts(&list), ["1", "1", "2", "4"]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::text::secret_filter::SecretFilter;
 use hyper::body::Bytes;
 use hyper::header::{HeaderMap, LOCATION};
-use hyper::{StatusCode, Uri};
+use hyper::{Method, StatusCode, Uri};
 use serde_json::{Map, Value, json as value};
 use url::Url;
 
@@ -52,9 +52,25 @@ impl ToolEndpoint {
         json: String,
         call: Option<&ToolCallContext>,
     ) -> Result<Response, String> {
-        let (mut url, json) = (self.url.clone(), Bytes::from(json));
+        self.send(Method::POST, headers, json.into(), call).await
+    }
+
+    /// Sends a `DELETE` in the same way.
+    pub(crate) async fn delete(&self, headers: HeaderMap) -> Result<Response, String> {
+        self.send(Method::DELETE, headers, Bytes::new(), None).await
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        headers: HeaderMap,
+        json: Bytes,
+        call: Option<&ToolCallContext>,
+    ) -> Result<Response, String> {
+        let mut url = self.url.clone();
         for _ in 0..=MAX_REDIRECTS {
             let mut request = json_request(json.clone());
+            *request.method_mut() = method.clone();
             *request.uri_mut() = url.clone();
             request.headers_mut().extend(headers.clone());
             let response = match call {

@@ -7,6 +7,8 @@
 //! The official crate would add 16 packages, and a task with channels for each request.
 
 pub(crate) mod client;
+pub(crate) mod session_pool;
+pub(crate) mod tool_list;
 
 use data_encoding::BASE64;
 use hyper::header::{HeaderName, HeaderValue};

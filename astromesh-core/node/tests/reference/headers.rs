@@ -141,6 +141,8 @@ pub(super) static HEADERS: &[Header] = &[
         .request("The name of the client, for usage and fair queueing, percent-encoded."),
     internal("X-Astromesh-Session-Owner")
         .request("The client or the channel that owns the session of a run."),
+    internal("X-Astromesh-Chat-User")
+        .request("Marks the run of a chat, which stores no session. It is a hash of the client and the `user`, who own its MCP sessions."),
     internal("X-Astromesh-Run")
         .request("The id of a run, under which its log is replicated."),
     internal("X-Astromesh-Resumed")

@@ -11,6 +11,9 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The default of `idle_sessions`. A session can be a whole browser.
+const IDLE_SESSIONS: usize = 16;
+
 /// One tool, or a server that has several.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ToolSpec {
@@ -47,6 +50,10 @@ pub enum ToolKind {
         url: Uri,
         /// Header fields for each request, each with the variable that contains its value.
         headers_env: Vec<(HeaderName, String)>,
+        /// Whether all conversations use one session of the server.
+        shared_session: bool,
+        /// Otherwise, how many sessions stay open while no run uses them.
+        idle_sessions: usize,
     },
 }
 
@@ -73,6 +80,12 @@ pub(super) struct ToolSection {
     allow: Option<AllowList>,
     /// Header fields for an MCP server, each with the variable that contains its value. None by default.
     headers_env: Option<BTreeMap<String, String>>,
+    /// With true, all conversations use one session of the MCP server, and see each other's state
+    /// there. By default each conversation has its own.
+    shared_session: Option<bool>,
+    /// How many sessions of conversations stay open at the MCP server while no run uses them, for
+    /// each node. 16 by default.
+    idle_sessions: Option<usize>,
     /// Time for one call. By default 30 s, which begin again with each report of progress by an MCP server.
     #[serde(default, deserialize_with = "optional_duration")]
     timeout_seconds: Option<Duration>,
@@ -116,13 +129,18 @@ pub(super) fn check(
         if !is_mcp && tool.headers_env.is_some() {
             return Err(error("headers_env is only for tools of type mcp"));
         }
+        if !is_mcp && (tool.shared_session.is_some() || tool.idle_sessions.is_some()) {
+            return Err(error("shared_session and idle_sessions are only for tools of type mcp"));
+        }
         let kind = match (tool.name.as_str(), tool.url, tool.allow) {
             (_, Some(url), None) if is_mcp && is_plain => ToolKind::Mcp {
                 url: url.0,
                 headers_env: headers(index, tool.headers_env.unwrap_or_default(), file)?,
+                shared_session: tool.shared_session.unwrap_or(false),
+                idle_sessions: tool.idle_sessions.unwrap_or(IDLE_SESSIONS),
             },
             _ if is_mcp => {
-                return Err(error("expected url, and optionally headers_env and timeout_seconds, for type mcp"));
+                return Err(error("expected url, and optionally headers_env, shared_session, idle_sessions and timeout_seconds, for type mcp"));
             }
             ("datetime_now", None, None) if is_plain => ToolKind::DatetimeNow,
             ("http_request", None, Some(allow)) if is_plain => ToolKind::HttpRequest { allow },

@@ -1,4 +1,5 @@
 use super::*;
+use crate::run::history_message::HistoryMessage;
 use futures_util::FutureExt;
 use maia::Label;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use tokio::time::sleep;
 fn history(change: impl FnOnce(&mut HttpLimits)) -> AgentMemory {
     let mut limits = HttpLimits::default();
     change(&mut limits);
-    AgentMemory::without_store(&limits)
+    AgentMemory::on_nodes(&limits)
 }
 
 fn client() -> ClientName {
@@ -24,7 +25,7 @@ fn turn(texts: &[&str]) -> Turn {
 fn read(history: &AgentMemory, session: &str) -> StoredSession {
     let key = SessionKey::of_client(session);
     let read = history
-        .read(&key, &client(), &Tombstones::default())
+        .read(&key, &client(), &Tombstones::default(), None)
         .now_or_never();
     read.expect("memory answers at once")
         .expect("it never fails")
@@ -222,7 +223,7 @@ async fn a_run_brings_the_tombstones_that_its_node_has_missed() {
             session,
         );
         let deleted = crate::sessions::deleted_turns::read(&headers);
-        let session = worker.read(&key, &client(), &deleted).await;
+        let session = worker.read(&key, &client(), &deleted, None).await;
         let session = session.expect("it never fails");
         assert!(session.turns.is_empty(), "the model sees nothing");
 
@@ -243,9 +244,13 @@ fn only_the_sessions_of_the_client_are_deleted() {
     let history = history(|_| ());
     append(&history, "a", turn(&["1"]), 0);
     let (key, ben) = (SessionKey::of_client("b"), "ben".into());
-    let add = |client, text| {
-        let added = history.replicated.add(&key, client, turn(&[text]), None);
-        added.now_or_never().expect("there are no other nodes");
+    let add = |client: &ClientName, text| {
+        let mut session = read(&history, "b");
+        session.client = client.clone();
+        let added = history.append(session, turn(&[text]), 0).now_or_never();
+        added
+            .expect("there are no other nodes")
+            .expect("it never fails");
     };
     add(&ben, "2");
     assert_eq!(delete(&history, DataId::of_client(&client())).0, 1);

@@ -1,11 +1,10 @@
 use super::redis_server::RedisServer;
 use super::*;
+use astromesh_core::identity::client_name::ClientName;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-
-const EXPIRY: Duration = Duration::from_secs(60);
 
 fn store(url: &str, mesh: &str) -> RedisStore {
     let settings = settings::SessionStoreSettings {
@@ -14,7 +13,7 @@ fn store(url: &str, mesh: &str) -> RedisStore {
         required: true,
         mesh: mesh.to_owned(),
     };
-    RedisStore::new(&settings).expect("a valid URL")
+    RedisStore::new(&settings, &HttpLimits::default()).expect("a valid URL")
 }
 
 fn key() -> SessionKey {
@@ -27,15 +26,41 @@ fn client() -> ClientName {
 
 /// The ids and the texts of the turns.
 async fn read(store: &RedisStore) -> (Vec<TurnId>, Vec<String>) {
-    let turns = store.read(&key(), 100).await;
-    turns.expect("it is available").into_iter().unzip()
+    let turns = store
+        .read(&key(), TurnId::default())
+        .await
+        .expect("it is available");
+    let text = |turn: &StoredTurn| turn.messages[0].parse::<String>().expect("it is text");
+    turns.iter().map(|turn| (turn.id, text(turn))).unzip()
 }
 
-async fn add(store: &RedisStore, turn: &str, removed: &[TurnId], expiry: Duration) {
+fn turn<'a>(key: &'a SessionKey, client: &'a ClientName, text: &str) -> NewTurn<'a> {
+    NewTurn {
+        key,
+        client,
+        messages: vec![HistoryMessage::new(&text)],
+        attempt: None,
+        trimmed: &[],
+        last_read: None,
+        last_deleted: TurnId::default(),
+    }
+}
+
+async fn add(store: &RedisStore, text: &str, trimmed: &[TurnId]) {
     let added = store
-        .append(&key(), &client(), &turn, removed, None, expiry)
+        .append(NewTurn {
+            trimmed,
+            ..turn(&key(), &client(), text)
+        })
         .await;
     added.expect("it is available");
+}
+
+async fn command<T: FromRedisValue>(store: &RedisStore, line: &str) -> T {
+    let words: Vec<_> = line.split(' ').collect();
+    let mut commands = pipe();
+    commands.cmd(words[0]).arg(&words[1..]);
+    store.send_once::<(T,)>(&commands).await.expect(line).0
 }
 
 /// The address of a server that can be replaced, as a managed Redis has one.
@@ -109,10 +134,10 @@ async fn after_a_failover_new_connections_lead_to_the_new_primary() {
     let [first, second, third] = [(); 3].map(|()| RedisServer::start());
     let address = Address::of(&first).await;
     let store = store(&address.url, "m");
-    add(&store, "1", &[], EXPIRY).await;
+    add(&store, "1", &[]).await;
     replace(&first, &second).await;
     address.leads_to.lock().await.clone_from(&second.url);
-    add(&store, "2", &[], EXPIRY).await;
+    add(&store, "2", &[]).await;
     assert_eq!(read(&store).await.1, ["2"]);
     // A run notices it before it calls its model.
     replace(&second, &third).await;
@@ -126,13 +151,16 @@ async fn a_turn_is_added_once_if_the_connection_closes_before_the_response() {
     let server = RedisServer::start();
     let address = Address::of(&server).await;
     let store = store(&address.url, "m");
-    add(&store, "1", &[], EXPIRY).await;
+    add(&store, "1", &[]).await;
     for _ in 0..2 {
         let (ids, _) = read(&store).await;
-        let last_id = ids.last();
+        let last_read = ids.last().copied();
         address.breaks.store(true, Ordering::Relaxed);
         let added = store
-            .append(&key(), &client(), &"2", &[], last_id, EXPIRY)
+            .append(NewTurn {
+                last_read,
+                ..turn(&key(), &client(), "2")
+            })
             .await;
         added.expect("it is available");
     }
@@ -145,17 +173,16 @@ async fn turns_that_two_nodes_add_at_the_same_time_are_both_kept() {
     let server = RedisServer::start();
     let (a, b) = (store(&server.url, "m"), store(&server.url, "m"));
     for text in ["1", "2"] {
-        add(&a, text, &[], EXPIRY).await;
+        add(&a, text, &[]).await;
     }
     let (ids, texts) = read(&b).await;
     assert_eq!(texts, ["1", "2"]);
     // Both have read the same turns, and remove the same one.
     for (node, text) in [(&a, "3"), (&b, "4")] {
-        add(node, text, &ids[..1], EXPIRY).await;
+        add(node, text, &ids[..1]).await;
     }
     assert_eq!(read(&a).await.1, ["2", "3", "4"]);
-    let newest: Vec<(TurnId, String)> = a.read(&key(), 1).await.expect("it is available");
-    assert_eq!(newest[0].1, "4");
+    assert_eq!(read(&RedisStore { max_turns: 1, ..a }).await.1, ["4"]);
     assert!(read(&store(&server.url, "other")).await.1.is_empty());
 }
 
@@ -165,17 +192,18 @@ async fn sessions_expire_and_unknown_entries_are_left_out() {
     let server = RedisServer::start();
     let store = store(&server.url, "m");
     let mut entries = pipe();
-    for (field, value) in [("new", "\"1\""), (TURN, "{"), (TURN, "\"2\"")] {
-        let add = entries
-            .cmd("XADD")
-            .arg(&store.keys(&name(&key()))[0])
-            .arg("*");
+    for (field, value) in [("new", "\"1\""), (TURN, "{"), (TURN, "[\"2\"]")] {
+        let add = entries.cmd("XADD").arg(store.key(&name(&key()))).arg("*");
         add.arg(field).arg(value).ignore();
     }
     let added: RedisResult<()> = store.send_once(&entries).await;
     added.expect("it is available");
     assert_eq!(read(&store).await.1, ["2"]);
-    add(&store, "3", &[], Duration::from_millis(50)).await;
+    let store = RedisStore {
+        expiry_ms: 50,
+        ..store
+    };
+    add(&store, "3", &[]).await;
     let expired = async { while !read(&store).await.1.is_empty() {} };
     let in_time = timeout(Duration::from_secs(30), expired).await;
     in_time.expect("it expires");
@@ -187,7 +215,7 @@ async fn a_lost_connection_is_replaced() {
     let server = RedisServer::start();
     let (store, other) = (store(&server.url, "m"), store(&server.url, "m"));
     for text in ["1", "2", "3"] {
-        add(&store, text, &[], EXPIRY).await;
+        add(&store, text, &[]).await;
         let mut kill = pipe();
         kill.cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]).ignore();
         let killed: RedisResult<()> = other.send(&kill, true).await;
@@ -203,7 +231,7 @@ async fn a_server_that_never_answers_costs_seconds() {
     let url = format!("redis://{address}");
     let store = store(&url, "m");
     let key = key();
-    let reads = futures_util::future::join_all((0..5).map(|_| store.read::<String>(&key, 100)));
+    let reads = futures_util::future::join_all((0..5).map(|_| store.read(&key, TurnId::default())));
     let errors = timeout(2 * TIMEOUT, reads).await.expect("it gives up");
     for error in errors {
         let error = error.expect_err("nobody answers");
@@ -225,22 +253,42 @@ async fn the_sessions_of_a_client_are_deleted() {
         (&other_mesh, "a/b", "eve"),
     ] {
         let (key, client) = (key(id), client.into());
-        let added = store.append(&key, &client, &"1", &[], None, EXPIRY);
+        let added = store.append(turn(&key, &client, "1"));
         added.await.expect("it is available");
     }
-    let mut earlier_release = pipe();
-    let add = earlier_release.cmd("XADD").arg("astromesh/m/ana/old");
-    add.arg("*").arg(TURN).arg("[]").ignore();
-    let added: RedisResult<()> = store.send_once(&earlier_release).await;
-    added.expect("it is available");
+    assert_eq!(
+        command::<u64>(&store, "DBSIZE").await,
+        4,
+        "each has one key"
+    );
+    // Earlier releases have written these, and the server has evicted a key of two of them.
+    for line in [
+        "XADD astromesh/m/ana/unnamed * turn []",
+        "SADD astromesh-clients/m/ana/evicted eve",
+        "XADD astromesh/m/ana/old * turn []",
+        "SADD astromesh-clients/m/ana/old eve",
+        "EXPIRE astromesh-clients/m/ana/old 3600",
+    ] {
+        command::<()>(&store, line).await;
+    }
+    let continued = store.append(turn(&key("old"), &"ben".into(), "2")).await;
+    continued.expect("it is available");
+    assert!(command::<u64>(&store, "TTL astromesh-clients/m/ana/old").await > 3_600);
+    let deleted = |sessions, unnamed_sessions| {
+        Ok(Deletion {
+            sessions,
+            unnamed_sessions,
+        })
+    };
     let eve = DataToDelete::Client(client());
-    assert_eq!(store.delete(&eve).await, Ok((2, 1)));
-    assert_eq!(store.delete(&eve).await, Ok((0, 1)));
+    assert_eq!(store.delete(&eve).await, deleted(3, 1));
+    assert_eq!(store.delete(&eve).await, deleted(0, 1));
     let session = DataToDelete::Session {
         agent: "ana".to_owned(),
         key: "d".to_owned(),
     };
-    assert_eq!(store.delete(&session).await, Ok((1, 0)));
-    let turns = other_mesh.read::<String>(&key("a/b"), 9).await;
+    assert_eq!(store.delete(&session).await, deleted(1, 0));
+    assert_eq!(command::<u64>(&store, "DBSIZE").await, 2);
+    let turns = other_mesh.read(&key("a/b"), TurnId::default()).await;
     assert_eq!(turns.map(|turns| turns.len()), Ok(1));
 }

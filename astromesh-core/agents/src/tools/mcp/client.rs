@@ -1,7 +1,8 @@
 //! An MCP server whose tools an agent uses.
 //!
 //! The server is called by the latest revision. If it rejects that, it gets `initialize` and, if it opens a session, the id of
-//! the session with each request.
+//! the session with each request. One shared session lists the tools, and a conversation calls them
+//! in a session of its own.
 
 mod header_parameters;
 mod transport;
@@ -13,20 +14,14 @@ use astromesh_core::text::excerpt;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde_json::{Map, Value, json as value};
+use std::fmt;
+use std::mem::replace;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Mutex, RwLock, Semaphore};
-use tokio::time::{Instant, timeout};
-
-/// How long a list of tools is used before the server is asked again.
-const LIST_TTL: Duration = Duration::from_secs(15);
-
-/// A run waits at most so long for the list.
-const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most tools that are read from one server. An agent uses fewer, and names the others.
-const MAX_TOOLS: usize = 1_024;
+pub(super) const MAX_TOOLS: usize = 1_024;
 
 /// The most pages of one list. Some may be empty, such as those of a server that leaves out what the caller must not use.
 const MAX_PAGES: usize = 100;
@@ -43,14 +38,39 @@ pub(crate) struct McpServer {
     next_id: AtomicU64,
     /// For messages without a result.
     notices: Arc<Semaphore>,
-    /// How the server was called last. It is locked while a session begins.
+    /// The shared session. It is locked while a new one begins.
     session: RwLock<Arc<McpSession>>,
-    /// The last list, and until when it is used.
-    list: Mutex<Option<(ToolList, Instant)>>,
 }
 
-/// The tools of a server, or why there are none.
-type ToolList = Result<Vec<Arc<McpTool>>, String>;
+/// The session of one conversation, which its first call opens.
+#[derive(Debug, Default)]
+pub(crate) struct OwnSession {
+    open: Mutex<Option<Arc<McpSession>>>,
+    openings: AtomicU64,
+}
+
+impl OwnSession {
+    /// How many sessions the conversation has had.
+    pub(super) fn openings(&self) -> u64 {
+        self.openings.load(Ordering::Relaxed)
+    }
+}
+
+/// The tools that a server has listed.
+pub(super) struct Listing {
+    pub(super) tools: Vec<Arc<McpTool>>,
+    /// Whether all pages could be read.
+    pub(super) is_complete: bool,
+}
+
+/// Why a call has failed, as text for the model.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum CallError {
+    /// The tool has reported an error.
+    Tool(String),
+    /// The server has sent no result.
+    Server(String),
+}
 
 /// A tool of a server.
 #[derive(Debug, Deserialize)]
@@ -58,7 +78,7 @@ type ToolList = Result<Vec<Arc<McpTool>>, String>;
 pub(crate) struct McpTool {
     pub(crate) name: String,
     #[serde(default)]
-    pub(crate) description: String,
+    description: Value,
     /// The arguments as a JSON schema.
     #[serde(default)]
     pub(crate) input_schema: Value,
@@ -68,6 +88,10 @@ pub(crate) struct McpTool {
 }
 
 impl McpTool {
+    pub(crate) fn description(&self) -> &str {
+        self.description.as_str().unwrap_or_default()
+    }
+
     /// Whether a second call with the same arguments changes nothing.
     pub(crate) fn may_be_repeated(&self) -> bool {
         let hints = ["readOnlyHint", "idempotentHint"];
@@ -88,6 +112,10 @@ impl McpSession {
         Self([version].into_iter().collect())
     }
 
+    fn id(&self) -> Option<&HeaderValue> {
+        self.0.get(SESSION_HEADER)
+    }
+
     fn is_latest(&self) -> bool {
         matches!(self.0.get(VERSION_HEADER), Some(version) if version == LATEST)
     }
@@ -102,6 +130,17 @@ enum McpError {
     Failed(String),
 }
 
+impl fmt::Display for McpError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rejected(reason) | Self::SessionEnded(reason) => {
+                write!(f, "rejected the request: {reason}")
+            }
+            Self::Failed(reason) => f.write_str(reason),
+        }
+    }
+}
+
 impl McpServer {
     pub(crate) fn new(endpoint: ToolEndpoint) -> Self {
         Self {
@@ -109,62 +148,103 @@ impl McpServer {
             next_id: AtomicU64::new(1),
             notices: Arc::new(Semaphore::new(MAX_NOTICES)),
             session: RwLock::new(Arc::new(McpSession::latest())),
-            list: Mutex::default(),
         }
     }
 
     /// The tools that the server has now.
-    pub(crate) async fn tools(&self) -> ToolList {
-        let mut last = self.list.lock().await;
-        if let Some((list, end)) = &*last
-            && Instant::now() < *end
-        {
-            return list.clone();
-        }
-        let began = Instant::now();
-        let list = timeout(LIST_TIMEOUT, self.connect()).await;
-        let list = list.unwrap_or_else(|_| {
-            let reason = format!("did not list its tools within {LIST_TIMEOUT:?}");
-            Err(McpError::Failed(reason))
-        });
-        let list = list.map_err(|error| self.endpoint.without_secrets(self.describe(error)));
-        let lifetime = match list {
-            Ok(_) => LIST_TTL,
-            // What fails at once is asked again soon: the server may only restart.
-            Err(_) => LIST_TTL.min(3 * began.elapsed()),
-        };
-        *last = Some((list.clone(), Instant::now() + lifetime));
-        list
+    pub(super) async fn list(&self) -> Result<Listing, String> {
+        self.connect().await.map_err(|error| self.describe(error))
     }
 
-    /// Calls a tool and returns its result as text.
+    /// Calls a tool and returns its result as text. Without `own`, it uses the shared session.
     pub(crate) async fn call(
         &self,
+        own: Option<&OwnSession>,
         tool: &McpTool,
         arguments: &Map<String, Value>,
         context: &ToolCallContext,
-    ) -> Result<String, String> {
+    ) -> Result<String, CallError> {
         let params = value!({"name": tool.name, "arguments": arguments});
-        let send = async |session: &McpSession| {
-            let method = "tools/call";
-            self.send(session, method, &params, Some((tool, context)))
-                .await
-        };
-        let session = self.session().await;
-        let result = match send(&session).await {
+        let call = Some((tool, context));
+        let failed = |error: McpError| CallError::Server(self.describe(error));
+        let mut session = self.session().await;
+        let own = own.filter(|_| session.id().is_some());
+        if let Some(own) = own {
+            session = self.open_own(own, None).await.map_err(failed)?;
+        }
+        let mut result = self.send(&session, "tools/call", &params, call).await;
+        match (&result, own) {
             // The tool has not run.
-            Err(McpError::SessionEnded(_)) => match self.begin_session(&session).await {
-                Ok(session) => send(&session).await,
-                Err(error) => Err(error),
-            },
-            result => result,
+            (Err(McpError::SessionEnded(_)), _) => {
+                let new = match own {
+                    Some(own) => self.open_own(own, Some(&session)).await,
+                    None => self.begin_session(&session).await,
+                };
+                result = self
+                    .send(&*new.map_err(failed)?, "tools/call", &params, call)
+                    .await;
+            }
+            (Err(McpError::Rejected(_)), Some(own)) => self.replace_if_unknown(own, &session).await,
+            _ => {}
+        }
+        let (_, result) = result.map_err(failed)?;
+        result_text(&result).map_err(CallError::Tool)
+    }
+
+    /// Returns the session of a conversation. Opens one if it has none, or only the `ended` one.
+    async fn open_own(
+        &self,
+        own: &OwnSession,
+        ended: Option<&Arc<McpSession>>,
+    ) -> Result<Arc<McpSession>, McpError> {
+        const ADVICE: &str = "if it limits its sessions, lower idle_sessions or set shared_session in the agent file";
+        let mut open = own.open.lock().await;
+        if let Some(session) = &*open
+            && !ended.is_some_and(|ended| Arc::ptr_eq(ended, session))
+        {
+            return Ok(Arc::clone(session));
+        }
+        let session = match self.initialize().await {
+            Err(McpError::Rejected(reason)) => {
+                return Err(McpError::Failed(format!(
+                    "opened no session: {reason}; {ADVICE}"
+                )));
+            }
+            session => Arc::new(session?),
         };
-        let (_, result) = result.map_err(|error| self.describe(error))?;
-        result_text(&result)
+        own.openings.fetch_add(1, Ordering::Relaxed);
+        if let Some(old) = open.replace(Arc::clone(&session)) {
+            self.close_replaced(&old, &session);
+        }
+        Ok(session)
+    }
+
+    /// Some servers answer 401 or 500 for a session that they do not know. That may also be the
+    /// error of a tool that has run, so only the next call gets the new session.
+    async fn replace_if_unknown(&self, own: &OwnSession, session: &Arc<McpSession>) {
+        let list = self.send(session, "tools/list", &value!({}), None).await;
+        if matches!(list, Err(McpError::Rejected(_))) {
+            drop(self.open_own(own, Some(session)).await);
+        }
+    }
+
+    /// Ends the session of a conversation at the server.
+    pub(super) async fn close_own(&self, own: &OwnSession) {
+        let session = own.open.lock().await.take();
+        if let Some(session) = session {
+            self.close(&session).await;
+        }
+    }
+
+    /// The server may still have a session in which it has rejected a request.
+    fn close_replaced(&self, old: &McpSession, new: &McpSession) {
+        if old.id() != new.id() {
+            tokio::spawn(self.close(old));
+        }
     }
 
     /// Lists the tools by the revision that the server spoke last. If it rejects that, it may have been updated.
-    async fn connect(&self) -> Result<Vec<Arc<McpTool>>, McpError> {
+    async fn connect(&self) -> Result<Listing, McpError> {
         let known = self.session().await;
         let list = self.list_tools(&known).await;
         if !matches!(list, Err(McpError::Rejected(_) | McpError::SessionEnded(_))) {
@@ -182,38 +262,63 @@ impl McpServer {
         self.list_tools(&session).await
     }
 
-    async fn list_tools(&self, session: &McpSession) -> Result<Vec<Arc<McpTool>>, McpError> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct ToolPage {
-            tools: Vec<Arc<McpTool>>,
-            next_cursor: Option<String>,
-        }
-        let (mut tools, mut params) = (Vec::new(), value!({}));
-        for _ in 0..MAX_PAGES {
-            let list = self.send(session, "tools/list", &params, None);
-            let (_, page) = list.await?;
-            let page = serde_json::from_value::<ToolPage>(page).map_err(|error| {
-                McpError::Failed(format!("sent an invalid list of tools: {error}"))
-            })?;
-            for tool in page.tools {
-                match header_parameters::check(&tool.input_schema) {
-                    Ok(()) => tools.push(tool),
-                    Err(reason) => log::debug!(
-                        "the MCP tool {:?} is left out: {reason}",
-                        excerpt(&tool.name)
-                    ),
+    async fn list_tools(&self, session: &McpSession) -> Result<Listing, McpError> {
+        let mut listing = Listing {
+            tools: Vec::new(),
+            is_complete: true,
+        };
+        let mut cursor = self.read_page(session, &value!({}), &mut listing).await?;
+        let mut seen = Vec::new();
+        for _ in 1..MAX_PAGES {
+            if cursor.is_null() || seen.contains(&cursor) || listing.tools.len() >= MAX_TOOLS {
+                break;
+            }
+            let params = value!({"cursor": cursor});
+            match self.read_page(session, &params, &mut listing).await {
+                Ok(next) => seen.push(replace(&mut cursor, next)),
+                // Some servers end their list with an empty cursor, and reject it.
+                Err(_) if cursor == "" => break,
+                Err(error) if listing.tools.is_empty() => return Err(error),
+                Err(error) => {
+                    log::warn!(
+                        "a list of tools is incomplete: {}",
+                        excerpt(&self.describe(error))
+                    );
+                    listing.is_complete = false;
+                    break;
                 }
             }
-            match page.next_cursor {
-                Some(cursor) if tools.len() < MAX_TOOLS => {
-                    params = value!({"cursor": cursor});
-                }
-                _ => break,
+        }
+        Ok(listing)
+    }
+
+    /// Adds the valid tools of a page to `listing`, and returns the cursor of the next page.
+    async fn read_page(
+        &self,
+        session: &McpSession,
+        params: &Value,
+        listing: &mut Listing,
+    ) -> Result<Value, McpError> {
+        let (_, page) = self.send(session, "tools/list", params, None).await?;
+        let Some(tools) = page["tools"].as_array() else {
+            return Err(McpError::Failed(
+                "sent an invalid list of tools: expected the array tools".to_owned(),
+            ));
+        };
+        for tool in tools {
+            let Ok(tool) = McpTool::deserialize(tool) else {
+                log::debug!("an MCP tool without a name is left out");
+                continue;
+            };
+            match header_parameters::check(&tool.input_schema) {
+                Ok(()) => listing.tools.push(Arc::new(tool)),
+                Err(reason) => log::debug!(
+                    "the MCP tool {:?} is left out: {reason}",
+                    excerpt(&tool.name)
+                ),
             }
         }
-        tools.truncate(MAX_TOOLS);
-        Ok(tools)
+        Ok(page["nextCursor"].clone())
     }
 
     async fn session(&self) -> Arc<McpSession> {
@@ -226,6 +331,7 @@ impl McpServer {
         let mut session = self.session.write().await;
         if Arc::ptr_eq(&session, ended) {
             *session = Arc::new(self.initialize().await?);
+            self.close_replaced(ended, &session);
         }
         Ok(Arc::clone(&session))
     }
@@ -250,17 +356,12 @@ impl McpServer {
     }
 
     /// The text for the model and for people. The query of the URL may be secret.
-    fn describe(&self, error: McpError) -> String {
+    pub(super) fn describe(&self, reason: impl fmt::Display) -> String {
         let url = &self.endpoint.url;
         let host = url.authority().map_or("", |host| host.as_str());
         let place = format!("{host}{}", url.path());
-        let reason = match error {
-            McpError::Rejected(reason) | McpError::SessionEnded(reason) => {
-                format!("rejected the request: {reason}")
-            }
-            McpError::Failed(reason) => reason,
-        };
-        format!("MCP server {place}: {reason}")
+        self.endpoint
+            .without_secrets(format!("MCP server {place}: {reason}"))
     }
 }
 
@@ -336,7 +437,7 @@ mod tests {
         let caller = ToolCaller::new(Depth::default(), None);
         let context = caller.begin_call("research", &arguments);
         let (result, ()) = tokio::join!(
-            server.call(&tool, &arguments, &context),
+            server.call(None, &tool, &arguments, &context),
             answer_with_progress(listener)
         );
         assert_eq!(result, Ok(String::new()));

@@ -27,6 +27,9 @@ const MAX_RESPONSE_BYTES: usize = 8 * 1_024 * 1_024;
 
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A server that does one thing at a time closes a session only after its present call.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The JSON-RPC error for a method that the receiver does not have.
 const METHOD_NOT_FOUND: i32 = -32_601;
 
@@ -136,6 +139,17 @@ impl McpServer {
             true => McpError::SessionEnded(reason),
             false => McpError::Rejected(reason),
         })
+    }
+
+    /// Tells the server that a session is over. The server may refuse that.
+    pub(super) fn close(&self, session: &McpSession) -> impl Future<Output = ()> + use<> {
+        let endpoint = Arc::clone(&self.endpoint);
+        let headers = self.headers(session);
+        async move {
+            if headers.contains_key(SESSION_HEADER) {
+                drop(timeout(CLOSE_TIMEOUT, endpoint.delete(headers)).await);
+            }
+        }
     }
 
     /// The header fields of each message.
