@@ -130,8 +130,7 @@ def sessions(history):
 
             if foreign := [name for name in seen if name not in questions]:
                 yield violation("a session has turns of another one", foreign)
-            # A run without tools begins again if its node dies, and both nodes may have stored it.
-            if twice := sorted({name for name in seen if seen.count(name) > max(1, len(executions[name]))}):
+            if twice := sorted({name for name in seen if seen.count(name) > 1}):
                 yield violation("a turn is stored twice", twice)
             deleted = ((it.facts["question"], deletions.confirmed(it)) for it in earlier if it.facts["question"] in seen)
             if back := [name for name, it in deleted if it and it.ended <= turn.began and (turn.is_final or is_complete(it))]:
@@ -142,7 +141,9 @@ def sessions(history):
             # A turn comes after all that its model has seen. The others may be interleaved with it.
             for it in earlier if turn.is_final else []:
                 name = it.facts["question"]
-                if seen.count(name) == 1 and (late := [other for other in it.facts["seen"] if other in seen and seen.index(other) > seen.index(name)]):
+                # The model may have seen an attempt at a run that another attempt has replaced since.
+                before = [other for other in it.facts["seen"] if len(executions[other]) < 2]
+                if seen.count(name) == 1 and (late := [other for other in before if other in seen and seen.index(other) > seen.index(name)]):
                     yield violation("turns are out of order", [name, "is before", *late])
 
 

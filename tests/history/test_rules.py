@@ -99,10 +99,18 @@ class Sessions(Scene):
         self.turn("d", is_final=True, status=503)
         self.expect("a session fails after the faults")
 
-    def test_a_turn_is_stored_only_as_often_as_it_has_run(self):
+    def test_a_turn_is_stored_once_however_often_it_has_run(self):
         self.turn("a")
         self.turn("b", "a a")
         self.expect("a turn is stored twice")
+        self.history.executions.append(Execution("chat", "a", "w2", 100.06))
+        self.expect("a turn is stored twice")
+
+    def test_a_turn_that_has_run_twice_may_move(self):
+        self.turn("a")
+        self.turn("b", "a")
+        self.turn("c", "b a", is_final=True)
+        self.expect("turns are out of order")
         self.history.executions.append(Execution("chat", "a", "w2", 100.06))
         self.expect()
 

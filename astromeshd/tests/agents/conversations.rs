@@ -537,6 +537,31 @@ async fn a_run_goes_on_with_the_call_that_its_killed_node_had_begun() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_run_of_a_chat_is_resumed_and_leaves_no_session() {
+    let (mut mesh, tools) = mesh_with_tools("idempotency_key: true").await;
+    let gateway = mesh.gateway.url();
+    let body =
+        json!({"model": "agent/ana", "messages": [{"role": "user", "content": "pay"}]}).to_string();
+    let kill = async {
+        eventually("the fourth tool is called", || tools.requests().len() == 4).await;
+        mesh.kill(&mesh.running()).await;
+    };
+    let (answer, ()) = tokio::join!(
+        post_with(&gateway, "/v1/chat/completions", &body, HeaderMap::new()),
+        kill
+    );
+    assert_eq!(answer.status, 200, "{}", answer.detail());
+    assert_eq!(tools.requests().len(), 6);
+    for worker in &mesh.workers {
+        eventually("nothing is kept", async || {
+            let status = get(worker, "/v1/system/status").await;
+            status.json::<SystemStatus>().unwrap().node.sessions.kept == 0
+        })
+        .await;
+    }
+}
+
 /// Three results of this text are longer than a session may be.
 static LONG: LazyLock<String> = LazyLock::new(|| "\"".repeat(30_000));
 

@@ -8,7 +8,8 @@
 //! | session in Redis | the stream `astromesh/MESH/AGENT/SESSION`, with one entry a turn; MESH is the first name in `spec.mesh.name` |
 //! | SESSION | of a client without a token: the `session_id`; with a token or of a channel: a hex HMAC of it (`session_owner.rs`) |
 //! | `session_id` of a chat service | Slack: CHANNEL/THREAD, with an empty THREAD in direct messages; GitHub: the URL of the issue or pull request; WhatsApp: OWN_NUMBER/FROM |
-//! | entry | one field `turn`: a JSON list of chat messages, from the question to the answer |
+//! | entry | the field `turn`: a JSON list of chat messages, from the question to the answer; optionally `attempt`: JSON with `run`, `resumed` and `failed` |
+//! | clients of a session | the consumer groups of its stream; up to 0.1.6 the set `astromesh-clients/MESH/AGENT/SESSION` |
 //! | `session_id` made by a node | a UUID, `-`, and 12 hex digits of the hash of the node's id |
 //! | key of a mesh | `amk1-` and 56 characters of base32; a file may have several, and the last one signs |
 //! | token | `amc.NAME.SCOPES.KEYID.MAC`, or with its end in Unix seconds before MAC (`maia/src/key/token.rs`) |

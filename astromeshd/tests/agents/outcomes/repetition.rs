@@ -154,3 +154,26 @@ async fn the_views_of_operators_do_not_show_the_steps_of_an_error() {
         "{health}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_model_can_forbid_the_retry_of_a_run_that_has_not_acted() {
+    for (status, expected) in [(500, 502), (429, 429)] {
+        for path in [RUN, "/v1/chat/completions"] {
+            let model = server(move |_| {
+                let mut response = reply_json(status, &json!({"error": "no"}))?;
+                response
+                    .headers_mut()
+                    .insert("x-should-retry", "false".parse().unwrap());
+                Some(response)
+            })
+            .await;
+            let (node, _folder) = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+            let messages = json!([{"role": "user", "content": "hi"}]);
+            let body = json!({"query": "hi", "model": "agent/ana", "messages": messages});
+            let answer = post(&node, path, &body.to_string()).await;
+            assert_eq!(answer.status, expected, "{path}");
+            assert_eq!(answer.headers["x-should-retry"], "false");
+            assert!(!String::from_utf8_lossy(&answer.body).contains("may_have_acted"));
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! An agent keeps its tools, and is not healthy without them.
+
+use super::{agent, ask, model, result};
+use crate::agents::protocol::{last_post, node};
+use crate::support::agent_nodes::gateway;
+use crate::support::{STEADY, eventually, folder_with_agent, get, settings_with, wait_for_members};
+use astromesh_core::api::{MeshHealth, ServiceHealth, ServiceState};
+use astromeshd::Daemon;
+use lab::servers::scripted::{MockServer, reply, reply_json};
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::sleep;
+
+async fn health(node: &Daemon) -> ServiceHealth {
+    let health: MeshHealth = get(node, "/v1/mesh/health").await.json().unwrap();
+    health
+        .services
+        .into_iter()
+        .find(|service| service.name == "ana")
+        .unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_without_its_tools_comes_last_until_they_are_back() {
+    let model = model().await;
+    let gateway = gateway().await;
+    let spec = format!(
+        "providers: [{{name: p, base_url: '{}', models: [m]}}]\nmesh: {{enabled: true, {STEADY}, seeds: [{}]}}",
+        model.url("/v1"),
+        gateway.url()
+    );
+    let is_up = [true, false].map(|is_up| Arc::new(AtomicBool::new(is_up)));
+    let mut workers = Vec::new();
+    for (name, is_up) in ["one", "two"].into_iter().zip(is_up.clone()) {
+        let shop = MockServer::new(move |request, _| {
+            if is_up.load(Ordering::SeqCst) {
+                result(request, name)
+            } else {
+                reply(502, "text/plain", "")
+            }
+        })
+        .await;
+        let folder = folder_with_agent("ana", &agent(&shop, ""));
+        let worker = Daemon::start(settings_with(&folder, name, &spec, &[])).await;
+        workers.push((worker.unwrap(), shop, folder));
+    }
+    let nodes = [&gateway, &workers[0].0, &workers[1].0];
+    wait_for_members(&nodes).await;
+    let expect_healthy = async |count| {
+        for node in nodes {
+            eventually(&format!("{count} are healthy"), async || {
+                health(node).await.healthy_replicas == count
+            })
+            .await;
+        }
+    };
+    let expect_answers = async |expected| {
+        for session in 0..12 {
+            assert_eq!(
+                ask(nodes[session % 3], &session.to_string(), "1").await,
+                expected
+            );
+        }
+    };
+    expect_healthy(1).await;
+    let reason = health(&gateway).await.reason.unwrap();
+    assert!(
+        reason.contains("two (it cannot reach its tools: MCP server"),
+        "{reason}"
+    );
+    expect_answers("one").await;
+
+    // A failed call shows the outage, and the agent still answers.
+    is_up[0].store(false, Ordering::SeqCst);
+    ask(&gateway, "0", "1").await;
+    expect_healthy(0).await;
+    assert_eq!(health(&gateway).await.state, ServiceState::Degraded);
+    ask(&gateway, "0", "1").await;
+
+    // The recovery needs no run, and the sessions follow the tools.
+    is_up[1].store(true, Ordering::SeqCst);
+    expect_healthy(1).await;
+    expect_answers("two").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_list_outlasts_a_slow_or_failed_listing() {
+    let model = model().await;
+    for (status, state) in [
+        (None, ServiceState::Healthy),
+        (Some(500), ServiceState::Degraded),
+    ] {
+        let has_call = AtomicBool::new(false);
+        let shop = MockServer::new(move |request, _| {
+            let is_call = request.json()["method"] == "tools/call";
+            if has_call.fetch_or(is_call, Ordering::SeqCst) && !is_call {
+                return reply(status?, "text/plain", "");
+            }
+            result(request, "added")
+        })
+        .await;
+        let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+        for _ in 0..3 {
+            assert_eq!(ask(&node, "a", "1").await, "added");
+            sleep(Duration::from_secs(40)).await;
+        }
+        assert_eq!(health(&node).await.state, state);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_odd_tool_or_cursor_does_not_cost_the_other_tools() {
+    let model = model().await;
+    for cursor in [json!(null), json!(""), json!(7), json!("rejected")] {
+        let tools = json!([{"name": "a", "description": null}, {"name": 7}, null, {"name": "b"}]);
+        let page = json!({"tools": tools, "nextCursor": cursor});
+        let shop = MockServer::new(move |request, _| {
+            let message = request.json();
+            if !message["params"]["cursor"].is_null() {
+                return reply(400, "text/plain", "invalid cursor");
+            }
+            reply_json(200, &json!({"id": message["id"], "result": page}))
+        })
+        .await;
+        let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+        ask(&node, "a", "hello").await;
+        let request = last_post(&model).json();
+        let tools = request["tools"].as_array().into_iter().flatten();
+        let names: Vec<_> = tools.map(|tool| &tool["function"]["name"]).collect();
+        assert_eq!(names, ["shop_a", "shop_b"], "{cursor}");
+    }
+}

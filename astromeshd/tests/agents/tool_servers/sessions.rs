@@ -1,0 +1,184 @@
+//! An MCP session belongs to one conversation.
+
+use super::{agent, ask, model, result};
+use crate::agents::protocol::node;
+use crate::support::{client, eventually, post_with};
+use hyper::{HeaderMap, Method};
+use lab::servers::scripted::{MockServer, reply};
+use maia::key::{Key, Keys, Scope};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// An MCP server with a cart for each session. It never answers for the item `hang`.
+struct Shop {
+    server: MockServer,
+    carts: Arc<Mutex<BTreeMap<usize, String>>>,
+}
+
+impl Shop {
+    /// `unknown` is its status for a session that it does not have.
+    async fn start(unknown: u16) -> Self {
+        let carts = Arc::new(Mutex::new(BTreeMap::new()));
+        let state = Arc::clone(&carts);
+        let server = MockServer::new(move |request, before| {
+            let mut carts = state.lock().unwrap();
+            let Some(id) = request.headers.get("mcp-session-id") else {
+                if request.json()["method"] != "initialize" {
+                    return reply(400, "text/plain", "no session");
+                }
+                carts.insert(before, String::new());
+                let mut response = result(request, "")?;
+                response
+                    .headers_mut()
+                    .insert("mcp-session-id", before.into());
+                return Some(response);
+            };
+            let id: usize = id.to_str().unwrap().parse().unwrap();
+            if request.method == Method::DELETE {
+                carts.remove(&id);
+                return reply(200, "text/plain", "");
+            }
+            let Some(cart) = carts.get_mut(&id) else {
+                return reply(unknown, "text/plain", "no such session");
+            };
+            cart.push_str(
+                request.json()["params"]["arguments"]["item"]
+                    .as_str()
+                    .unwrap_or(""),
+            );
+            if cart.ends_with("hang") {
+                return None;
+            }
+            result(request, cart)
+        })
+        .await;
+        Self { server, carts }
+    }
+
+    /// Waits until these carts are open, after the empty one of the session that lists the tools.
+    async fn expect(&self, carts: &[&str]) {
+        let has_them = || {
+            self.carts
+                .lock()
+                .unwrap()
+                .values()
+                .skip(1)
+                .eq(carts.iter().copied())
+        };
+        eventually(&format!("the carts are {carts:?}"), has_them).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conversation_has_its_own_session_unless_the_file_shares_one() {
+    let model = model().await;
+    for (keys, expected) in [
+        ("", ["1", "2", "13", "4"]),
+        ("shared_session: true", ["1", "12", "123", "1234"]),
+    ] {
+        let shop = Shop::start(404).await;
+        let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, keys))], &[]).await;
+        ask(&node, "a", "hello").await;
+        shop.expect(&[]).await;
+        assert_eq!(ask(&node, "a", "1").await, expected[0]);
+        assert_eq!(ask(&node, "b", "2").await, expected[1]);
+        assert_eq!(ask(&node, "a", "3").await, expected[2]);
+        let path = "/v1/agents/ana/sessions/a";
+        client()
+            .send(&node.url(), Method::DELETE, path, None)
+            .await
+            .unwrap();
+        assert_eq!(ask(&node, "a", "4").await, expected[3]);
+        node.stop().await;
+        assert_eq!(shop.carts.lock().unwrap().len(), 1, "a stop closes them");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_session_of_a_chat_belongs_to_its_client_and_its_user() {
+    let model = model().await;
+    let shop = Shop::start(404).await;
+    let keys = Keys::from(Key::generate());
+    let variables = [("ASTROMESH_KEY", &*keys.expose())];
+    let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &variables).await;
+    for (client, user, item, cart) in [
+        ("web", Some("eve"), "1", "1"),
+        ("web", Some("ben"), "2", "2"),
+        ("app", Some("eve"), "3", "3"),
+        ("web", Some("eve"), "4", "14"),
+        ("web", None, "5", "5"),
+        ("web", None, "6", "56"),
+    ] {
+        let token = keys
+            .sign_token(client, [Scope::Run, Scope::Models])
+            .unwrap();
+        let mut headers = HeaderMap::new();
+        headers.insert("x-api-key", token.parse().unwrap());
+        let messages = json!([{"role": "user", "content": item}]);
+        let body = json!({"model": "agent/ana", "user": user, "messages": messages}).to_string();
+        let answer = post_with(&node.url(), "/v1/chat/completions", &body, headers).await;
+        let answer: Value = answer.json().unwrap();
+        assert_eq!(answer["choices"][0]["message"]["content"], cart, "{answer}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_sessions_are_closed_first_those_that_were_never_continued() {
+    let model = model().await;
+    let shop = Shop::start(404).await;
+    let (node, _folder) = node(
+        &model,
+        &[("ana", &agent(&shop.server, "idle_sessions: 2"))],
+        &[],
+    )
+    .await;
+    let others = async {
+        shop.expect(&["hang"]).await;
+        for name in ["a", "a", "b", "c", "d"] {
+            ask(&node, name, name).await;
+        }
+        shop.expect(&["hang", "aa", "d"]).await;
+    };
+    tokio::join!(ask(&node, "busy", "hang"), others);
+    assert_eq!(ask(&node, "b", "1").await, "1 (lost)");
+    assert_eq!(ask(&node, "b", "2").await, "12");
+    shop.expect(&["aa", "12"]).await;
+    // Abandoned conversations do not keep new ones out.
+    sleep(Duration::from_secs(16 * 60)).await;
+    for name in ["e", "f"] {
+        ask(&node, name, name).await;
+    }
+    shop.expect(&["e", "f"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_the_server_has_lost_is_replaced_and_reported() {
+    let model = model().await;
+    for (status, during, after) in [(404, "2 (lost)", "23"), (500, "status 500 (lost)", "3")] {
+        let shop = Shop::start(status).await;
+        let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+        ask(&node, "a", "1").await;
+        shop.carts.lock().unwrap().clear();
+        let answer = ask(&node, "a", "2").await;
+        assert!(answer.ends_with(during), "{answer}");
+        assert_eq!(ask(&node, "a", "3").await, after);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_without_sessions_gets_only_the_calls() {
+    let model = model().await;
+    let shop = MockServer::new(|request, _| result(request, "added")).await;
+    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    ask(&node, "a", "1").await;
+    let before = shop.requests().len();
+    for session in ["a", "b"] {
+        assert_eq!(ask(&node, session, "2").await, "added");
+    }
+    sleep(Duration::from_secs(60)).await;
+    node.stop().await;
+    assert_eq!(shop.requests().len(), before + 2);
+}
