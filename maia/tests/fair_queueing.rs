@@ -1,12 +1,14 @@
 //! A concurrency limit and its fair queue.
 
-use maia::selector::{ConcurrencyLimit, HeldSlots};
+use maia::selector::{
+    ConcurrencyLimit, HeldSlots, LimitOffer, Permit, RequestSize, SizeLimit, WaitingList,
+};
 use maia::tokio::SystemClock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
 fn limit(slots: usize, max_queued: usize) -> Arc<ConcurrencyLimit> {
@@ -176,4 +178,59 @@ async fn a_held_slot_is_free_after_a_second_unless_its_request_has_come() {
     sleep(Duration::from_millis(20)).await;
     assert_eq!(limit.running(), 1);
     assert!(held.take(forgotten).is_none());
+}
+
+fn size(units: u32) -> RequestSize {
+    RequestSize {
+        units,
+        respects_soft_limit: true,
+    }
+}
+
+/// Puts a request that does not fit into the queue.
+async fn enqueue(limit: &Arc<ConcurrencyLimit>, units: u32) -> JoinHandle<Permit> {
+    let mut offer = LimitOffer::new(limit);
+    offer.size = size(units);
+    let waiting = tokio::spawn(async move {
+        let list = WaitingList::<()>::new(SystemClock::start());
+        let permit = list
+            .acquire("ana", Duration::ZERO, || vec![offer.clone()])
+            .await;
+        permit.expect("room in the queue").expect("an offer")
+    });
+    sleep(Duration::from_millis(1)).await;
+    assert!(!waiting.is_finished());
+    waiting
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_requests_pass_a_large_one_only_while_they_leave_room_for_it() {
+    let limit = limit(8, 8);
+    limit.set_size_limit(SizeLimit::Hard(10));
+    let running = limit.try_acquire_sized("ana", size(4));
+    let large = enqueue(&limit, 7).await;
+    let mut small = limit.try_acquire_sized("ana", size(2)).expect("it passes");
+    assert!(!small.try_resize(size(4)) && small.try_resize(size(3)));
+    let _last = enqueue(&limit, 1).await;
+    drop(running);
+    let _large = large.await.expect("it runs");
+    assert_eq!(limit.queued(), 1);
+    assert!(small.try_resize(size(2)));
+    assert_eq!(limit.queued(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_request_blocks_nobody_after_it_has_left_or_under_a_soft_limit() {
+    let limit = limit(8, 8);
+    limit.set_size_limit(SizeLimit::Hard(10));
+    let _running = limit.try_acquire_sized("ana", size(4));
+    let large = enqueue(&limit, 10).await;
+    let _small = enqueue(&limit, 1).await;
+    large.abort();
+    assert!(large.await.is_err());
+    assert_eq!(limit.running(), 2);
+
+    let _waiting = [enqueue(&limit, 10).await, enqueue(&limit, 1).await];
+    limit.set_size_limit(SizeLimit::Soft(10));
+    assert_eq!((limit.running(), limit.queued()), (3, 1));
 }

@@ -420,6 +420,7 @@ fn a_match_ages_with_the_new_text_for_each_slot() {
 }
 
 /// Sends a prompt of which the server has cached so many KiB.
+#[expect(deprecated, reason = "released items keep working")]
 fn report(cache: &mut PromptCache, prompt: &Prompt, cached_kib: usize) {
     let ages = cache.ages(prompt.prefixes());
     cache.insert(prompt.prefixes(), 1);

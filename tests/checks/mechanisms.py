@@ -228,6 +228,8 @@ MECHANISMS = [
      "client::late_binding::changing_members", "the_last_member_gets_the_requests_that_have_waited_for_it_when_it_drains"),
     ("queue: rejected before the end", "tokio/shutdown.rs", "reject_queued_requests", "return;",
      "client::late_binding::changing_members", "a_request_that_gets_no_slot_before_the_end_of_a_shutdown_is_rejected"),
+    ("queue: room for the first request", "selector/concurrency_limit.rs", "first_size", "return None;",
+     "fair_queueing", "small_requests_pass_a_large_one_only_while_they_leave_room_for_it"),
     ("queue: published slots", "selector/concurrency_limit.rs", "of_member", "return Arc::new(Self::unpublished(slots, max_queued, now));",
      "client::late_binding::changing_members", "a_new_number_of_slots_is_published"),
     ("ids: a vote is for one process", "election/voter.rs", "is_for", "return self.candidate.node == record.id;",

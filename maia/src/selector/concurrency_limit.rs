@@ -4,6 +4,7 @@ use crate::driver::{Clock, ReadClock};
 use crate::selector::fair_order::{FairOrder, Ticket};
 use crate::selector::health::locked;
 use crate::selector::load::{MemberLoad, Running};
+use crate::selector::size_limit::{HeldSize, RequestSize, SizeLimit, Sizes};
 use crate::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
@@ -53,6 +54,7 @@ pub struct ConcurrencyLimit {
 struct State {
     slots: usize,
     order: FairOrder,
+    sizes: Sizes,
     waiters: BTreeMap<Ticket, Waiter>,
     /// How many of the queued ones are reservations.
     reservations: usize,
@@ -63,10 +65,19 @@ struct State {
 /// A request in the queue, until it has learned the result.
 #[derive(Debug)]
 struct Waiter {
+    size: RequestSize,
     is_reservation: bool,
-    /// How many requests run with this one, or why it may not run.
-    result: Option<Result<usize, QueueFull>>,
+    /// How it has begun, or why it may not run.
+    result: Option<Result<Begun, QueueFull>>,
     waker: Option<Waker>,
+}
+
+/// A request that has got its slot.
+#[derive(Clone, Copy, Debug, Default)]
+struct Begun {
+    /// How many requests run with this one.
+    running: usize,
+    size: HeldSize,
 }
 
 /// A slot of a [`ConcurrencyLimit`]. It is free again when this is dropped.
@@ -75,9 +86,10 @@ struct Waiter {
 pub struct Permit {
     limit: Arc<ConcurrencyLimit>,
     client: Arc<str>,
-    /// Its place in the queue, if it had to wait.
+    /// Its place in the queue, until it has learned the result.
     ticket: Option<Ticket>,
-    running: usize,
+    has_waited: bool,
+    begun: Begun,
     _load: Option<Running>,
 }
 
@@ -137,7 +149,13 @@ impl ConcurrencyLimit {
 
     /// Takes a slot for a request of `client` if one is free. Otherwise the member can decline the request.
     pub fn try_acquire(self: &Arc<Self>, client: &str) -> Option<Permit> {
-        self.begin(&mut self.locked(), client)
+        self.try_acquire_sized(client, RequestSize::default())
+    }
+
+    /// Like [`try_acquire`](Self::try_acquire), for a request that must also fit into the
+    /// [size limit](Self::set_size_limit). To wait, set [`LimitOffer::size`](super::LimitOffer::size).
+    pub fn try_acquire_sized(self: &Arc<Self>, client: &str, size: RequestSize) -> Option<Permit> {
+        self.begin(&mut self.locked(), client, size)
     }
 
     /// Waits for a slot for a request of `client`. Dropping the future removes the request from the queue.
@@ -145,7 +163,8 @@ impl ConcurrencyLimit {
     /// # Errors
     /// If the queue is full, now or later: a client with fewer requests in it takes the place.
     pub async fn acquire(self: &Arc<Self>, client: &str) -> Result<Permit, QueueFull> {
-        self.wait(client, Duration::ZERO, false).await
+        self.wait(client, Duration::ZERO, RequestSize::default(), false)
+            .await
     }
 
     /// Like [`acquire`](Self::acquire), for a request that has waited for the time `age` in other queues of this member. It stands in the
@@ -158,7 +177,7 @@ impl ConcurrencyLimit {
         client: &str,
         age: Duration,
     ) -> Result<Permit, QueueFull> {
-        self.wait(client, age, false).await
+        self.wait(client, age, RequestSize::default(), false).await
     }
 
     /// Like [`acquire`](Self::acquire), for a request that has been waiting at its gateway for the time `age`. It stands in the queue as
@@ -171,7 +190,7 @@ impl ConcurrencyLimit {
         client: &str,
         age: Duration,
     ) -> Result<Permit, QueueFull> {
-        self.wait(client, age, true).await
+        self.wait(client, age, RequestSize::default(), true).await
     }
 
     /// Changes how many requests may run at once. Running requests continue. If the limit comes from
@@ -182,6 +201,21 @@ impl ConcurrencyLimit {
         // Under the lock, so that the last number is published last.
         (self.publish)(slots);
         state.begin_next();
+    }
+
+    /// Changes how large the running requests may be together. Running requests continue.
+    pub fn set_size_limit(&self, limit: SizeLimit) {
+        let mut state = self.locked();
+        if state.sizes.limit != limit {
+            state.sizes.limit = limit;
+            state.begin_next();
+        }
+    }
+
+    /// Whether a further request of this size fits into the size limit now. It also needs a slot.
+    pub fn has_room_for(&self, size: RequestSize) -> bool {
+        let state = locked(&self.state);
+        state.sizes.fits(size, state.first_size())
     }
 
     /// How many requests may run at once.
@@ -210,51 +244,61 @@ impl ConcurrencyLimit {
         locked(&self.state).retry_after((self.now)())
     }
 
-    fn begin(self: &Arc<Self>, state: &mut State, client: &str) -> Option<Permit> {
-        // While a slot is free, the queue is empty.
+    fn begin(
+        self: &Arc<Self>,
+        state: &mut State,
+        client: &str,
+        size: RequestSize,
+    ) -> Option<Permit> {
         if state.order.running() >= state.slots {
+            return None;
+        }
+        // While a slot is free, the queue has only requests that do not fit.
+        let first = state.first_size();
+        if !state.sizes.fits(size, first) {
             return None;
         }
         let client = client.into();
         state.order.begin(&client);
-        Some(self.permit(client, None, state.order.running()))
+        Some(self.permit(client, None, state.hold(size, first.is_some())))
     }
 
     pub(super) async fn wait(
         self: &Arc<Self>,
         client: &str,
         age: Duration,
+        size: RequestSize,
         is_reservation: bool,
     ) -> Result<Permit, QueueFull> {
         let (mut permit, ticket) = {
-            let mut state = locked(&self.state);
-            if let Some(permit) = self.begin(&mut state, client) {
+            let mut state = self.locked();
+            if let Some(permit) = self.begin(&mut state, client, size) {
                 return Ok(permit);
             }
             let (client, now) = (client.into(), (self.now)());
             state.order.advance(now);
-            let ticket = state.enqueue(&client, age, is_reservation);
+            let ticket = state.enqueue(&client, age, size, is_reservation);
+            // Its turn may come before that of a request that does not fit.
+            state.begin_next();
             if state.order.queued() > self.max_queued {
                 state.reject_one(now);
             }
-            (self.permit(client, Some(ticket), 0), ticket)
+            (self.permit(client, Some(ticket), Begun::default()), ticket)
         };
         let result = poll_fn(|context| locked(&self.state).poll_result(ticket, context));
-        permit.running = result.await?;
+        permit.begun = result.await?;
+        permit.ticket = None;
+        locked(&self.state).waiters.remove(&ticket);
         Ok(permit)
     }
 
-    fn permit(
-        self: &Arc<Self>,
-        client: Arc<str>,
-        ticket: Option<Ticket>,
-        running: usize,
-    ) -> Permit {
+    fn permit(self: &Arc<Self>, client: Arc<str>, ticket: Option<Ticket>, begun: Begun) -> Permit {
         Permit {
             limit: Arc::clone(self),
             client,
             ticket,
-            running,
+            has_waited: ticket.is_some(),
+            begun,
             _load: self.load.as_ref().map(MemberLoad::run),
         }
     }
@@ -270,9 +314,16 @@ impl ConcurrencyLimit {
 }
 
 impl State {
-    fn enqueue(&mut self, client: &Arc<str>, age: Duration, is_reservation: bool) -> Ticket {
+    fn enqueue(
+        &mut self,
+        client: &Arc<str>,
+        age: Duration,
+        size: RequestSize,
+        is_reservation: bool,
+    ) -> Ticket {
         let ticket = self.order.enqueue(client, age);
         let waiter = Waiter {
+            size,
             is_reservation,
             result: None,
             waker: None,
@@ -282,24 +333,61 @@ impl State {
         ticket
     }
 
+    /// The size of the request whose turn it is.
+    fn first_size(&self) -> Option<RequestSize> {
+        if self.order.queued() == 0 {
+            return None;
+        }
+        Some(self.waiters[&self.order.first()?].size)
+    }
+
     fn begin_next(&mut self) {
         while self.order.running() < self.slots {
-            let Some(ticket) = self.order.begin_next() else {
+            let Some(first) = self.order.first() else {
                 return;
             };
-            self.resolve(ticket, Ok(self.order.running()));
+            let first_size = self.waiters[&first].size;
+            let fits = |ticket: &Ticket| {
+                let passed = (*ticket != first).then_some(first_size);
+                self.sizes.fits(self.waiters[ticket].size, passed)
+            };
+            let Some(ticket) = self.order.begin_next(fits) else {
+                return;
+            };
+            let begun = self.hold(self.waiters[&ticket].size, ticket != first);
+            self.resolve(ticket, Ok(begun));
         }
+    }
+
+    /// Counts the size of a request that has just begun.
+    fn hold(&mut self, size: RequestSize, has_passed: bool) -> Begun {
+        let size = HeldSize {
+            units: size.units,
+            has_passed,
+        };
+        self.sizes.add(size);
+        Begun {
+            running: self.order.running(),
+            size,
+        }
+    }
+
+    fn end(&mut self, client: &str, begun: Begun, now: Instant) {
+        self.order.end(client);
+        self.sizes.remove(begun.size);
+        self.count_finished(now);
     }
 
     fn reject_one(&mut self, now: Instant) {
         if let Some(ticket) = self.order.reject_one() {
             let retry_after = self.retry_after(now);
             self.resolve(ticket, Err(QueueFull { retry_after }));
+            self.begin_next();
         }
     }
 
     /// Tells a request that it has left the queue.
-    fn resolve(&mut self, ticket: Ticket, result: Result<usize, QueueFull>) {
+    fn resolve(&mut self, ticket: Ticket, result: Result<Begun, QueueFull>) {
         if let Some(waiter) = self.waiters.get_mut(&ticket) {
             self.reservations -= usize::from(waiter.is_reservation);
             waiter.result = Some(result);
@@ -311,9 +399,9 @@ impl State {
         &mut self,
         ticket: Ticket,
         context: &Context<'_>,
-    ) -> Poll<Result<usize, QueueFull>> {
+    ) -> Poll<Result<Begun, QueueFull>> {
         let waiter = self.waiters.get_mut(&ticket);
-        let waiter = waiter.expect("it is there as long as its permit");
+        let waiter = waiter.expect("it is there until it has learned the result");
         waiter.waker = waiter.result.is_none().then(|| context.waker().clone());
         waiter.result.map_or(Poll::Pending, Poll::Ready)
     }
@@ -353,7 +441,28 @@ impl Permit {
 
     /// How many slots were in use when this one was taken, including itself.
     pub fn running(&self) -> usize {
-        self.running
+        self.begun.running
+    }
+
+    /// Gives the slot to a request of this size, for example after a reservation with an estimate.
+    /// Returns false, and changes nothing, if the request is larger and does not fit.
+    #[must_use]
+    pub fn try_resize(&mut self, size: RequestSize) -> bool {
+        let mut state = self.limit.locked();
+        let held = &mut self.begun.size;
+        let passed = if held.has_passed {
+            state.first_size()
+        } else {
+            None
+        };
+        state.sizes.remove(*held);
+        let fits = size.units <= held.units || state.sizes.fits(size, passed);
+        if fits {
+            held.units = size.units;
+        }
+        state.sizes.add(*held);
+        state.begin_next();
+        fits
     }
 
     /// Counts the time in this slot for `client` from now on. A gateway may use a reserved slot for another client than it has named.
@@ -369,7 +478,7 @@ impl Permit {
 
     /// Whether it stood in the queue.
     pub fn has_waited(&self) -> bool {
-        self.ticket.is_some()
+        self.has_waited
     }
 }
 
@@ -378,24 +487,19 @@ impl Drop for Permit {
         let mut state = self.limit.locked();
         let ticket = self.ticket;
         let waiter = ticket.and_then(|ticket| state.waiters.remove_entry(&ticket));
+        let now = (self.limit.now)();
         match waiter {
-            Some((
-                _,
-                Waiter {
-                    result: Some(Err(_)),
-                    ..
-                },
-            )) => {}
-            Some((ticket, waiter @ Waiter { result: None, .. })) => {
-                state.reservations -= usize::from(waiter.is_reservation);
-                state.order.withdraw(&self.client, ticket);
-            }
-            _ => {
-                state.order.end(&self.client);
-                state.count_finished((self.limit.now)());
-                state.begin_next();
-            }
+            None => state.end(&self.client, self.begun, now),
+            Some((ticket, waiter)) => match waiter.result {
+                Some(Ok(begun)) => state.end(&self.client, begun, now),
+                Some(Err(_)) => {}
+                None => {
+                    state.reservations -= usize::from(waiter.is_reservation);
+                    state.order.withdraw(&self.client, ticket);
+                }
+            },
         }
+        state.begin_next();
     }
 }
 

@@ -96,12 +96,21 @@ impl FairOrder {
         share
     }
 
-    /// Takes the next request out of the queue. It runs from now on.
-    pub(super) fn begin_next(&mut self) -> Option<Ticket> {
-        let waiting = self.clients.values_mut();
-        let waiting = waiting.filter(|share| !share.queue.is_empty());
-        let next = waiting.min_by_key(|share| (share.used, share.queue.first().copied()))?;
-        let ticket = next.queue.pop_first()?;
+    /// The request whose turn it is.
+    pub(super) fn first(&self) -> Option<Ticket> {
+        let shares = self.clients.values();
+        let turns = shares.filter_map(|share| Some((share.used, *share.queue.first()?)));
+        turns.min().map(|(_, ticket)| ticket)
+    }
+
+    /// Takes the next request that `fits` out of the queue. It runs from now on.
+    pub(super) fn begin_next(&mut self, fits: impl Fn(&Ticket) -> bool) -> Option<Ticket> {
+        let waiting = self.clients.values_mut().filter_map(|share| {
+            let ticket = share.queue.iter().copied().find(&fits)?;
+            Some((share, ticket))
+        });
+        let (next, ticket) = waiting.min_by_key(|(share, ticket)| (share.used, *ticket))?;
+        next.queue.remove(&ticket);
         next.running += 1;
         self.queued -= 1;
         self.running += 1;
@@ -146,7 +155,7 @@ mod tests {
         for number in 0..10_000_u32 {
             let client = number.to_string().into();
             let ticket = order.enqueue(&client, Duration::ZERO);
-            assert_eq!(order.begin_next(), Some(ticket));
+            assert_eq!(order.begin_next(|_| true), Some(ticket));
             order.end(&client);
         }
         assert!(order.clients.len() <= MAX_IDLE + 2);

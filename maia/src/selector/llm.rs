@@ -7,4 +7,6 @@
 pub use super::conversation::Conversation;
 pub use super::lowest_cost::{CostEstimate, LowestCost};
 pub use super::prompt::Prompt;
-pub use super::prompt_cache::{PrefixAges, PromptCache, Quote};
+#[expect(deprecated, reason = "released items keep working")]
+pub use super::prompt_cache::PrefixAges;
+pub use super::prompt_cache::{PromptCache, Quote};

@@ -76,6 +76,8 @@ pub struct CostEstimate {
     pub replaced_bytes: usize,
     /// Whether the member is [avoided](LowestCost::avoid), whatever its cost.
     pub is_avoided: bool,
+    /// Whether the member [has no room](LowestCost::set_lacks_room) for the prompt.
+    pub lacks_room: bool,
     /// The cost.
     pub seconds: f64,
 }
@@ -90,6 +92,7 @@ struct MemberQuote {
     other_load: u32,
     replaced: Option<Replaced>,
     is_avoided: bool,
+    lacks_room: bool,
 }
 
 /// The cached text that a prompt would remove.
@@ -172,17 +175,52 @@ impl LowestCost {
     }
 
     /// The prompt would remove so many `bytes` of another conversation from the member's cache, which have been `unused_for` this time.
-    /// Call this for servers that keep only their last prompts, as Ollama does. The bytes count twice as uncached text, and less with
+    /// Call this for servers that overwrite the prompt of a slot, as llama.cpp does. The bytes count twice as uncached text, and less with
     /// their time: the conversation that was unused for the longest time has most probably ended, and costs nothing.
     pub fn set_replaced(&mut self, member: NodeId, bytes: usize, unused_for: Duration) {
         let replaced = (bytes > 0).then_some(Replaced { bytes, unused_for });
         self.members.entry(member).or_default().replaced = replaced;
     }
 
-    /// The member is chosen only if all others are avoided too, for example because it has no memory for the prompt now. A request that
+    /// The member is chosen only if all others are avoided too, whatever that costs. A request that
     /// waits may still take its free slot.
     pub fn avoid(&mut self, member: NodeId) {
         self.members.entry(member).or_default().is_avoided = true;
+    }
+
+    /// The member probably has no memory for the prompt now. Like a lack of slots, that does not
+    /// change its cost: see [`room_delay`](Self::room_delay).
+    pub fn set_lacks_room(&mut self, member: NodeId) {
+        self.members.entry(member).or_default().lacks_room = true;
+    }
+
+    /// Whether the member [has no room](Self::set_lacks_room) for the prompt.
+    pub fn lacks_room(&self, member: &NodeId) -> bool {
+        self.members
+            .get(member)
+            .is_some_and(|quote| quote.lacks_room)
+    }
+
+    /// How long a request should wait for room at the `chosen` member: the shortest
+    /// [delay](Selector::spill_delay) of the other `available` members that have room and a free
+    /// slot. `None` if there is no such member, so that a mere guess should not hold it back.
+    pub fn room_delay(
+        &self,
+        chosen: &Candidate<'_>,
+        available: &[Candidate<'_>],
+    ) -> Option<Duration> {
+        let can_run = |other: &&Candidate<'_>| {
+            // The highest weight stands for any number of slots.
+            let has_slot = other
+                .slots
+                .is_some_and(|slots| slots >= MAX_SLOTS || self.load(other) < slots);
+            let has_room = !self.lacks_room(other.id());
+            other.id() != chosen.id() && other.warm_up == 0 && has_slot && has_room
+        };
+        let others = available.iter().filter(can_run);
+        others
+            .filter_map(|other| self.spill_delay(&RequestInfo::default(), chosen, other))
+            .min()
     }
 
     /// Members of which the rule [knows](Self::knows) nothing come after all others. Call this if you have asked only some for quotes.
@@ -227,6 +265,7 @@ impl LowestCost {
             bytes_per_second: self.speed(member),
             replaced_bytes: self.quote(member).replaced.map_or(0, |it| it.bytes),
             is_avoided: self.quote(member).is_avoided,
+            lacks_room: self.quote(member).lacks_room,
             seconds: cost(member),
         };
         available.iter().map(estimate).collect()

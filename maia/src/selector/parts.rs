@@ -52,4 +52,5 @@ pub use super::replica_request::ReplicaRequest;
 pub use super::replicas::{ReplicaStatus, Replicas};
 pub use super::routing_table::{Candidates, MAX_SLOTS, RoutingTable};
 pub use super::selection::Selection;
+pub use super::size_limit::{RequestSize, SizeLimit};
 pub use super::waiting_list::{LimitOffer, QueueKey, Reservation, WaitingList};

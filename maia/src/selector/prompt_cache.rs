@@ -15,7 +15,7 @@ const RECENT_BYTES: u64 = 8 * 1_024;
 const REPORT_ERROR_DIVISOR: usize = 8;
 
 /// The prefixes of the prompts that a member has sent to one server: about 64 MiB of text. The least recently used ones are removed
-/// first. It stores hashes and no text, and grows to about 3 MB. If the server reports its cache hits, pass them to [`learn`](Self::learn).
+/// first. It stores hashes and no text, and grows to about 3 MB.
 ///
 /// ```
 /// use maia::selector::{Prompt, PromptCache};
@@ -38,6 +38,9 @@ pub struct PromptCache {
 
 /// How old the known prefixes of a prompt were when a server got it. See [`PromptCache::learn`].
 #[derive(Clone, Debug, Default)]
+#[deprecated(
+    note = "a miss seldom shows the size of a cache: use only `PromptCache::insert` and `remove`"
+)]
 pub struct PrefixAges {
     /// The number of blocks and the age of the longest prefix of each age, the shortest first.
     steps: Vec<(usize, u64)>,
@@ -63,6 +66,7 @@ pub struct Quote {
     pub recent_bytes: usize,
 }
 
+#[expect(deprecated, reason = "released items keep working")]
 impl PrefixAges {
     /// The length of the longest prefix that the server had got before, at any age.
     pub fn known_bytes(&self) -> usize {
@@ -107,6 +111,10 @@ impl PromptCache {
     }
 
     /// The ages of a prompt's prefixes, for [`learn`](Self::learn). Call this before you [insert](Self::insert) the prompt.
+    #[deprecated(
+        note = "a miss seldom shows the size of a cache: use only `PromptCache::insert` and `remove`"
+    )]
+    #[expect(deprecated, reason = "released items keep working")]
     pub fn ages(&self, prefixes: &[u64]) -> PrefixAges {
         let (mut ages, mut blocks) = (PrefixAges::default(), 0);
         while let Some(age) = prefixes.get(blocks).and_then(|hash| self.age(*hash)) {
@@ -121,16 +129,12 @@ impl PromptCache {
     /// The server reports that it had cached so much of a prompt whose prefixes had these `ages`. A hit shows that it keeps prefixes of
     /// that age, and a miss that it does not. Later quotes count only what fits, until 128 further reports have come.
     ///
-    /// ```
-    /// use maia::selector::{Prompt, PromptCache};
-    ///
-    /// fn send(cache: &mut PromptCache, prompt: &Prompt, ask_server: impl FnOnce() -> (usize, usize)) {
-    ///     let ages = cache.ages(prompt.prefixes());
-    ///     cache.insert(prompt.prefixes(), 4);
-    ///     let (tokens, cached_tokens) = ask_server();
-    ///     cache.learn(&ages, prompt.bytes(), prompt.bytes() * cached_tokens / tokens);
-    /// }
-    /// ```
+    /// Servers also miss for other reasons, such as an overwritten slot or a client that turns the
+    /// cache off. Each such miss makes all older prompts count as lost.
+    #[deprecated(
+        note = "a miss seldom shows the size of a cache: use only `PromptCache::insert` and `remove`"
+    )]
+    #[expect(deprecated, reason = "released items keep working")]
     pub fn learn(&mut self, ages: &PrefixAges, prompt_bytes: usize, cached_bytes: usize) {
         let Some(&(_, oldest)) = ages.steps.last() else {
             return;

@@ -3,6 +3,7 @@
 use super::WaitingList;
 use super::waiter::Waiter;
 use crate::selector::concurrency_limit::{ConcurrencyLimit, Permit, QueueFull};
+use crate::selector::size_limit::RequestSize;
 use crate::time::Instant;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,6 +20,8 @@ pub struct LimitOffer {
     pub after: Duration,
     /// For how much longer the server takes no requests.
     pub paused_for: Duration,
+    /// What the request needs of its [size limit](ConcurrencyLimit::set_size_limit).
+    pub size: RequestSize,
 }
 
 type Ticket<'a> = Pin<Box<dyn Future<Output = Result<Permit, QueueFull>> + Send + 'a>>;
@@ -41,6 +44,7 @@ impl LimitOffer {
             limit: Arc::clone(limit),
             after: Duration::ZERO,
             paused_for: Duration::ZERO,
+            size: RequestSize::default(),
         }
     }
 
@@ -99,34 +103,34 @@ impl<'a, F> AtLimits<'a, F> {
         self.age.saturating_add(now.since(self.start))
     }
 
-    fn ticket(&self, limit: Arc<ConcurrencyLimit>, age: Duration) -> Ticket<'a> {
+    fn ticket(&self, limit: Arc<ConcurrencyLimit>, size: RequestSize, age: Duration) -> Ticket<'a> {
         let Self {
             client,
             is_reservation,
             ..
         } = *self;
-        Box::pin(async move { limit.wait(client, age, is_reservation).await })
+        Box::pin(async move { limit.wait(client, age, size, is_reservation).await })
     }
 }
 
 impl<F: Fn() -> Vec<LimitOffer>> Waiter for AtLimits<'_, F> {
-    type Source = Arc<ConcurrencyLimit>;
+    type Source = LimitOffer;
     type Slot = Permit;
 
     fn offers(&self, now: Instant) -> Vec<(Self::Source, Instant)> {
         let timed = |offer: LimitOffer| {
             let due = now + offer.delay(self.age(now));
-            (offer.limit, due)
+            (offer, due)
         };
         (self.offers)().into_iter().map(timed).collect()
     }
 
-    fn stand_in(&mut self, limits: Vec<Self::Source>, now: Instant) -> Option<Instant> {
+    fn stand_in(&mut self, offers: Vec<Self::Source>, now: Instant) -> Option<Instant> {
         self.tickets
-            .retain(|(own, _)| limits.iter().any(|it| Arc::ptr_eq(it, own)));
-        for limit in limits {
+            .retain(|(own, _)| offers.iter().any(|offer| Arc::ptr_eq(&offer.limit, own)));
+        for LimitOffer { limit, size, .. } in offers {
             if !self.tickets.iter().any(|(own, _)| Arc::ptr_eq(own, &limit)) {
-                let ticket = self.ticket(Arc::clone(&limit), self.age(now));
+                let ticket = self.ticket(Arc::clone(&limit), size, self.age(now));
                 self.tickets.push((limit, ticket));
             }
         }
@@ -148,7 +152,7 @@ impl<F: Fn() -> Vec<LimitOffer>> Waiter for AtLimits<'_, F> {
         self.result.take().transpose()
     }
 
-    fn is_from(permit: &Permit, limit: &Self::Source) -> bool {
-        permit.is_of(limit)
+    fn is_from(permit: &Permit, offer: &Self::Source) -> bool {
+        permit.is_of(&offer.limit)
     }
 }
