@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from balancers import Backend
-from engine import STEP_SECONDS, Engine, Job, Machine, Period
+from engine import BLOCK_BYTES, STEP_SECONDS, Engine, Job, Machine, Period
 from messages import HOST, call, read_message, write_message
 from processes import ports
 
@@ -65,7 +65,20 @@ def chunk(data: bytes) -> bytes:
 
 
 TOKEN = chunk(event({"content": " word"}))
-STREAM_END = chunk(event({}, "stop") + b"data: [DONE]\n\n") + chunk(b"")
+LAST_CHOICE = chunk(event({}, "stop"))
+STREAM_END = chunk(b"data: [DONE]\n\n") + chunk(b"")
+BYTES_PER_TOKEN = 4
+
+
+def usage_of(job: Job, answer_tokens: int) -> dict[str, Any]:
+    """What vLLM reports with `--enable-prompt-tokens-details`."""
+    prompt_tokens = math.ceil(len(job.prompt) / BYTES_PER_TOKEN)
+    return {
+        "prompt_tokens": prompt_tokens,
+        "completion_tokens": answer_tokens,
+        "total_tokens": prompt_tokens + answer_tokens,
+        "prompt_tokens_details": {"cached_tokens": job.cached_blocks * BLOCK_BYTES // BYTES_PER_TOKEN},
+    }
 
 
 @dataclass
@@ -108,17 +121,22 @@ class Mock:
         if is_stream:
             writer.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n")
         prompt = "".join(message["content"] for message in chat.messages).encode()
-        job = Job(prompt, max(1, round(chat.seconds / STEP_SECONDS)), on_token)
+        answer_tokens = max(1, round(chat.seconds / STEP_SECONDS))
+        job = Job(prompt, answer_tokens, on_token)
         chat.runs += 1
         self.engine.submit(job)
         await job.done.wait()
         chat.started, chat.cached_size, chat.prompt_size = job.started, job.cached_blocks, len(job.prefixes)
+        usage = usage_of(job, answer_tokens)
         if is_stream:
-            writer.write(STREAM_END)
+            report = b""
+            if (request.get("stream_options") or {}).get("include_usage"):
+                fields = {"id": "chat", "object": "chat.completion.chunk", "created": 1, "model": MODEL, "choices": [], "usage": usage}
+                report = chunk(f"data: {json.dumps(fields)}\n\n".encode())
+            writer.write(LAST_CHOICE + report + STREAM_END)
             return
         chat.first_token = job.first_token
         choice = {"index": 0, "message": {"role": "assistant", "content": "fine"}, "finish_reason": "stop"}
-        usage = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}
         answer = {"id": "chat", "object": "chat.completion", "created": 1, "model": MODEL, "choices": [choice], "usage": usage}
         write_message(writer, "HTTP/1.1 200 OK", json.dumps(answer).encode())
 
