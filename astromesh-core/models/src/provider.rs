@@ -36,7 +36,7 @@ pub(crate) struct Provider {
     pub(crate) health: Arc<Health>,
     pub(crate) slots: Arc<Slots>,
     pub(crate) stalls: StallWatch,
-    prompts: Arc<Prompts>,
+    prompts: Prompts,
     prefills: Arc<Prefills>,
     counters: NamedCounters,
 }
@@ -63,7 +63,7 @@ impl Provider {
             health,
             slots,
             stalls,
-            prompts: Arc::default(),
+            prompts: Prompts::default(),
             prefills: Arc::default(),
             counters: NamedCounters::default(),
         }

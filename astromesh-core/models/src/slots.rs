@@ -10,7 +10,7 @@
 //! - An unknown server has no limit while it has one client. With several clients, the `search` finds the limit with the best throughput.
 //!
 //! Some servers have slots for each model. Batches of texts for vectors have a few of their own on each server, so that a search does not
-//! wait for all batches of an index. A `shared_context` is a second limit, for the requests that have a slot.
+//! wait for all batches of an index. A `shared_context` limits the total size of the requests in the slots.
 
 pub(crate) mod buffered;
 pub(crate) mod report;
@@ -18,6 +18,7 @@ mod search;
 pub(crate) mod shared_context;
 pub(crate) mod stream_counts;
 
+use crate::ModelRequest;
 use crate::names;
 use crate::slots::shared_context::{ContextReport, ContextShare, SharedContext};
 use crate::slots::stream_counts::StreamCounts;
@@ -137,11 +138,11 @@ struct Estimate {
 }
 
 impl Slot {
-    pub(crate) fn new(places: Arc<Places>, permit: Permit) -> Self {
+    pub(crate) fn new(places: Arc<Places>, permit: Permit, request: &ModelRequest) -> Self {
         Self {
+            context: places.context.enter(|| request.prompt_bytes()),
             places,
             permit,
-            context: None,
         }
     }
 }
@@ -230,7 +231,20 @@ impl Slots {
             is_batch: false,
         };
         let places = known.places.get(&key);
-        places.is_some_and(|it| it.context.would_overfill(prompt_bytes))
+        places.is_some_and(|places| {
+            !places
+                .limit
+                .has_room_for(places.context.size(|| prompt_bytes, true))
+        })
+    }
+
+    /// Whether the server has shown that the slots of a model share one context.
+    pub(crate) fn shares_context(&self) -> bool {
+        let known = self.known.lock();
+        known
+            .places
+            .values()
+            .any(|places| places.context.is_proven())
     }
 
     /// Whether the limits depend on the other servers that have a model.
@@ -430,10 +444,11 @@ impl Known {
 
 impl Default for Places {
     fn default() -> Self {
+        // The node has a limit for all requests, and a queue for the others.
+        let limit = ConcurrencyLimit::new(1, usize::MAX, SystemClock::start());
         Self {
-            // The node has a limit for all requests, and a queue for the others.
-            limit: ConcurrencyLimit::new(1, usize::MAX, SystemClock::start()),
-            context: Arc::default(),
+            context: SharedContext::new(&limit),
+            limit,
             estimate: Mutex::default(),
             clients: Mutex::default(),
         }

@@ -17,6 +17,7 @@ use maia::selector::{Candidate, Candidates, RequestInfo, Selection, Selector};
 use maia::view::{Capability, Status};
 use std::mem::take;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The choices for one request.
 pub(crate) struct Chooser<'a, S> {
@@ -34,6 +35,10 @@ pub(crate) struct Chooser<'a, S> {
     /// The nodes that were only late. They get the request again if no other node runs it.
     late: Vec<NodeId>,
     is_first_round: bool,
+    /// The quotes say only for the first choice which contexts have room.
+    is_first_choice: bool,
+    /// Set if the next wait is for room in a context.
+    room_timeout: Option<Duration>,
 }
 
 /// How the next choice begins.
@@ -59,6 +64,8 @@ impl<'a, S: Selector> Chooser<'a, S> {
             declined_by: None,
             late: Vec::new(),
             is_first_round: true,
+            is_first_choice: true,
+            room_timeout: None,
         }
     }
 
@@ -82,12 +89,21 @@ impl<'a, S: Selector> Chooser<'a, S> {
         match take(&mut self.next) {
             Next::Opening => return Some(Choice::Opening),
             Next::Slot(node) if self.has_room => {
+                let room_timeout = self.room_timeout.take();
                 // Few requests wait, and the others need no memory for this.
-                let waiting =
-                    router.wait_for_slot(&node, &mut self.selection, &request, suits, attempts);
+                let waiting = router.wait_for_slot(
+                    &node,
+                    room_timeout,
+                    &mut self.selection,
+                    &request,
+                    suits,
+                    attempts,
+                );
                 match Box::pin(waiting).await {
                     Waited::Granted(node, granted) => grant = Some((node, granted)),
-                    Waited::Unreserved => {}
+                    Waited::Unreserved | Waited::RoomTimedOut => {}
+                    // The node has not been asked yet, and may well run the request.
+                    Waited::NoRoom if room_timeout.is_some() => self.selection.allow_again(&node),
                     Waited::NoRoom => {
                         self.has_room = false;
                         failures.add_rejection(router.no_slot(attempts));
@@ -200,6 +216,14 @@ impl<'a, S: Selector> Chooser<'a, S> {
             }
             None => SlotRequest::Queue,
         };
+        if take(&mut self.is_first_choice)
+            && slot == SlotRequest::IfFree
+            && let Some(timeout) = router.room_timeout(node, candidates, attempts.target)
+        {
+            self.room_timeout = Some(timeout);
+            attempts.skip(node, &Outcome::Declined);
+            return Choice::Known(AttemptEnd::Declined(node.id().clone()));
+        }
         if node.is_local {
             return Choice::Here(slot, Some(self.selection.begin(candidates, &request, node)));
         }

@@ -128,7 +128,7 @@ pub fn candidate_costs(
             bytes_per_second: estimate.bytes_per_second as u64,
             replaced_bytes: estimate.replaced_bytes as u64,
             seconds: estimate.seconds,
-            overfills_context: estimate.is_avoided,
+            overfills_context: estimate.lacks_room,
         });
     costs.collect()
 }

@@ -14,8 +14,8 @@ use astromesh_core::http::local_address::LocalAddress;
 use astromesh_telemetry::requests::Recorder;
 use maia::NodeId;
 use maia::selector::{
-    Candidate, Changes, MAX_GRANT, QueueKey, RequestInfo, Reservation, Selection, Selector,
-    WaitingList,
+    Candidate, Candidates, Changes, MAX_GRANT, QueueKey, RequestInfo, Reservation, Selection,
+    Selector, WaitingList,
 };
 use maia::tokio::SystemClock;
 use maia::view::Member;
@@ -40,6 +40,10 @@ const SHORT_BODY_BYTES: u64 = 4 * 1_024;
 
 /// How long a node with a free slot needs to grant it, beside the round trip.
 const GRANT_TIME: Duration = Duration::from_millis(10);
+
+/// How long a node with room gets to grant its slot, beside the round trips. After that, it has
+/// probably lost that room to another request.
+const ROOM_GRANT_TIME: Duration = Duration::from_millis(250);
 
 /// How often a reservation looks whether one of the two machines has another address.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -73,6 +77,8 @@ pub(crate) enum Waited {
     Granted(NodeId, Grant),
     /// No node takes reservations. The request waits in the queue of the next one.
     Unreserved,
+    /// No node has had room in time. That may be a wrong guess, so the request chooses again.
+    RoomTimedOut,
     /// The queue is full, and no other client has more requests in it.
     NoRoom,
     TooLong,
@@ -170,10 +176,31 @@ impl Router {
         Some(self.link(node).round_trip() + GRANT_TIME)
     }
 
+    /// How long a request waits for room, if the quotes say that its `node` has none and another
+    /// node has some. That is until the other node may take it.
+    pub(crate) fn room_timeout(
+        &self,
+        node: &Candidate<'_>,
+        candidates: &Candidates,
+        target: &impl Target,
+    ) -> Option<Duration> {
+        let cost = target.lowest_cost()?;
+        if !cost.lacks_room(node.id()) {
+            return None;
+        }
+        let nodes = candidates.suitable(|other| target.suits(other));
+        let grant_times = nodes
+            .iter()
+            .map(|other| self.link(other).extend(ROOM_GRANT_TIME));
+        Some(cost.room_delay(node, &nodes)? + grant_times.max()?)
+    }
+
     /// Lets a request wait that the node `declined` had no slot for. `request` and `suits` are those of [`Selection::next`].
+    /// With a [`room_timeout`](Self::room_timeout), it takes only a slot that probably has room.
     pub(crate) async fn wait_for_slot<T: Target>(
         self: &Arc<Self>,
         declined: &NodeId,
+        room_timeout: Option<Duration>,
         selection: &mut Selection<impl Selector>,
         request: &RequestInfo<'_>,
         suits: impl Fn(&mut Candidate<'_>) -> bool,
@@ -182,7 +209,10 @@ impl Router {
         let (job, target, client) = (attempts.job, attempts.target, attempts.client());
         let reserver = Arc::new(Reserver {
             router: Arc::clone(self),
-            target: target.slot_target(),
+            target: match room_timeout {
+                Some(_) => target.slot_target_with_room(),
+                None => target.slot_target(),
+            },
             own_queues: target.own_queues(),
             // A request in the queue of a node is lost with that node.
             ahead_kind: attempts.may_run_twice().then(|| job.kind.clone()),
@@ -208,12 +238,15 @@ impl Router {
                 Err(_) => Waited::NoRoom,
             },
             () = sleep(job.queue_timeout.saturating_sub(attempts.queued)) => Waited::TooLong,
+            // A guess must not use up the time of the request.
+            () = sleep(room_timeout.unwrap_or_default().min(job.queue_timeout / 2)), if room_timeout.is_some() => Waited::RoomTimedOut,
         };
         attempts.queued += start.elapsed();
         let reason = match waited {
             Waited::Granted(_, Grant::Reserved(_)) => "it has a slot",
             Waited::Granted(_, Grant::Ahead(_)) => "it is sent ahead to a distant node",
             Waited::Unreserved => "no node takes reservations",
+            Waited::RoomTimedOut => "no node has room in its context",
             Waited::NoRoom => "the queue is full",
             Waited::TooLong => "its time is over",
             Waited::Closed => "this node stops",
@@ -293,7 +326,7 @@ impl Reserver {
     async fn ask(&self, member: &Member, reservation: &SlotReservation) -> Option<SlotGrant> {
         let router = &self.router;
         if member.is_local {
-            let queues = || (self.own_queues)(&reservation.client);
+            let queues = || (self.own_queues)(reservation);
             return router.reserve(member.id(), reservation, queues).await;
         }
         // Its address may have changed since the first reservation.

@@ -136,7 +136,7 @@ impl SlotQueues {
                 .servers
                 .iter()
                 .filter(|it| it.delay(Duration::ZERO).is_zero());
-            held.server = Some(ready.find_map(|it| it.limit.try_acquire(client))?);
+            held.server = Some(ready.find_map(|it| it.limit.try_acquire_sized(client, it.size))?);
         }
         for limit in &self.limits {
             held.permits.push(limit.try_acquire(client)?);

@@ -160,7 +160,7 @@ pub struct CandidateCost {
     pub replaced_bytes: u64,
     /// The cost that follows from these.
     pub seconds: f64,
-    /// Whether it came last whatever its cost, because the prompt would have overfilled the context that its slots share.
+    /// Whether the prompt would have overfilled the context that its slots share.
     pub overfills_context: bool,
 }
 

@@ -205,6 +205,9 @@ pub struct ModelServer {
     /// releases, which take no reservations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots_known: Option<bool>,
+    /// Whether the server has shown that its slots share one context, so that requests also wait for room in that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_context: bool,
     /// Whether it gets only the requests that the first providers of its node cannot run, as a paid service after a local server does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fallback: bool,

@@ -52,6 +52,12 @@ pub struct WantedModel {
     pub continues: bool,
     /// Whether the request asks for the vectors of many texts, which have slots of their own.
     pub many_texts: bool,
+    /// The length of the prompt, rounded up, if the slot needs room in a shared context. Absent in older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prompt_bytes: Option<usize>,
+    /// Whether it needs that room also if the node only guesses that the context is shared. Absent in older releases.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub respects_guess: bool,
 }
 
 /// A slot that a node holds for a second. The gateway sends a request with its number in `X-Astromesh-Slot`, or gives it back with
@@ -91,7 +97,7 @@ pub struct PromptQuote {
     pub cached_bytes: usize,
     /// How much new text the server has got for each slot since the last use of that prefix.
     pub age_bytes: u64,
-    /// The length of the longest prefix whose age is at most 8 KiB, or is an age that the server has shown to keep.
+    /// The length of the longest prefix whose age is at most 8 KiB, or that is still in a slot.
     pub recent_bytes: usize,
     /// The requests in flight on the node, and the reservations that wait for the model.
     pub load: u32,
@@ -110,7 +116,7 @@ pub struct PromptQuote {
     /// Whether the speed was measured so long ago that it may have changed. Absent in older releases.
     #[serde(default)]
     pub is_speed_old: bool,
-    /// The text of another conversation that the prompt would remove, if the server keeps only its last prompts. Absent in older releases.
+    /// The text of another conversation that the prompt would overwrite in its slot. Absent in older releases.
     #[serde(default)]
     pub replaced_bytes: usize,
     /// For how many milliseconds that text has been unused.

@@ -25,8 +25,8 @@ pub struct Product {
     pub slots: SlotSource,
     /// Who says which models it has in memory.
     pub memory: Memory,
-    /// Whether its cache has only the last prompt of each slot.
-    pub keeps_only_last_prompts: bool,
+    /// Whether a prompt can overwrite the cache of the last one in its slot.
+    pub overwrites_prompts: bool,
     /// The APIs by which it continues an answer, if it gets the text so far as the last message of the model.
     pub continues: &'static [ModelApi],
     /// What it does with that text.
@@ -104,7 +104,7 @@ const OTHER: Product = Product {
     queue: Queue::Unknown,
     slots: SlotSource::None,
     memory: Memory::Unknown,
-    keeps_only_last_prompts: false,
+    overwrites_prompts: false,
     continues: &[Completions],
     text_so_far: TextSoFar::Continued,
     marks_unfinished_choices: false,
@@ -113,7 +113,7 @@ const OTHER: Product = Product {
 
 /// All programs that are known.
 pub static PRODUCTS: [Product; 8] = [
-    // `envconfig/config.go`, `server/sched.go`, `server/routes.go` and `runner/ollamarunner/cache.go` in ollama/ollama
+    // `envconfig/config.go`, `server/sched.go`, `server/routes.go` and `llm/llama_server.go` in ollama/ollama
     Product {
         name: "Ollama",
         owner: Some("library"),
@@ -121,7 +121,7 @@ pub static PRODUCTS: [Product; 8] = [
         answers_while_busy: true,
         queue: Queue::ForEachModel,
         memory: Memory::OllamaApi,
-        keeps_only_last_prompts: true,
+        overwrites_prompts: true,
         continues: &[
             ChatCompletions,
             Messages,
@@ -152,6 +152,7 @@ pub static PRODUCTS: [Product; 8] = [
         answers_while_busy: true,
         slots: SlotSource::Props,
         memory: Memory::List,
+        overwrites_prompts: true,
         continues: &[
             ChatCompletions,
             Completions,

@@ -95,8 +95,6 @@ pub struct ModelUse {
 pub struct AnswerTokens {
     /// The tokens of the prompt, or 0 if it does not report them.
     pub prompt: u64,
-    /// The part of them that it had cached, if it reports that.
-    pub cached: Option<u64>,
     /// The tokens of the answer.
     pub completion: u64,
 }
@@ -372,18 +370,7 @@ impl ModelUse {
 
     /// The server has answered, and has reported so many tokens.
     pub fn answered(&mut self, prompt: u64, completion: u64) {
-        self.answered = Some(AnswerTokens {
-            prompt,
-            cached: None,
-            completion,
-        });
-    }
-
-    /// It has also reported how many tokens of the prompt it had cached.
-    pub fn set_cached(&mut self, cached: Option<u64>) {
-        if let Some(tokens) = &mut self.answered {
-            tokens.cached = cached;
-        }
+        self.answered = Some(AnswerTokens { prompt, completion });
     }
 }
 

@@ -5,6 +5,7 @@ mod engines;
 mod large_mesh;
 mod mesh;
 mod overload;
+mod shared_context;
 
 use crate::support::get;
 use astromesh_core::api::{ChoiceReason, SystemStatus};

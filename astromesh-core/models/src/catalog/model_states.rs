@@ -28,6 +28,9 @@ const IDLE_TTL: Duration = Duration::from_secs(20);
 /// How long its other answers are used.
 const DESCRIPTION_TTL: Duration = Duration::from_secs(60);
 
+/// From this version on, Ollama runs the server of llama.cpp instead of its own runner.
+const FIRST_WITH_LLAMA_SERVER: [u32; 2] = [0, 30];
+
 /// Models by name, each with the fields that the server sends.
 type Entries = BTreeMap<String, Map<String, Value>>;
 
@@ -168,6 +171,16 @@ impl ModelStates {
         }
     }
 
+    /// Whether the server is an Ollama that keeps only the last prompt of each slot. Without a
+    /// version it counts as a current one, and so does a build from source, which reports 0.0.0.
+    pub(crate) fn keeps_only_last_prompts(&self) -> bool {
+        let numbers = version_numbers(self.0.lock().version.as_deref().unwrap_or_default());
+        match numbers[..] {
+            [] | [_] | [0, 0, ..] => false,
+            [major, minor, ..] => [major, minor] < FIRST_WITH_LLAMA_SERVER,
+        }
+    }
+
     /// Whether the server says which models are in memory.
     pub(crate) fn is_known(&self) -> bool {
         self.0.lock().loaded.is_some()
@@ -254,4 +267,10 @@ fn find<'a>(entries: &'a Entries, name: &str) -> Option<&'a Map<String, Value>> 
             .find(|(other, _)| names::is_same(other, name))
     };
     entries.get(name).or_else(|| Some(same()?.1))
+}
+
+/// The numbers in a version, to compare them.
+pub(crate) fn version_numbers(version: &str) -> Vec<u32> {
+    let parts = version.split(|letter: char| !letter.is_ascii_digit());
+    parts.filter_map(|part| part.parse().ok()).collect()
 }

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 /// How many nodes a conversation has by its hash. In a larger mesh, the others are asked only if these are not enough.
+/// Each quote is a request, so asking all would make a prompt cost more with each node.
 const HOME_NODES: usize = 16;
 
 /// The node that has had the last turn of a conversation.
@@ -56,7 +57,17 @@ impl ModelTarget<'_> {
             return None;
         }
         let last = self.last_node(&nodes);
-        let (first, others) = self.split_by_hash(&nodes, last);
+        let memory = self
+            .models
+            .nodes
+            .quotes
+            .models
+            .get(self.wanted.model.clone());
+        let (first, others) = if memory.has_slow_node.load(Ordering::Relaxed) {
+            (nodes.clone(), Vec::new())
+        } else {
+            self.split_by_hash(&nodes, last)
+        };
         let Some(mut quotes) = self.ask_for_quotes(&first, headers).await else {
             self.models.context.metrics.quote_fallbacks.inc();
             return None;
@@ -67,15 +78,14 @@ impl ModelTarget<'_> {
             let quotes = self.ask_for_quotes(&others, headers).await;
             asked.extend(self.quoted(&others, &quotes.unwrap_or_default()));
         }
-        let memory = self
-            .models
-            .nodes
-            .quotes
-            .models
-            .get(self.wanted.model.clone());
         let cost = Cost::of(&self.request, &asked, &memory.prompts);
         memory.is_uneven.store(
             cost.as_ref().is_some_and(|cost| cost.is_uneven),
+            Ordering::Relaxed,
+        );
+        memory.has_slow_node.store(
+            cost.as_ref()
+                .is_some_and(|cost| cost.rule.has_slow_member()),
             Ordering::Relaxed,
         );
         let mut rule = cost?.rule;

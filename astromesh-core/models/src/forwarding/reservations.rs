@@ -25,7 +25,7 @@ impl Models {
         }
         let (wanted, worst) = read(model)?;
         let providers = self.providers_for(is_local);
-        let mut queues = providers.queues(&wanted, worst, model.many_texts, client)?;
+        let mut queues = providers.queues(&wanted, worst, model, client)?;
         queues.limits.push(Arc::clone(&self.limit));
         Some(queues)
     }
@@ -56,7 +56,16 @@ pub(super) fn describe(request: &ModelRequest, worst: NameMatch) -> WantedModel 
         window: wanted.window,
         continues: wanted.continues,
         many_texts: request.is_batch,
+        prompt_bytes: None,
+        respects_guess: false,
     }
+}
+
+/// Rounds the length of a prompt up, by at most a quarter or 4 KiB. The requests of one class share
+/// their reservations, each of which needs a connection. There are 28 classes up to 1 MiB.
+pub(super) fn size_class(prompt_bytes: usize) -> usize {
+    let step = Prompt::MIN_BYTES.max(prompt_bytes.next_power_of_two() / 8);
+    prompt_bytes.next_multiple_of(step)
 }
 
 /// `None` if a later release has named something that this one lacks.

@@ -1,11 +1,12 @@
 //! Runs a request to a model on this node, and counts its tokens.
 
 use crate::answer::stream_usage::without_unwanted_usage;
-use crate::forwarding::reservations;
 use crate::forwarding::target::ModelTarget;
 use crate::routing::providers::dispatch::{DispatchOptions, NoProvider};
 use crate::routing::providers::failed_attempts::RetryCauses;
-use astromesh_core::api::{INFERENCE_NODE_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
+use astromesh_core::api::{
+    INFERENCE_NODE_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER, SlotTarget,
+};
 use astromesh_core::http::Body;
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
@@ -26,8 +27,10 @@ use tokio::time::Instant;
 impl LocalRunner for ModelTarget<'_> {
     fn own_queues(&self) -> FindQueues {
         let (models, is_local) = (Arc::clone(self.models), self.is_local);
-        let model = reservations::describe(&self.request, self.worst_name);
-        Box::new(move |client| models.slot_queues(&model, client, is_local))
+        Box::new(move |reservation| match &reservation.target {
+            SlotTarget::Model(model) => models.slot_queues(model, &reservation.client, is_local),
+            SlotTarget::Agent(_) => None,
+        })
     }
 
     async fn run(

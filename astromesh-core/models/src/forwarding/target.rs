@@ -5,7 +5,7 @@ use crate::names::NameMatch;
 use crate::request::Wanted;
 use crate::routing::nodes::NodeFits;
 use crate::{ApiFormat, ModelRequest, Models, Providers};
-use astromesh_core::api::SlotTarget;
+use astromesh_core::api::{SlotTarget, WantedModel};
 use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_core::text::excerpt;
 use astromesh_router::{ErrorResponses, Target};
@@ -56,7 +56,22 @@ impl ModelTarget<'_> {
 
 impl Target for ModelTarget<'_> {
     fn slot_target(&self) -> SlotTarget {
-        SlotTarget::Model(reservations::describe(&self.request, self.worst_name))
+        let mut model = reservations::describe(&self.request, self.worst_name);
+        let is_shared_here = self
+            .providers()
+            .has_shared_context(&self.wanted, self.worst_name);
+        if is_shared_here || self.fits.lock().has_shared_context {
+            model.prompt_bytes = Some(reservations::size_class(self.request.prompt_bytes()));
+        }
+        SlotTarget::Model(model)
+    }
+
+    fn slot_target_with_room(&self) -> SlotTarget {
+        SlotTarget::Model(WantedModel {
+            prompt_bytes: Some(reservations::size_class(self.request.prompt_bytes())),
+            respects_guess: true,
+            ..reservations::describe(&self.request, self.worst_name)
+        })
     }
 
     /// A model has no side effects. If a node dies before it answers, another one gets the request.

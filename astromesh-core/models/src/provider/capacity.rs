@@ -97,11 +97,12 @@ impl Provider {
     /// What is known of the cache for a model, by the server's own name for that.
     pub(super) fn cache_kind(&self, model: &str) -> CacheKind {
         // A public service has many machines.
-        let keeps_only_last = self.endpoint.is_private.get() == Some(&true)
-            && self.catalog.product().keeps_only_last_prompts;
+        let overwrites = self.endpoint.is_private.get() == Some(&true)
+            && self.catalog.product().overwrites_prompts;
         CacheKind {
             slots: self.slot_weight().count,
-            last_prompts_of: keeps_only_last.then(|| names::key(model)),
+            last_prompts_of: overwrites.then(|| names::key(model)),
+            saves_prompts: !self.catalog.states.keeps_only_last_prompts(),
         }
     }
 

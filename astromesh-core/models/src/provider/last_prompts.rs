@@ -1,4 +1,6 @@
-//! The cache of a server that keeps only the last prompt of each slot, as Ollama does.
+//! The prompts in the slots of llama.cpp and Ollama. A prompt takes the free slot with the longest
+//! match. llama.cpp overwrites a similar prompt there, however large its cache is, and saves any
+//! other one. Ollama before 0.30 saves none.
 
 use maia::selector::Prompt;
 use std::cmp::Reverse;
@@ -6,7 +8,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For so long a slot is not taken for unused after a prompt without an answer.
+/// For this long a slot counts as just filled after a prompt without an answer. A server that hangs
+/// would otherwise always look empty.
 const DOUBT: Duration = Duration::from_secs(10 * 60);
 
 /// The prompts in the slots of one model.
@@ -24,16 +27,28 @@ struct LastPrompt {
 
 /// What a prompt would find in its slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct SlotMatch {
+pub(super) struct SlotMatch<'a> {
     pub(super) cached_bytes: usize,
     /// The rest of the prompt in that slot.
+    pub(super) rest: &'a [u64],
+    /// As how much text that rest counts.
     pub(super) replaced_bytes: usize,
     pub(super) unused_for: Duration,
 }
 
+impl SlotMatch<'_> {
+    /// Whether llama.cpp would overwrite the slot with a prompt of these `prefixes`: more than half
+    /// of the old prompt remains, and that is more than a tenth of the new one. The tenth is the
+    /// default of `--slot-prompt-similarity`.
+    pub(super) fn is_similar(&self, prefixes: &[u64]) -> bool {
+        let common = self.cached_bytes / Prompt::BLOCK_BYTES;
+        common > self.rest.len() && 10 * common > prefixes.len()
+    }
+}
+
 impl LastPrompts {
     /// What a prompt with these prefixes would find at a server with so many `slots`.
-    pub(super) fn find(&self, prefixes: &[u64], slots: usize) -> SlotMatch {
+    pub(super) fn find(&self, prefixes: &[u64], slots: usize) -> SlotMatch<'_> {
         let Some(last) = self.slot_for(prefixes, slots).map(|slot| &self.0[slot]) else {
             return SlotMatch::default();
         };
@@ -45,6 +60,7 @@ impl LastPrompts {
         }
         SlotMatch {
             cached_bytes: common * Prompt::BLOCK_BYTES,
+            rest: &last.prefixes[common..],
             replaced_bytes: (blocks - common) * Prompt::BLOCK_BYTES,
             unused_for,
         }
@@ -65,6 +81,11 @@ impl LastPrompts {
         }
     }
 
+    /// The server saves the prompts of its idle slots, so no later one overwrites them.
+    pub(super) fn save_idle(&mut self) {
+        self.0.retain(|last| !last.is_free());
+    }
+
     /// The server has not answered this request, and may have read only so many of its blocks.
     pub(super) fn shorten(&mut self, request: &Weak<Instant>, blocks: usize) {
         for last in self.0.iter_mut().filter(|it| it.request.ptr_eq(request)) {
@@ -73,7 +94,7 @@ impl LastPrompts {
         }
     }
 
-    /// Ollama takes the free slot with the longest match, and the first one among equals. `None` if that is an empty one.
+    /// The server takes the free slot with the longest match, and the first one among equals. `None` if that is an empty one.
     fn slot_for(&self, prefixes: &[u64], slots: usize) -> Option<usize> {
         let used = self.0.iter().take(slots).enumerate();
         let (slot, last) = used.max_by_key(|(slot, last)| {

@@ -1,4 +1,4 @@
-//! The prompts that a server has got and not read yet, and how fast it reads. A server reads prompts in their order, so a further one
+//! The prompts that a server has got and not read yet, and how fast it reads. A server mostly reads prompts in their order, so a further one
 //! waits for this backlog. The first token of a stream shows that its prompt has been read.
 
 use crate::ModelRequest;
@@ -13,6 +13,10 @@ const MIN_SAMPLE_BYTES: usize = 2 * 1_024;
 
 /// So does a shorter time.
 const MIN_EXACT_TIME: Duration = Duration::from_millis(20);
+
+/// Other prompts of up to a quarter of its length do not spoil a sample: a server counts as slow
+/// only at half the speed.
+const OTHER_TEXT_DIVISOR: usize = 4;
 
 /// Samples that took less together may show only a short pause of the machine.
 const MIN_TOTAL_TIME: Duration = Duration::from_millis(500);
@@ -42,6 +46,8 @@ struct State {
     /// When the server has begun with the oldest of these.
     reading_since: Option<Instant>,
     last_id: u64,
+    /// The new text of all prompts so far.
+    received_bytes: u64,
     samples: VecDeque<Sample>,
 }
 
@@ -90,6 +96,8 @@ struct Unread {
 pub(crate) struct Prefill {
     prefills: Arc<Prefills>,
     id: u64,
+    /// [`State::received_bytes`] with this prompt.
+    received_bytes: u64,
     /// `None` if the time will say nothing about the speed.
     sample: Option<Sample>,
 }
@@ -111,6 +119,7 @@ impl Prefills {
             now + Duration::from_secs_f64((ahead + new) as f64 / speed.bytes_per_second as f64)
         });
         state.last_id += 1;
+        state.received_bytes += new as u64;
         let id = state.last_id;
         let unread = Unread {
             bytes: new,
@@ -124,10 +133,12 @@ impl Prefills {
         state.unread.insert(id, unread);
         // The server may have got the earlier turns from another node, or before a restart of this one.
         let may_be_cached = request.conversation.has_answer() && cached < new;
-        let is_sample = new >= MIN_SAMPLE_BYTES && ahead <= new / 4 && !may_be_cached;
+        let is_sample =
+            new >= MIN_SAMPLE_BYTES && ahead <= new / OTHER_TEXT_DIVISOR && !may_be_cached;
         Prefill {
             prefills: Arc::clone(self),
             id,
+            received_bytes: state.received_bytes,
             sample: is_sample.then(|| Sample {
                 model: request.model.clone(),
                 bytes: new,
@@ -232,8 +243,11 @@ impl Prefill {
             return;
         };
         sample.time = sample.start.elapsed();
-        sample.is_only_reading &= !is_buffered;
         let mut state = self.prefills.0.lock();
+        // llama.cpp reads prompts in the order of its slots, so a later one can come first.
+        let later_bytes = state.received_bytes - self.received_bytes;
+        let may_have_waited = later_bytes > (sample.bytes / OTHER_TEXT_DIVISOR) as u64;
+        sample.is_only_reading &= !is_buffered && !may_have_waited;
         state.remove_outdated(&sample);
         let samples = &mut state.samples;
         let is_alike = |other: &Sample| other.is_first_turn == sample.is_first_turn;
@@ -395,6 +409,21 @@ mod tests {
             assert_eq!(
                 prefills.speed("m").map(|it| it.bytes_per_second),
                 Some(expected)
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_for_a_later_prompt_is_no_sample() {
+        for (later_kib, expected) in [(2, Some(1_024)), (3, None)] {
+            let prefills = Arc::<Prefills>::default();
+            let stream = chat("m", true, &["user"]);
+            let first = prefills.begin(&stream, 0, 8 * KIB, false);
+            read(&prefills, &stream, later_kib, 8).await;
+            first.finish(false);
+            assert_eq!(
+                prefills.speed("m").map(|speed| speed.bytes_per_second),
+                expected
             );
         }
     }

@@ -1,15 +1,22 @@
-//! What a server has probably cached, by the prompts that this node has sent to it. The cache hits that it reports correct this belief.
+//! What a server has probably cached, by the prompts that this node has sent to it.
+//!
+//! The hits that a server reports change nothing here. A miss seldom means that the cache is full:
+//! a client may have turned it off, or the model may be unable to use it.
 
-use crate::provider::last_prompts::LastPrompts;
+use crate::provider::last_prompts::{LastPrompts, SlotMatch};
 use astromesh_core::api::PromptQuote;
-use maia::selector::llm::{PrefixAges, Prompt, PromptCache};
+use maia::selector::llm::{Prompt, PromptCache, Quote};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 
 /// Clients choose the names of models, so the last prompts of only so many are kept.
 const MAX_MODELS: usize = 64;
+
+/// How many overwritten prompts are remembered. More conversations than this seldom take turns on
+/// one server while another one is idle.
+const MAX_OVERWRITTEN: usize = 16;
 
 /// The prompts of one server.
 #[derive(Debug, Default)]
@@ -20,95 +27,124 @@ struct State {
     all: PromptCache,
     /// By the [keys](crate::names::key) of the models.
     last: HashMap<String, LastPrompts>,
-    /// Whether the server has reported a hit that its last prompts do not explain.
-    keeps_more: bool,
+    /// The first lost prefix and the lost bytes of each overwritten prompt, the latest first.
+    overwritten: VecDeque<(u64, usize)>,
 }
 
 /// What is known of the cache that a prompt would use.
 #[derive(Clone, Debug)]
 pub(super) struct CacheKind {
     pub(super) slots: u32,
-    /// The key of the model, if the product keeps only the last prompt of each of its slots.
+    /// The key of the model, if a prompt can overwrite the last one of its slot.
     pub(super) last_prompts_of: Option<String>,
+    /// Whether the server keeps more than the prompts in its slots.
+    pub(super) saves_prompts: bool,
 }
 
 /// A prompt that the server has got. Requests with the same beginning follow it at once, and not only after its answer. Unless it is
 /// [kept](Self::keep), it is removed again, so that a server that fails or hangs draws no further requests.
 pub(super) struct SentPrompt<'a> {
-    prompts: &'a Arc<Prompts>,
+    prompts: &'a Prompts,
     new_prefixes: &'a [u64],
-    request: Weak<Instant>,
-    /// `None` when it is kept.
-    expected: Option<ExpectedHit>,
+    /// Its request, if the slots are all that the server keeps.
+    in_slot: Option<Weak<Instant>>,
+    is_kept: bool,
     pub(super) cached_bytes: usize,
 }
 
-/// What the node has expected of a prompt, for a comparison with the server's report.
-#[derive(Debug)]
-pub(super) struct ExpectedHit {
-    prompts: Arc<Prompts>,
-    ages: PrefixAges,
-    prompt_bytes: usize,
-    cached_bytes: usize,
+impl State {
+    /// What the server has cached of a prompt, and the slot that this would overwrite.
+    fn find(&self, kind: &CacheKind, prefixes: &[u64]) -> (Quote, SlotMatch<'_>) {
+        let mut slot = SlotMatch::default();
+        if let Some(model) = &kind.last_prompts_of {
+            if let Some(last) = self.last.get(model) {
+                slot = last.find(prefixes, kind.slots as usize);
+            }
+            if !kind.saves_prompts {
+                let quote = Quote {
+                    cached_bytes: slot.cached_bytes,
+                    age_bytes: 0,
+                    recent_bytes: slot.cached_bytes,
+                };
+                return (quote, slot);
+            }
+        }
+        let quote = self.all.quote(prefixes, kind.slots);
+        // With `-np`, idle slots keep their prompts, and the server does not say whether it has that.
+        let may_have_own_slot = kind.slots > 1 && quote.cached_bytes > slot.cached_bytes;
+        if may_have_own_slot || !slot.is_similar(prefixes) {
+            slot = SlotMatch::default();
+        }
+        if slot.replaced_bytes > 0 {
+            // Conversations that take turns overwrite each other in each round, so both losses count.
+            slot.replaced_bytes += self.lost_bytes(prefixes, quote.cached_bytes);
+        }
+        (quote, slot)
+    }
+
+    /// How much of a prompt beyond its `cached_bytes` another one has overwritten here.
+    fn lost_bytes(&self, prefixes: &[u64], cached_bytes: usize) -> usize {
+        let next = prefixes.get(cached_bytes / Prompt::BLOCK_BYTES);
+        let lost = self
+            .overwritten
+            .iter()
+            .find(|(first, _)| Some(first) == next);
+        lost.map_or(0, |(_, bytes)| *bytes)
+    }
+
+    fn overwrite(&mut self, lost: &[u64]) {
+        if let Some(first) = lost.first() {
+            self.all.remove(lost);
+            self.overwritten.truncate(MAX_OVERWRITTEN - 1);
+            self.overwritten
+                .push_front((*first, lost.len() * Prompt::BLOCK_BYTES));
+        }
+    }
 }
 
 impl Prompts {
     /// The figures of a quote that are about the cache.
     pub(super) fn quote(&self, kind: &CacheKind, prefixes: &[u64]) -> PromptQuote {
         let state = self.0.lock();
-        let Some(model) = kind.last_prompts_of.as_ref().filter(|_| !state.keeps_more) else {
-            let quote = state.all.quote(prefixes, kind.slots);
-            return PromptQuote {
-                cached_bytes: quote.cached_bytes,
-                age_bytes: quote.age_bytes,
-                recent_bytes: quote.recent_bytes,
-                ..PromptQuote::default()
-            };
-        };
-        let last = state.last.get(model);
-        let found = last
-            .map(|it| it.find(prefixes, kind.slots as usize))
-            .unwrap_or_default();
+        let (quote, overwritten) = state.find(kind, prefixes);
         PromptQuote {
-            cached_bytes: found.cached_bytes,
-            recent_bytes: found.cached_bytes,
-            replaced_bytes: found.replaced_bytes,
-            replaced_unused_ms: found.unused_for.as_millis() as u64,
+            cached_bytes: quote.cached_bytes,
+            age_bytes: quote.age_bytes,
+            recent_bytes: quote.recent_bytes,
+            replaced_bytes: overwritten.replaced_bytes,
+            replaced_unused_ms: overwritten.unused_for.as_millis() as u64,
             ..PromptQuote::default()
         }
     }
 
-    /// The server gets a prompt now, for this open `request`. Even a prompt that is too short for a hash replaces the slot's last one.
+    /// The server gets a prompt now, for this open `request`. Even a prompt that is too short for a hash takes a slot.
     pub(super) fn insert<'a>(
-        self: &'a Arc<Self>,
+        &'a self,
         kind: CacheKind,
         prompt: Option<&'a Prompt>,
         request: &Arc<Instant>,
     ) -> SentPrompt<'a> {
         let prefixes = prompt.map_or(&[][..], Prompt::prefixes);
         let state = &mut *self.0.lock();
-        let ages = state.all.ages(prefixes);
-        let new_prefixes = state.all.insert(prefixes, kind.slots);
-        let mut cached_bytes = (prefixes.len() - new_prefixes.len()) * Prompt::BLOCK_BYTES;
-        if let Some(model) = kind.last_prompts_of.filter(|_| !state.keeps_more) {
+        let (quote, overwritten) = state.find(&kind, prefixes);
+        let lost = overwritten.rest.to_vec();
+        state.overwrite(&lost);
+        if let Some(model) = kind.last_prompts_of {
             if state.last.len() >= MAX_MODELS && !state.last.contains_key(&model) {
                 state.last.clear();
             }
             let last = state.last.entry(model).or_default();
-            cached_bytes = last.find(prefixes, kind.slots as usize).cached_bytes;
+            if kind.saves_prompts {
+                last.save_idle();
+            }
             last.insert(prefixes, kind.slots as usize, request);
         }
         SentPrompt {
             prompts: self,
-            new_prefixes,
-            request: Arc::downgrade(request),
-            expected: Some(ExpectedHit {
-                prompts: Arc::clone(self),
-                ages,
-                prompt_bytes: prompt.map_or(0, Prompt::bytes),
-                cached_bytes,
-            }),
-            cached_bytes,
+            new_prefixes: state.all.insert(prefixes, kind.slots),
+            in_slot: (!kind.saves_prompts).then(|| Arc::downgrade(request)),
+            is_kept: false,
+            cached_bytes: quote.cached_bytes,
         }
     }
 
@@ -120,37 +156,23 @@ impl Prompts {
 
 impl SentPrompt<'_> {
     /// The server answers.
-    pub(super) fn keep(mut self) -> Option<ExpectedHit> {
-        self.expected.take()
+    pub(super) fn keep(mut self) {
+        self.is_kept = true;
     }
 }
 
 impl Drop for SentPrompt<'_> {
     fn drop(&mut self) {
-        if self.expected.is_none() {
+        if self.is_kept {
             return;
         }
         let mut state = self.prompts.0.lock();
         state.all.remove(self.new_prefixes);
-        for last in state.last.values_mut() {
-            last.shorten(&self.request, self.cached_bytes / Prompt::BLOCK_BYTES);
+        if let Some(request) = &self.in_slot {
+            for last in state.last.values_mut() {
+                last.shorten(request, self.cached_bytes / Prompt::BLOCK_BYTES);
+            }
         }
-    }
-}
-
-impl ExpectedHit {
-    /// The server reports that it had so many of the prompt's `tokens` in its cache.
-    pub(super) fn compare(self, tokens: u64, cached_tokens: u64) {
-        if tokens == 0 {
-            return;
-        }
-        let cached_bytes =
-            (self.prompt_bytes as f64 * cached_tokens as f64 / tokens as f64) as usize;
-        let mut state = self.prompts.0.lock();
-        state.all.learn(&self.ages, self.prompt_bytes, cached_bytes);
-        // A slot also has the last answer, which the node does not hash. So only a hit in a replaced prompt counts.
-        let margin = Prompt::MIN_BYTES.max(self.prompt_bytes / 4);
-        state.keeps_more |= cached_bytes.min(self.ages.known_bytes()) >= self.cached_bytes + margin;
     }
 }
 
@@ -160,48 +182,93 @@ mod tests {
 
     const KIB: usize = 1_024;
 
-    fn ollama(model: &str) -> CacheKind {
+    fn kind(model: &str, slots: u32, saves_prompts: bool) -> CacheKind {
         CacheKind {
-            slots: 1,
+            slots,
             last_prompts_of: Some(model.to_owned()),
+            saves_prompts,
         }
     }
 
-    fn prompt(letter: u8) -> Prompt {
+    /// A system prompt of 8 KiB, and this many KiB of a letter.
+    fn prompt(letter: u8, kib: usize) -> Prompt {
         let mut prompt = Prompt::new("m");
-        prompt.push(&[letter; 8 * KIB]);
+        prompt.push(&[b's'; 8 * KIB]);
+        prompt.push(&vec![letter; kib * KIB]);
         prompt
     }
 
-    fn send(prompts: &Arc<Prompts>, model: &str, prompt: Option<&Prompt>) -> ExpectedHit {
-        let sent = prompts.insert(ollama(model), prompt, &Arc::new(Instant::now()));
-        sent.keep().expect("it is kept once")
+    /// The request runs until the result is dropped.
+    fn send(prompts: &Prompts, kind: &CacheKind, prompt: Option<&Prompt>) -> Arc<Instant> {
+        let request = Arc::new(Instant::now());
+        prompts.insert(kind.clone(), prompt, &request).keep();
+        request
     }
 
     #[test]
-    fn each_prompt_for_the_same_model_replaces_the_last_one() {
-        let (prompts, first) = (Arc::default(), prompt(b'a'));
-        send(&prompts, "m", Some(&first));
+    fn without_saving_each_prompt_for_the_same_model_replaces_the_last_one() {
+        let prompts = Prompts::default();
+        let first = prompt(b'a', 0);
+        send(&prompts, &kind("m", 1, false), Some(&first));
         for (model, cached) in [("other", 8 * KIB), ("m", 0)] {
-            send(&prompts, model, None);
+            send(&prompts, &kind(model, 1, false), None);
             assert_eq!(
-                prompts.quote(&ollama("m"), first.prefixes()).cached_bytes,
+                prompts
+                    .quote(&kind("m", 1, false), first.prefixes())
+                    .cached_bytes,
                 cached
             );
         }
     }
 
     #[test]
-    fn a_hit_in_a_replaced_prompt_shows_that_the_server_keeps_more() {
-        for (cached_tokens, expected) in [(0, 0), (2_000, 8 * KIB)] {
-            let (prompts, [one, other]) = (Arc::default(), b"ab".map(prompt));
-            send(&prompts, "m", Some(&one));
-            send(&prompts, "m", Some(&other));
-            send(&prompts, "m", Some(&one)).compare(2_000, cached_tokens);
+    fn a_similar_prompt_overwrites_an_idle_one_and_any_other_one_saves_it() {
+        for (old_kib, new_kib, lost_kib) in [(7, 2, 7), (9, 2, 0), (7, 80, 0)] {
+            let prompts = Prompts::default();
+            let llama = kind("m", 4, true);
+            let old = prompt(b'a', old_kib);
+            let new = prompt(b'b', new_kib);
+            send(&prompts, &llama, Some(&old));
             assert_eq!(
-                prompts.quote(&ollama("m"), other.prefixes()).cached_bytes,
-                expected
+                prompts.quote(&llama, new.prefixes()).replaced_bytes,
+                lost_kib * KIB
             );
+            send(&prompts, &llama, Some(&new));
+            assert_eq!(
+                prompts.quote(&llama, old.prefixes()).cached_bytes,
+                old.bytes() - lost_kib * KIB
+            );
+        }
+    }
+
+    #[test]
+    fn the_losses_of_both_conversations_count_if_they_take_turns() {
+        let prompts = Prompts::default();
+        let llama = kind("m", 4, true);
+        send(&prompts, &llama, Some(&prompt(b'a', 2)));
+        send(&prompts, &llama, Some(&prompt(b'b', 3)));
+        for (letter, lost_kib) in [(b'a', 5), (b'b', 0), (b'c', 3)] {
+            let quote = prompts.quote(&llama, prompt(letter, 4).prefixes());
+            assert_eq!(quote.replaced_bytes, lost_kib * KIB);
+        }
+    }
+
+    #[test]
+    fn conversations_that_have_run_side_by_side_keep_their_slots() {
+        let prompts = Prompts::default();
+        let llama = kind("m", 4, true);
+        let talks = [prompt(b'a', 4), prompt(b'b', 4)];
+        drop(
+            talks
+                .each_ref()
+                .map(|talk| send(&prompts, &llama, Some(talk))),
+        );
+        for talk in talks.iter().chain(&talks) {
+            assert_eq!(
+                prompts.quote(&llama, talk.prefixes()).cached_bytes,
+                12 * KIB
+            );
+            send(&prompts, &llama, Some(talk));
         }
     }
 }

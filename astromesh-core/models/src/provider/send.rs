@@ -11,7 +11,7 @@ use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::answer_body::AnswerBody;
 use crate::provider::open_request::OpenRequest;
-use crate::provider::prompts::{ExpectedHit, SentPrompt};
+use crate::provider::prompts::SentPrompt;
 use crate::request::Wanted;
 use crate::slots::Slot;
 use astromesh_core::http::response::Response;
@@ -56,28 +56,17 @@ fn wanted_for_rest(request: &ModelRequest, client: &ClientName) -> Option<Wanted
     })
 }
 
-/// Lets the slots and the cache learn from the answer to `request`, when that has ended.
-fn learn_from_answer(
-    model_use: &mut ModelUse,
-    request: &ModelRequest,
-    slot: Option<&Slot>,
-    expected: Option<ExpectedHit>,
-) {
-    let places = slot.map(|slot| (Arc::clone(&slot.places), slot.permit.running()));
-    let prompt_bytes = slot
-        .and_then(|slot| slot.context.as_ref())
-        .map(|_| request.prompt_bytes());
+/// Lets the slots learn from the answer to `request`, when that has ended.
+fn learn_from_answer(model_use: &mut ModelUse, request: &ModelRequest, slot: &Slot) {
+    let places = Arc::clone(&slot.places);
+    let running = slot.permit.running();
+    let prompt_bytes = slot.context.as_ref().map(|_| request.prompt_bytes());
     model_use.on_answer(move |took, tokens| {
-        if let Some((places, running)) = places {
-            places.answered(running, took, tokens.completion);
-            if let Some(bytes) = prompt_bytes {
-                places
-                    .context
-                    .record_tokens(bytes, tokens.prompt, tokens.completion);
-            }
-        }
-        if let (Some(expected), Some(cached)) = (expected, tokens.cached) {
-            expected.compare(tokens.prompt, cached);
+        places.answered(running, took, tokens.completion);
+        if let Some(bytes) = prompt_bytes {
+            places
+                .context
+                .record_tokens(bytes, tokens.prompt, tokens.completion);
         }
     });
 }
@@ -158,8 +147,12 @@ impl Provider {
         match answer {
             Ok(mut response) => {
                 self.counters.count(CallOutcome::Answered.name());
-                let expected = prompt.and_then(SentPrompt::keep);
-                learn_from_answer(model_use, request, open.slot.as_ref(), expected);
+                if let Some(prompt) = prompt {
+                    prompt.keep();
+                }
+                if let Some(slot) = &open.slot {
+                    learn_from_answer(model_use, request, slot);
+                }
                 self.record_loaded(client, &open.wanted, must_load);
                 if let Some(run) = run {
                     response = run.attach(response);
@@ -227,8 +220,7 @@ impl Provider {
     ) -> Option<SentPrompt<'a>> {
         let prompt = request.any_prompt();
         let replaces = || {
-            request.api.row().work == Work::Generation
-                && self.catalog.product().keeps_only_last_prompts
+            request.api.row().work == Work::Generation && self.catalog.product().overwrites_prompts
         };
         if prompt.is_none() && !replaces() {
             return None;

@@ -95,6 +95,7 @@ impl Provider {
             active_requests,
             parallel,
             slots_known: Some(is_known),
+            shares_context: self.slots.shares_context(),
             queued_requests: self.slots.queued() as u32,
             ..ModelServer::clone(&server)
         }

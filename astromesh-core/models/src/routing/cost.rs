@@ -136,7 +136,7 @@ impl Cost {
                 Duration::from_millis(quote.replaced_unused_ms),
             );
             if quote.overfills_context {
-                rule.avoid(id());
+                rule.set_lacks_room(id());
             }
             match quote.prefill_bytes_per_second {
                 // Without a speed, it counts as the fastest, and gets one prompt.

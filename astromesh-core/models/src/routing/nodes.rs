@@ -31,6 +31,8 @@ pub(crate) struct NodeFits {
     pub(crate) vectors: Arc<VectorSources>,
     /// The nodes that have a server with the model, and one without it.
     pub(crate) mixed: Arc<Vec<NodeId>>,
+    /// Whether a server with the model has shown that its slots share one context.
+    pub(crate) has_shared_context: bool,
 }
 
 /// What is known of the other nodes.
@@ -71,7 +73,11 @@ impl NodeFits {
                 .next()
                 .is_some_and(|first| matches.any(|other| other != first))
         });
+        let mut servers = others.lists().flat_map(|(_, node, _)| &node.models);
         Self {
+            has_shared_context: servers.any(|server| {
+                server.shares_context && names::find(server, &wanted.model).is_some()
+            }),
             mixed: Arc::new(mixed.map(|(id, ..)| id.clone()).collect()),
             best_name: names.chain(removed).min(),
             vectors: match wanted.api.makes_vectors() {

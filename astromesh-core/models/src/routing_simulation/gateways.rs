@@ -2,7 +2,7 @@
 
 use super::baseline::Plainest;
 use super::ledger::Ledger;
-use super::servers::{CacheHit, Kind, Line, Servers};
+use super::servers::{Kind, Line, Servers};
 use crate::endpoint::client::{ProviderClient, SimulatedNetwork};
 use crate::names::NameMatch;
 use crate::provider::Provider;
@@ -115,11 +115,9 @@ impl Simulation {
         );
         let answer = timeout(patience, answer).await.map_err(drop)?;
         let response = answer.map_err(drop)?;
-        let hit = response.extensions().get::<CacheHit>().copied();
         let first = finish(response).await?;
         let tokens = first.elapsed().as_millis() / 20;
         model_use.answered(1, tokens as u64);
-        model_use.set_cached(hit.map(|CacheHit(is_hit)| is_hit.into()));
         Ok(first)
     }
 

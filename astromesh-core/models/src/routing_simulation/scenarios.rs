@@ -69,7 +69,7 @@ const SCENES: &[Scene] = &[
     ("stop", 1, TWO, &[Stop, Chat, Chat, Codex], 0.5),
     ("stop, paid", 1, &[LLAMA, PAID], &[Stop, Chat, Chat], 0.3),
     ("light", 1, &[(Ollama(2), AS, Healthy)], &[Night, Chat, Chat, Light], 18.3),
-    ("light, 2 servers", 1, &[(Ollama(2), AS, Reports); 2], &[Night, Codex, Chat, Chat, Light], 8.2),
+    ("light, 2 servers", 1, &[(Ollama(2), AS, Healthy); 2], &[Night, Codex, Chat, Chat, Light], 8.2),
     ("light, last prompts", 1, &[(Ollama(2), AS, Forgets); 2], &[Night, Codex, Chat, Chat, Light], 9.9),
     ("one Ollama", 1, &[(Ollama(1), AB, Healthy)], &[Night, Chat, OpenWebUi], 27.4),
     ("Ollama, paid", 1, &[(Ollama(1), ABS, Healthy), PAID], &[OpenWebUi, Codex, Light, OtherChat], 27.4),

@@ -74,8 +74,6 @@ pub(super) enum Trait {
     Healthy,
     /// Ollama with `OLLAMA_NUM_PARALLEL=4`.
     Parallel,
-    /// Says whether it had a prompt in its cache.
-    Reports,
     /// Keeps only the last conversation, as Ollama 0.24 with one slot does.
     Forgets,
     /// Takes twice as long.
@@ -129,10 +127,6 @@ pub(super) struct Task {
     /// How long the answer takes.
     pub(super) answer: u64,
 }
-
-/// An extension of a response: whether the server had the conversation in its cache.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct CacheHit(pub(super) bool);
 
 /// The servers. The last byte of the host in a URL is a place in the list.
 #[derive(Debug)]
@@ -289,11 +283,7 @@ impl Servers {
         self.ledger.note(task.question, |question| {
             question.got = if is_variant { question.wanted } else { model };
         });
-        let mut response = event_stream(server.answer(&task, place));
-        if server.is == Trait::Reports {
-            response.extensions_mut().insert(CacheHit(is_cached));
-        }
-        response
+        event_stream(server.answer(&task, place))
     }
 
     /// Answers a request for one token, which needs a place as any other does.
@@ -472,6 +462,7 @@ impl Server {
             "/props" if self.kind == Kind::LlamaCpp => {
                 value!({"total_slots": places(self.kind, self.is)})
             }
+            "/api/version" if self.is == Trait::Forgets => value!({"version": "0.24.0"}),
             "/api/ps" => value!({"models": entries(&self.state().memory)}),
             _ => value!({"data": entries(listed)}),
         }
@@ -501,10 +492,8 @@ impl Server {
     fn is_free(&self, model: &str) -> bool {
         let places = self.places.get(model);
         let has_place = places.is_some_and(|places| places.available_permits() > 0);
-        let is_well = matches!(
-            self.is,
-            Trait::Healthy | Trait::Reports | Trait::Forgets | Trait::Slow
-        ) && self.is_up();
+        let is_well =
+            matches!(self.is, Trait::Healthy | Trait::Forgets | Trait::Slow) && self.is_up();
         is_well && has_place && self.state().memory.contains(&model)
     }
 

@@ -46,7 +46,7 @@ impl SlotQuery<'_> {
         let slots = match (source, loaded) {
             (SlotSource::Props, None) => return self.report_of_llama().await,
             (SlotSource::Props, Some(loaded)) => return self.report_of_router(loaded).await,
-            (SlotSource::LmStudioApi, _) => self.slots_of_lm_studio().await?,
+            (SlotSource::LmStudioApi, _) => return self.report_of_lm_studio().await,
             (SlotSource::ServerInfo, _) => self.slots_of_sglang().await?,
             (SlotSource::None, _) => return None,
         };
@@ -106,19 +106,28 @@ impl SlotQuery<'_> {
         })
     }
 
-    async fn slots_of_lm_studio(&self) -> Option<Report> {
+    async fn report_of_lm_studio(&self) -> Option<ServerReport> {
         let list = self.get_json("/api/v1/models").await?;
         let mut numbers = BTreeMap::new();
+        let mut contexts = Contexts::new();
         for model in list["models"].as_array()? {
             for instance in model["loaded_instances"].as_array().into_iter().flatten() {
                 if let Some(name) = instance["id"].as_str()
                     && let Some(slots) = number(&instance["config"]["parallel"])
                 {
                     numbers.insert(names::key(name), slots);
+                    if let Some(tokens) = number(&instance["config"]["context_length"]) {
+                        let tokens = tokens as u64;
+                        contexts.insert(Some(names::key(name)), ContextReport { slots, tokens });
+                    }
                 }
             }
         }
-        Some(Report::Models(numbers))
+        Some(ServerReport {
+            slots: Report::Models(numbers),
+            contexts,
+            is_sleeping: None,
+        })
     }
 
     /// With data parallelism, each rank has a state and its own slots.

@@ -277,7 +277,6 @@ impl Drop for ObservedAnswer {
         }
         self.model_use
             .answered(input.unwrap_or_default(), output.unwrap_or_default());
-        self.model_use.set_cached(reported.cached());
     }
 }
 

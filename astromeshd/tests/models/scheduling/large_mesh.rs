@@ -4,7 +4,9 @@ use super::cost::{ask, next_turn};
 use super::mesh::{Mesh, post, send};
 use super::{Model, message, succeeded};
 use crate::support::chats::CHAT;
+use futures_util::future::join_all;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 const NODES: usize = 20;
 
@@ -80,4 +82,25 @@ async fn each_gateway_finds_a_conversation_with_16_quotes_or_else_asks_all() {
         ask_through(&mesh, 1, "again", &next_turn(&later)).await,
         (away, 17)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_nodes_are_asked_while_their_speeds_differ() {
+    let mesh = Mesh::with_slots(1, &[1; NODES]).await;
+    for node in &mesh.nodes[1..] {
+        mesh.engine(node.name())
+            .set_token_gap(Duration::from_secs(1));
+    }
+    let measure = async |number: usize| {
+        let name = format!("first {number}");
+        ask(&mesh, &name, &[message("user", &name, 8)]).await
+    };
+    join_all((0..2 * NODES).map(measure)).await;
+    let mut later = Vec::new();
+    for number in 0..12 {
+        let name = number.to_string();
+        later.push(ask_through(&mesh, 0, &name, &[message("user", &name, 8)]).await);
+    }
+    // The gateway sees the difference when the fast node is first among its 16.
+    assert_eq!(later[8..], vec![("a".to_owned(), NODES); 4]);
 }

@@ -36,10 +36,14 @@ pub(super) enum Server {
     Unknown(usize),
     /// Has only the model `other`, and runs so many requests at once.
     OtherModel(usize),
-    /// Runs one request at a time, and has no settings. It may have the model in memory.
+    /// Ollama 0.24, which runs one request at a time and has no settings. It may have the model in memory.
     Ollama { is_loaded: bool },
+    /// The same in this version, with the model in memory.
+    OllamaVersion(&'static str),
     /// Has no settings, and four slots that share 8,192 tokens. It may have removed its model from the memory.
     LlamaCpp { is_sleeping: bool },
+    /// Has the same slots and context.
+    LmStudio,
 }
 
 /// A request that has reached a server.
@@ -130,10 +134,10 @@ impl Mesh {
                 Server::OtherModel(slots) => format!(
                     "{{name: {name}, base_url: '{url}/v1', parallel: {slots}, models: [other]}}"
                 ),
-                Server::Unknown(_) | Server::LlamaCpp { .. } => {
+                Server::Unknown(_) | Server::LlamaCpp { .. } | Server::LmStudio => {
                     format!("{{name: {name}, base_url: '{url}/v1'}}")
                 }
-                Server::Ollama { .. } => {
+                Server::Ollama { .. } | Server::OllamaVersion(_) => {
                     format!("{{name: {name}, type: ollama, base_url: '{url}'}}")
                 }
             });
@@ -332,30 +336,35 @@ impl Server {
     fn slots(self) -> usize {
         match self {
             Self::Slots(slots) | Self::Unknown(slots) | Self::OtherModel(slots) => slots,
-            Self::Ollama { .. } => 1,
-            Self::LlamaCpp { .. } => 4,
+            Self::Ollama { .. } | Self::OllamaVersion(_) => 1,
+            Self::LlamaCpp { .. } | Self::LmStudio => 4,
         }
     }
 
     async fn start(self) -> engine::Server {
         let kind = match self {
             Self::Slots(_) | Self::Unknown(_) | Self::OtherModel(_) => engine::Kind::Unknown,
-            Self::Ollama { .. } => engine::Kind::Ollama,
+            Self::Ollama { .. } | Self::OllamaVersion(_) => engine::Kind::Ollama,
             Self::LlamaCpp { .. } => engine::Kind::LlamaCpp,
+            Self::LmStudio => engine::Kind::LmStudio,
         };
         let server = engine::Server::start(kind, self.slots()).await;
-        if self == (Self::Ollama { is_loaded: true }) {
-            server.engine.preload();
+        let engine = &server.engine;
+        engine.version.get_or_init(|| match self {
+            Self::OllamaVersion(version) => version,
+            _ => "0.24.0",
+        });
+        if matches!(
+            self,
+            Self::Ollama { is_loaded: true } | Self::OllamaVersion(_)
+        ) {
+            engine.preload();
+        }
+        if matches!(self, Self::LlamaCpp { .. } | Self::LmStudio) {
+            engine.context.get_or_init(|| SharedContext::new(8_192));
         }
         if let Self::LlamaCpp { is_sleeping } = self {
-            server
-                .engine
-                .context
-                .get_or_init(|| SharedContext::new(8_192));
-            server
-                .engine
-                .is_sleeping
-                .store(is_sleeping, Ordering::Relaxed);
+            engine.is_sleeping.store(is_sleeping, Ordering::Relaxed);
         }
         server
     }

@@ -13,6 +13,7 @@
 //! run of an agent, or a stream in one piece. With `"tokens": 20` in place of the seconds, it takes the time for so many tokens. As a
 //! stream, that one is a tool call if it has `tools`, and its head comes with its first part. With `"is_bad": true`, each server
 //! answers it with 500, as Ollama and llama.cpp do for some invalid requests.
+//! A whole answer reports the `"usage"` that the test names.
 
 use super::scripted::{LateHead, MockServer, ReceivedRequest, reply_json};
 use super::shared_context::SharedContext;
@@ -87,6 +88,8 @@ pub struct Engine {
     failures: watch::Sender<Vec<Instant>>,
     /// If this is set, each four bytes of a request need a token of it.
     pub context: OnceLock<SharedContext>,
+    /// What Ollama reports as its version.
+    pub version: OnceLock<&'static str>,
     /// Whether llama.cpp has removed its model from the memory.
     pub is_sleeping: AtomicBool,
 }
@@ -258,11 +261,14 @@ impl Engine {
         if let Some(seconds) = seconds {
             sleep(Duration::from_secs_f64(seconds)).await;
             let message = json!({"role": "assistant", "content": "ok"});
-            let answer = if request["query"].is_string() {
+            let mut answer = if request["query"].is_string() {
                 json!({"answer": "ok"})
             } else {
                 json!({"choices": [{"index": 0, "message": message, "finish_reason": "stop"}]})
             };
+            if let Some(usage) = request["test"].get("usage") {
+                answer["usage"] = usage.clone();
+            }
             if request["stream"] == true {
                 let choice = json!({"index": 0, "delta": message, "finish_reason": "stop"});
                 return parts
@@ -350,7 +356,9 @@ impl Engine {
             (Kind::LmStudio, "/v1/models") => list("organization_owner"),
             (Kind::LmStudio, "/api/v0/models") => json!({"data": [{"id": "m", "state": "loaded"}]}),
             (Kind::LmStudio, "/api/v1/models") => {
-                let loaded = json!([{"id": "m", "config": {"parallel": slots}}]);
+                let tokens = self.context.get().map(|context| context.tokens);
+                let loaded =
+                    json!([{"id": "m", "config": {"parallel": slots, "context_length": tokens}}]);
                 json!({"models": [{"key": "m", "loaded_instances": loaded}, {"key": "other", "loaded_instances": []}]})
             }
             (Kind::Sglang, "/v1/models") => list("sglang"),
@@ -359,6 +367,7 @@ impl Engine {
             }
             (Kind::Vllm, "/v1/models") => list("vllm"),
             (Kind::Ollama, "/v1/models") => list("library"),
+            (Kind::Ollama, "/api/version") => json!({"version": self.version.get()?}),
             (Kind::Ollama, "/api/tags") => json!({"models": each(&|id| json!({ "name": id }))}),
             (Kind::Ollama, "/api/ps") => {
                 let runner = self.runner.borrow();
@@ -460,6 +469,7 @@ impl Server {
             refused: watch::Sender::default(),
             failures: watch::Sender::default(),
             context: OnceLock::new(),
+            version: OnceLock::new(),
             is_sleeping: AtomicBool::new(false),
         });
         let serving = Arc::clone(&engine);

@@ -18,4 +18,6 @@ pub(crate) struct ModelMemory {
     pub(crate) prompts: RecentPrompts,
     /// Whether the last quotes were [uneven](crate::routing::cost::Cost::is_uneven).
     pub(crate) is_uneven: AtomicBool,
+    /// Whether they showed a slow node. The few fast ones may then be anywhere, so all are asked.
+    pub(crate) has_slow_node: AtomicBool,
 }

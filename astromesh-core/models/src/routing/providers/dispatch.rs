@@ -37,6 +37,10 @@ const DOUBTFUL_REFUSALS: u32 = 5;
 /// How often a request is sent again after other requests have filled the context of its server.
 const MAX_OVERFLOWS: u32 = 3;
 
+/// How long a server with room gets to take a request, after the delay for its cache. Both times
+/// would otherwise end at once.
+const ROOM_GRANT_TIME: Duration = Duration::from_millis(50);
+
 /// The `Retry-After` of a node that stops: by then its gateways or its load balancer know that.
 const RETRY_AFTER_STOP: Duration = Duration::from_secs(2);
 
@@ -73,7 +77,7 @@ struct Choices<'a> {
 struct Dispatch<'a> {
     choices: Choices<'a>,
     selector: Arc<dyn Selector>,
-    /// The same rule if it compares costs, and the request has a record.
+    /// The same rule if it compares costs.
     cost: Option<LowestCost>,
     headers: &'a HeaderMap,
     model_use: &'a mut ModelUse,
@@ -91,7 +95,8 @@ struct Chosen<'a> {
 
 /// Why a request has got no slot.
 enum NoSlot {
-    ServersChanged,
+    /// Its servers have changed, or it has waited long enough for a guess.
+    ChooseAgain,
     TimedOut,
     /// It gets none from these providers.
     Left(NoProvider),
@@ -149,7 +154,7 @@ impl Providers {
         }
         let mut dispatch = Dispatch {
             choices,
-            cost: options.recorder.and_then(|_| cost.clone()),
+            cost: cost.clone(),
             selector: request.selector(cost, &self.servers.conversations),
             headers,
             model_use,
@@ -193,6 +198,7 @@ impl<'a> Dispatch<'a> {
             providers, request, ..
         } = self.choices;
         let mut may_await_lists = true;
+        let mut is_first_choice = true;
         loop {
             let available = self.choices.available();
             let Some(server) = self.selector.select(&request.info(), &available, &mut rng) else {
@@ -230,13 +236,17 @@ impl<'a> Dispatch<'a> {
                 provider,
                 slot: None,
             };
-            let chosen = match self.take_slot(chosen).await {
-                Ok(chosen) => self.take_context(chosen).await,
-                no_slot => no_slot,
-            };
-            let chosen = match chosen {
+            // The quotes say only for the first choice which contexts have room.
+            let mut room_delay = None;
+            if std::mem::take(&mut is_first_choice)
+                && let Some(cost) = &self.cost
+                && cost.lacks_room(server.id())
+            {
+                room_delay = cost.room_delay(&server, &available);
+            }
+            let chosen = match self.take_slot(chosen, room_delay).await {
                 Ok(chosen) => chosen,
-                Err(NoSlot::ServersChanged) => continue,
+                Err(NoSlot::ChooseAgain) => continue,
                 Err(NoSlot::TimedOut) => return Ok(None),
                 Err(NoSlot::Left(reason)) => return Err(reason),
             };
@@ -290,8 +300,13 @@ impl<'a> Dispatch<'a> {
         })
     }
 
-    /// Gets a slot of the chosen server, or the first free one of another.
-    async fn take_slot(&mut self, mut chosen: Chosen<'a>) -> Result<Chosen<'a>, NoSlot> {
+    /// Gets a slot of the chosen server, or the first free one of another. During the
+    /// [`room_delay`](LowestCost::room_delay), it takes only a slot that probably has room.
+    async fn take_slot(
+        &mut self,
+        mut chosen: Chosen<'a>,
+        room_delay: Option<Duration>,
+    ) -> Result<Chosen<'a>, NoSlot> {
         let Choices {
             providers,
             request,
@@ -319,64 +334,25 @@ impl<'a> Dispatch<'a> {
             }
             return Ok(chosen);
         };
+        let size = places
+            .context
+            .size(|| request.prompt_bytes(), room_delay.is_some());
         let permit = match admission {
-            Admission::Reserved(permit) if permit.is_of(&places.limit) => Some(permit),
+            Admission::Reserved(mut permit) if permit.is_of(&places.limit) => {
+                permit.try_resize(size).then_some(permit)
+            }
             other => {
                 drop(other);
-                places.limit.try_acquire(client.as_str())
+                places.limit.try_acquire_sized(client.as_str(), size)
             }
         };
         let must_pause = pause.is_some() && (may_decline || !has_other_server());
         if let Some(permit) = permit.filter(|_| !must_pause) {
-            chosen.slot = Some(Slot::new(places, permit));
+            chosen.slot = Some(Slot::new(places, permit, request));
             return Ok(chosen);
         }
         // Few requests wait, and the others need no memory for this.
-        Box::pin(self.wait_for_slot(chosen, &places, may_decline)).await
-    }
-
-    /// Gets room in the context of the server, if its slots share that.
-    async fn take_context(&mut self, mut chosen: Chosen<'a>) -> Result<Chosen<'a>, NoSlot> {
-        let Choices {
-            providers, request, ..
-        } = self.choices;
-        let Some(slot) = &mut chosen.slot else {
-            return Ok(chosen);
-        };
-        slot.context = slot.places.context.enter(|| request.prompt_bytes());
-        let Some(share) = slot.context.as_ref().filter(|share| !share.try_send()) else {
-            return Ok(chosen);
-        };
-        log_decision(
-            self.headers,
-            format_args!(
-                "waits for room in the context of {}",
-                chosen.provider.name()
-            ),
-        );
-        let (start, _waiting) = (Instant::now(), self.options.recorder.map(Recorder::wait));
-        let _counted = (
-            chosen.provider.slots.count_waiting(),
-            chosen.server.load.begin(),
-        );
-        let timeout = providers
-            .client
-            .queue_timeout(&self.model_use.client, self.options.queued);
-        // Few requests wait, and the others need no memory for this.
-        let waiting = Box::pin(async {
-            tokio::select! {
-                biased;
-                () = self.options.lifecycle.queues_closed() => Err(NoSlot::Left(stopped())),
-                () = share.wait_for_room() => Ok(()),
-                () = sleep(timeout) => Err(NoSlot::TimedOut),
-            }
-        });
-        let result = waiting.await;
-        self.options.queued += start.elapsed();
-        if matches!(result, Err(NoSlot::TimedOut)) {
-            self.failed.add(too_busy(chosen.provider, &slot.places));
-        }
-        result.map(|()| chosen)
+        Box::pin(self.wait_for_slot(chosen, &places, may_decline, room_delay)).await
     }
 
     async fn wait_for_slot(
@@ -384,6 +360,7 @@ impl<'a> Dispatch<'a> {
         chosen: Chosen<'a>,
         places: &Places,
         may_decline: bool,
+        room_delay: Option<Duration>,
     ) -> Result<Chosen<'a>, NoSlot> {
         let Choices {
             providers, request, ..
@@ -397,6 +374,7 @@ impl<'a> Dispatch<'a> {
             selector: &self.selector,
             chosen: chosen.server,
             age: self.options.queued,
+            respects_guess: room_delay.is_some(),
         };
         let offers = wait.offers(&self.choices.available());
         if may_decline && !offers.iter().any(Offer::has_free_slot) {
@@ -413,11 +391,15 @@ impl<'a> Dispatch<'a> {
             chosen.provider.slots.count_waiting(),
             chosen.server.load.begin(),
         );
+        let timeout = providers.client.queue_timeout(wait.client, wait.age);
+        // A guess must not use up the time of the request.
+        let room_timeout = (room_delay.unwrap_or_default() + ROOM_GRANT_TIME).min(timeout / 2);
         let first = tokio::select! {
             biased;
             () = self.options.lifecycle.queues_closed() => return Err(NoSlot::Left(stopped())),
             first = wait.acquire(offers, available) => first,
-            () = sleep(providers.client.queue_timeout(wait.client, wait.age)) => {
+            () = sleep(room_timeout), if room_delay.is_some() => None,
+            () = sleep(timeout) => {
                 self.failed.add(too_busy(chosen.provider, places));
                 return Err(NoSlot::TimedOut);
             }
@@ -432,12 +414,12 @@ impl<'a> Dispatch<'a> {
         }
         log_decision(
             self.headers,
-            format_args!("chooses again: its servers have changed"),
+            format_args!("chooses again: its servers have changed, or have no room"),
         );
         if providers.is_replaced() {
             return Err(NoSlot::Left(NoProvider::Replaced));
         }
-        Err(NoSlot::ServersChanged)
+        Err(NoSlot::ChooseAgain)
     }
 
     /// Sends the request to a server. Returns `None` if the next one should be tried.

@@ -7,7 +7,7 @@ use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::request::Wanted;
 use crate::routing::cost::{Cost, Quoted};
-use astromesh_core::api::PromptQuote;
+use astromesh_core::api::{PromptQuote, WantedModel};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_router::SlotQueues;
 use maia::selector::{Candidate, LimitOffer, LowestCost};
@@ -27,7 +27,7 @@ impl Providers {
         &self,
         wanted: &Wanted,
         worst: NameMatch,
-        many_texts: bool,
+        model: &WantedModel,
         client: &ClientName,
     ) -> Option<SlotQueues> {
         // A reservation stands for requests of any length.
@@ -53,9 +53,13 @@ impl Providers {
         };
         for (provider, fit) in servers {
             if self.is_fallback(provider) == is_fallback
-                && let Some(places) = provider.places(wanted.api, &wanted.model, many_texts, client)
+                && let Some(places) =
+                    provider.places(wanted.api, &wanted.model, model.many_texts, client)
             {
                 let mut offer = LimitOffer::new(&places.limit);
+                offer.size = places
+                    .context
+                    .size(|| model.prompt_bytes.unwrap_or(0), model.respects_guess);
                 offer.after = WAIT_BEFORE_LOADING * (fit.warm_up - least);
                 offer.paused_for = pause(provider).unwrap_or_default();
                 queues.servers.push(offer);
@@ -63,6 +67,12 @@ impl Providers {
             }
         }
         Some(queues)
+    }
+
+    /// Whether a server with the model has shown that its slots share one context.
+    pub(crate) fn has_shared_context(&self, wanted: &Wanted, worst: NameMatch) -> bool {
+        self.fitting(wanted, worst)
+            .any(|(provider, _)| provider.slots.shares_context())
     }
 
     /// What the best server has cached of a prompt with these prefixes, and how many reservations wait for the servers.
@@ -73,16 +83,17 @@ impl Providers {
         prefixes: &[u64],
     ) -> (PromptQuote, usize) {
         let servers = self.preferred(wanted, worst);
-        let quotes = servers
+        let quotes: Vec<_> = servers
             .iter()
-            .map(|provider| provider.quote(&wanted.model, prefixes));
-        let best = quotes.max_by_key(|it| {
+            .map(|provider| provider.quote(&wanted.model, prefixes))
+            .collect();
+        let has_room = quotes.is_empty() || quotes.iter().any(|quote| !quote.overfills_context);
+        let best = quotes.into_iter().max_by_key(|it| {
             let speed = it
                 .prefill_bytes_per_second
                 .filter(|_| it.is_speed_exact)
                 .unwrap_or(u64::MAX);
             (
-                !it.overfills_context,
                 it.cached_bytes,
                 Reverse((it.backlog_bytes, it.replaced_bytes, it.age_bytes)),
                 speed,
@@ -90,6 +101,7 @@ impl Providers {
         });
         let best = PromptQuote {
             other_load: self.other_load(wanted, worst),
+            overfills_context: !has_room,
             ..best.unwrap_or_default()
         };
         // A reservation of a gateway stands in the queues of all of them.

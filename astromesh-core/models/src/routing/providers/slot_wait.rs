@@ -22,6 +22,8 @@ pub(super) struct SlotWait<'a, 'r, S> {
     pub(super) chosen: Candidate<'a>,
     /// How long it has waited on this node before.
     pub(super) age: Duration,
+    /// Whether it also waits for room in a context that is only guessed to be shared.
+    pub(super) respects_guess: bool,
 }
 
 /// A server that could run a request.
@@ -38,7 +40,7 @@ impl Offer<'_> {
         let limit = &self.places.limit;
         self.terms
             .as_ref()
-            .is_some_and(|it| it.paused_for.is_zero())
+            .is_some_and(|terms| terms.paused_for.is_zero() && limit.has_room_for(terms.size))
             && limit.running() < limit.slots()
     }
 
@@ -75,6 +77,9 @@ impl<'a, S: Selector> SlotWait<'a, '_, S> {
             let timeout = self.shared.queue_timeout(self.client, self.age);
             let mut terms = LimitOffer::new(&places.limit);
             terms.after = after;
+            terms.size = places
+                .context
+                .size(|| request.prompt_bytes(), self.respects_guess);
             terms.paused_for = provider
                 .health
                 .short_pause(self.wanted, timeout)
@@ -120,6 +125,6 @@ impl<'a, S: Selector> SlotWait<'a, '_, S> {
             .into_iter()
             .find(|it| permit.is_of(&it.places.limit))?;
         let places = Arc::clone(&offer.places);
-        Some((offer, Slot::new(places, permit)))
+        Some((offer, Slot::new(places, permit, self.request)))
     }
 }
