@@ -7,16 +7,12 @@ use crate::provider::last_prompts::{LastPrompts, SlotMatch};
 use astromesh_core::api::PromptQuote;
 use maia::selector::llm::{Prompt, PromptCache, Quote};
 use parking_lot::Mutex;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 
 /// Clients choose the names of models, so the last prompts of only so many are kept.
 const MAX_MODELS: usize = 64;
-
-/// How many overwritten prompts are remembered. More conversations than this seldom take turns on
-/// one server while another one is idle.
-const MAX_OVERWRITTEN: usize = 16;
 
 /// The prompts of one server.
 #[derive(Debug, Default)]
@@ -27,8 +23,6 @@ struct State {
     all: PromptCache,
     /// By the [keys](crate::names::key) of the models.
     last: HashMap<String, LastPrompts>,
-    /// The first lost prefix and the lost bytes of each overwritten prompt, the latest first.
-    overwritten: VecDeque<(u64, usize)>,
 }
 
 /// What is known of the cache that a prompt would use.
@@ -75,30 +69,13 @@ impl State {
         if may_have_own_slot || !slot.is_similar(prefixes) {
             slot = SlotMatch::default();
         }
-        if slot.replaced_bytes > 0 {
-            // Conversations that take turns overwrite each other in each round, so both losses count.
-            slot.replaced_bytes += self.lost_bytes(prefixes, quote.cached_bytes);
+        // The next turn of that conversation would overwrite this prompt too, so both losses count.
+        // A short rest may be only the edited end of the same conversation, so it at most doubles.
+        let own_rest = prefixes.len() * Prompt::BLOCK_BYTES - slot.cached_bytes;
+        if own_rest < slot.cached_bytes {
+            slot.replaced_bytes += own_rest.min(slot.replaced_bytes);
         }
         (quote, slot)
-    }
-
-    /// How much of a prompt beyond its `cached_bytes` another one has overwritten here.
-    fn lost_bytes(&self, prefixes: &[u64], cached_bytes: usize) -> usize {
-        let next = prefixes.get(cached_bytes / Prompt::BLOCK_BYTES);
-        let lost = self
-            .overwritten
-            .iter()
-            .find(|(first, _)| Some(first) == next);
-        lost.map_or(0, |(_, bytes)| *bytes)
-    }
-
-    fn overwrite(&mut self, lost: &[u64]) {
-        if let Some(first) = lost.first() {
-            self.all.remove(lost);
-            self.overwritten.truncate(MAX_OVERWRITTEN - 1);
-            self.overwritten
-                .push_front((*first, lost.len() * Prompt::BLOCK_BYTES));
-        }
     }
 }
 
@@ -128,7 +105,7 @@ impl Prompts {
         let state = &mut *self.0.lock();
         let (quote, overwritten) = state.find(&kind, prefixes);
         let lost = overwritten.rest.to_vec();
-        state.overwrite(&lost);
+        state.all.remove(&lost);
         if let Some(model) = kind.last_prompts_of {
             if state.last.len() >= MAX_MODELS && !state.last.contains_key(&model) {
                 state.last.clear();
@@ -223,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_similar_prompt_overwrites_an_idle_one_and_any_other_one_saves_it() {
-        for (old_kib, new_kib, lost_kib) in [(7, 2, 7), (9, 2, 0), (7, 80, 0)] {
+        for (old_kib, new_kib, lost_kib) in [(7, 9, 7), (9, 2, 0), (7, 80, 0)] {
             let prompts = Prompts::default();
             let llama = kind("m", 4, true);
             let old = prompt(b'a', old_kib);
@@ -245,10 +222,9 @@ mod tests {
     fn the_losses_of_both_conversations_count_if_they_take_turns() {
         let prompts = Prompts::default();
         let llama = kind("m", 4, true);
-        send(&prompts, &llama, Some(&prompt(b'a', 2)));
-        send(&prompts, &llama, Some(&prompt(b'b', 3)));
-        for (letter, lost_kib) in [(b'a', 5), (b'b', 0), (b'c', 3)] {
-            let quote = prompts.quote(&llama, prompt(letter, 4).prefixes());
+        send(&prompts, &llama, Some(&prompt(b'a', 3)));
+        for (letter, kib, lost_kib) in [(b'a', 4, 0), (b'b', 2, 5), (b'b', 7, 6), (b'b', 9, 3)] {
+            let quote = prompts.quote(&llama, prompt(letter, kib).prefixes());
             assert_eq!(quote.replaced_bytes, lost_kib * KIB);
         }
     }
