@@ -54,6 +54,7 @@ RULES = [
     ("guessed slots get no lowest cost", MODELS + "routing/providers/offers.rs", "provider.slot_weight().is_known", "true"),
     ("old matches do not count", SELECTOR + "prompt_cache.rs", "quote.age_bytes <= RECENT_BYTES", "true"),
     ("old Ollama saves no prompts", MODELS + "provider/capacity.rs", "self.catalog.states.keeps_only_last_prompts()", "false"),
+    ("vLLM reads prompts in order", MODELS + "provider/send.rs", "self.catalog.queue() == Queue::None", "false"),
     ("a conversation waits for its cache", SELECTOR + "lowest_cost.rs", "lost as f64 / speed as f64", "0.0"),
     ("the backlog counts", SELECTOR + "lowest_cost.rs", "quote.backlog_bytes as f64", "0.0"),
     ("a short conversation takes any slot", SELECTOR + "conversation.rs", "self.is_new || self.takes_any_slot", "self.is_new"),

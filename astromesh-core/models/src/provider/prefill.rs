@@ -96,8 +96,8 @@ struct Unread {
 pub(crate) struct Prefill {
     prefills: Arc<Prefills>,
     id: u64,
-    /// [`State::received_bytes`] with this prompt.
-    received_bytes: u64,
+    /// [`State::received_bytes`] with this prompt. `None` if no later one can come first.
+    received_bytes: Option<u64>,
     /// `None` if the time will say nothing about the speed.
     sample: Option<Sample>,
 }
@@ -138,7 +138,7 @@ impl Prefills {
         Prefill {
             prefills: Arc::clone(self),
             id,
-            received_bytes: state.received_bytes,
+            received_bytes: Some(state.received_bytes),
             sample: is_sample.then(|| Sample {
                 model: request.model.clone(),
                 bytes: new,
@@ -237,6 +237,11 @@ fn median(samples: &[&Sample]) -> Option<Speed> {
 }
 
 impl Prefill {
+    /// The server reads no later prompt before this one.
+    pub(crate) fn set_in_order(&mut self) {
+        self.received_bytes = None;
+    }
+
     /// The first output has come. `is_buffered` says that the server may have written for long before it sent that.
     pub(crate) fn finish(mut self, is_buffered: bool) {
         let Some(mut sample) = self.sample.take() else {
@@ -245,7 +250,9 @@ impl Prefill {
         sample.time = sample.start.elapsed();
         let mut state = self.prefills.0.lock();
         // llama.cpp reads prompts in the order of its slots, so a later one can come first.
-        let later_bytes = state.received_bytes - self.received_bytes;
+        let later_bytes = self
+            .received_bytes
+            .map_or(0, |before| state.received_bytes - before);
         let may_have_waited = later_bytes > (sample.bytes / OTHER_TEXT_DIVISOR) as u64;
         sample.is_only_reading &= !is_buffered && !may_have_waited;
         state.remove_outdated(&sample);

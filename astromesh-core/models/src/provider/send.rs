@@ -16,6 +16,7 @@ use crate::request::Wanted;
 use crate::slots::Slot;
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::model_api::model_servers::Queue;
 use astromesh_core::model_api::row::Work;
 use astromesh_telemetry::usage::ModelUse;
 use hyper::header::HeaderMap;
@@ -230,11 +231,14 @@ impl Provider {
             .insert(self.cache_kind(&request.model), prompt, &open.start);
         if let Some(prompt) = prompt {
             let uncached = prompt.bytes() - sent.cached_bytes;
-            open.prefill =
-                Some(
-                    self.prefills
-                        .begin(request, sent.cached_bytes, uncached, may_wait),
-                );
+            let mut prefill = self
+                .prefills
+                .begin(request, sent.cached_bytes, uncached, may_wait);
+            // vLLM and SGLang read prompts in their order, and under load each one has a later one.
+            if self.catalog.queue() == Queue::None {
+                prefill.set_in_order();
+            }
+            open.prefill = Some(prefill);
         }
         Some(sent)
     }
