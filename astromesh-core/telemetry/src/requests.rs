@@ -45,6 +45,11 @@ impl RequestRecords {
         number
     }
 
+    /// Removes the open request with this number, and keeps no record of it.
+    pub fn discard(&self, number: u64) {
+        self.0.lock().open.remove(&number);
+    }
+
     /// The request with this number has ended.
     pub fn close(&self, number: u64) {
         let mut records = self.0.lock();

@@ -10,11 +10,11 @@ const LISTED: &[Field] = &[
     Field::Names("aliases"),
     Field::Names("tags"),
     Field::Names("capabilities"),
-    Field::Flags("capabilities"),
+    Field::Flags("capabilities", &[]),
     Field::Number("max_model_len"),
     Field::Number("context_length"),
     Field::Number("max_context_length"),
-    Field::Flags("meta"),
+    Field::Flags("meta", META),
     Field::Name("status"),
     Field::Object("status", STATUS),
     Field::Object("details", DETAILS),
@@ -37,7 +37,12 @@ const STATUS: &[Field] = &[
     Field::Name("value"),
     Field::Number("failed"),
     Field::Number("exit_code"),
+    // Only these say the context window of a model that is not loaded.
+    Field::Options("args", &["--ctx-size", "-c", "--fit-ctx", "-fitc"]),
 ];
+
+/// llama-swap marks aliases by their type. The other strings there are whatever its operator has written.
+const META: &[Field] = &[Field::Flags("llamaswap", &[Field::Name("type")])];
 
 const DETAILS: &[Field] = &[
     Field::Name("parent_model"),
@@ -61,8 +66,10 @@ enum Field {
     Name(&'static str),
     /// A list of strings, or null.
     Names(&'static str),
-    /// An object, of which the numbers and booleans are published, also those of its inner objects.
-    Flags(&'static str),
+    /// An object, of which the numbers and booleans are published, also those of its inner objects, and these fields.
+    Flags(&'static str, &'static [Field]),
+    /// A command line, of which these options are published if a number follows them.
+    Options(&'static str, &'static [&'static str]),
     /// An object, of which these fields are published.
     Object(&'static str, &'static [Field]),
 }
@@ -85,7 +92,8 @@ fn select(entry: &Map<String, Value>, allowed: &[Field]) -> Map<String, Value> {
         let (Field::Number(name)
         | Field::Name(name)
         | Field::Names(name)
-        | Field::Flags(name)
+        | Field::Flags(name, _)
+        | Field::Options(name, _)
         | Field::Object(name, _)) = field;
         let value = match (field, entry.get(*name)) {
             (Field::Number(_), Some(value @ (Value::Number(_) | Value::Bool(_)))) => value.clone(),
@@ -94,7 +102,18 @@ fn select(entry: &Map<String, Value>, allowed: &[Field]) -> Map<String, Value> {
             (Field::Names(_), Some(Value::Array(items))) => {
                 items.iter().filter_map(Value::as_str).collect()
             }
-            (Field::Flags(_), Some(Value::Object(fields))) => flags(fields),
+            (Field::Flags(_, inner), Some(Value::Object(fields))) => {
+                let mut published = flags(fields);
+                published.extend(select(fields, inner));
+                published.into()
+            }
+            (Field::Options(_, names), Some(Value::Array(words))) => {
+                let options = numeric_options(words, names);
+                if options.is_empty() {
+                    continue;
+                }
+                options.into()
+            }
             (Field::Object(_, inner), Some(Value::Object(fields))) => select(fields, inner).into(),
             _ => continue,
         };
@@ -105,13 +124,26 @@ fn select(entry: &Map<String, Value>, allowed: &[Field]) -> Map<String, Value> {
     selected
 }
 
-fn flags(fields: &Map<String, Value>) -> Value {
+fn numeric_options(words: &[Value], names: &[&str]) -> Vec<Value> {
+    let mut options = Vec::new();
+    for pair in words.windows(2) {
+        if let [Value::String(name), Value::String(value)] = pair
+            && names.contains(&name.as_str())
+            && value.parse::<u32>().is_ok()
+        {
+            options.extend_from_slice(pair);
+        }
+    }
+    options
+}
+
+fn flags(fields: &Map<String, Value>) -> Map<String, Value> {
     let kept = fields.iter().filter_map(|(name, value)| match value {
         Value::Number(_) | Value::Bool(_) => Some((name.clone(), value.clone())),
-        Value::Object(inner) => Some((name.clone(), flags(inner))),
+        Value::Object(inner) => Some((name.clone(), flags(inner).into())),
         _ => None,
     });
-    Value::Object(kept.collect())
+    kept.collect()
 }
 
 /// Ollama names the parent of a model that was made from a file by the path of that file.

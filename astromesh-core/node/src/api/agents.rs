@@ -2,8 +2,13 @@
 
 use crate::api::batches;
 use crate::api::call::{Call, HandlerResult};
+use crate::api::request_count::NotCounted;
+use crate::app::App;
 use astromesh_agents::{RunReply, agent_name};
+use astromesh_core::api::{CLIENT_HEADER, ROUTED_TO_HEADER, ServiceKind, is_same_model};
 use astromesh_core::http::response::{json, not_found};
+use astromesh_models::ECHO;
+use astromesh_telemetry::requests::Recorder;
 use hyper::StatusCode;
 
 /// `POST /v1/agents/{name}/run`
@@ -15,13 +20,50 @@ pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
         &call.client.header_value,
         app.router.origin(request.headers()),
     );
-    let run = app
-        .agents
-        .answer_run(client, origin, agent.clone(), request);
-    Ok(match run.await {
+    // `astromeshctl run` does not know whether a name is an agent or a model, and tries the agent first.
+    let program = request.headers().get(CLIENT_HEADER);
+    let tries_model_next =
+        program.is_some_and(|name| name.as_bytes().starts_with(b"astromeshctl/"));
+    let reply = if tries_model_next && is_own_model_while_alone(app, agent.as_str()) {
+        RunReply::Response(app.agents.not_found(agent.as_str()))
+    } else {
+        app.agents
+            .answer_run(client, origin, agent.clone(), request)
+            .await
+    };
+    let mut response = match reply {
         RunReply::Response(response) => response,
-        RunReply::Background(run) => Box::pin(batches::begin_run(app, &agent, run)).await,
-    })
+        RunReply::Background(run) => {
+            if let Some(recorder) = run.extensions().get::<Recorder>() {
+                recorder.set_target(ServiceKind::Agent, agent.as_str());
+            }
+            Box::pin(batches::begin_run(app, &agent, run)).await
+        }
+    };
+    if tries_model_next
+        && response.status() == StatusCode::NOT_FOUND
+        && !response.headers().contains_key(ROUTED_TO_HEADER)
+    {
+        response.extensions_mut().insert(NotCounted);
+    }
+    Ok(response)
+}
+
+/// Whether this node has not found its mesh, serves a model `name`, and has never known such an
+/// agent. It answers 503 for any agent, which must not keep a laptop on a trip from its own models.
+fn is_own_model_while_alone(app: &App, name: &str) -> bool {
+    if app.view().is_none_or(|view| view.joined) || name == ECHO {
+        return false;
+    }
+    let others = app.router.inventory.others();
+    let hosted = app.agents.hosted.registry().servers();
+    let mut agents = others
+        .removed()
+        .flat_map(|list| &list.agents)
+        .chain(&hosted);
+    let servers = app.models.providers_here().servers();
+    let mut models = servers.iter().flat_map(|server| &server.models);
+    !agents.any(|agent| agent.name == name) && models.any(|model| is_same_model(&model.id, name))
 }
 
 /// `GET /v1/agents/{name}`

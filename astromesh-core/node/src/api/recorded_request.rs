@@ -55,14 +55,19 @@ impl RecordedRequest {
         })
     }
 
-    /// Ends the record. Without an outcome, the request goes on at its gateway, and is not logged here.
+    /// Ends the record. Without an outcome, the request goes on elsewhere, and is neither listed nor logged here.
     pub(crate) fn end(self, app: &App, outcome: Option<RequestOutcome>) {
-        self.recorder
-            .end(outcome.unwrap_or(RequestOutcome::Refused));
+        let Some(outcome) = outcome else {
+            if let Some(number) = self.number {
+                app.requests.discard(number);
+            }
+            return;
+        };
+        self.recorder.end(outcome);
         if let Some(number) = self.number {
             app.requests.close(number);
         }
-        if let (Some(log), Some(_)) = (self.log, outcome) {
+        if let Some(log) = self.log {
             log(&self.recorder);
         }
     }

@@ -23,6 +23,10 @@ use tokio::time::Instant;
 /// How much of the body of an error is kept for its message.
 const MAX_ERROR_BYTES: usize = 4_096;
 
+/// Marks a response that only tells its client where to ask next. It is neither counted nor recorded.
+#[derive(Clone, Copy)]
+pub(crate) struct NotCounted;
+
 /// A request that is counted when this is dropped.
 pub(crate) struct RequestCount {
     app: Arc<App>,
@@ -41,7 +45,7 @@ pub(crate) struct RequestCount {
 
 enum Stage {
     Waiting,
-    /// The request goes on at its gateway.
+    /// The request goes on at its gateway, or its client asks another route.
     Declined,
     /// The status says all.
     Responded(StatusCode),
@@ -81,15 +85,16 @@ impl RequestCount {
             recorded.recorder.set_status(status);
             self.awaits_first_token = is_stream(response.headers());
         }
-        self.stage = if is_declined(&response) {
-            Stage::Declined
-        } else if self.client_uri.is_some() && matches!(status.as_u16(), 404 | 429 | 500..) {
-            Stage::Error(status, Vec::new())
-        } else if status.is_success() && self.route.is_some_and(Route::is_traced) {
-            Stage::Answering(status, AnswerStatus::follow(&mut response, None))
-        } else {
-            Stage::Responded(status)
-        };
+        self.stage =
+            if is_declined(&response) || response.extensions().get::<NotCounted>().is_some() {
+                Stage::Declined
+            } else if self.client_uri.is_some() && matches!(status.as_u16(), 404 | 429 | 500..) {
+                Stage::Error(status, Vec::new())
+            } else if status.is_success() && self.route.is_some_and(Route::is_traced) {
+                Stage::Answering(status, AnswerStatus::follow(&mut response, None))
+            } else {
+                Stage::Responded(status)
+            };
         if matches!(self.stage, Stage::Declined | Stage::Responded(_)) {
             return response;
         }

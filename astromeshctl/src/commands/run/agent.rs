@@ -7,7 +7,7 @@ use astromesh_client::answer_stream::StreamedAnswer;
 use astromesh_client::client::{DaemonClient, QueryResponse, Response};
 use astromesh_client::error::ClientError;
 use astromesh_core::api::{
-    AGENT_SERVER_HEADER, AgentList, ROUTED_TO_HEADER, RunAnswer, RunRequest, ServiceKind,
+    AGENT_SERVER_HEADER, AgentList, ROUTED_TO_HEADER, RunAnswer, RunRequest,
 };
 use astromesh_core::report::mesh_summary::count;
 use astromesh_core::text::{excerpt, one_line, printable};
@@ -31,9 +31,9 @@ pub(super) async fn ask(
     if !conversation.messages.is_empty() {
         return model::ask(&query, conversation, daemon, json).await;
     }
-    // A node counts each request for a missing agent as a failure.
+    // A node logs each request that a token does not permit.
     let mut no_model = None;
-    if conversation.session.is_none() && is_no_agent(&conversation.agent, daemon).await {
+    if conversation.session.is_none() && !may_run_agents(daemon).await {
         let answer = model::ask(&query, conversation, daemon, json).await;
         no_model = why_no_model(&answer);
         if no_model.is_none() {
@@ -132,19 +132,12 @@ pub(super) fn names(agents: &AgentList) -> Vec<&str> {
     names
 }
 
-/// Whether the node knows no agent with this name, or the token permits none.
-async fn is_no_agent(name: &str, daemon: &DaemonClient) -> bool {
-    match daemon.agents().await.and_then(|list| list.parse()) {
-        Ok(agents) if names(&agents).contains(&name) => false,
-        // The list lacks the agents of drained and dead nodes, and no model may answer in their place.
-        Ok(_) => {
-            let services = daemon.service_health().await.services;
-            !services
-                .iter()
-                .any(|it| it.kind == ServiceKind::Agent && it.name == name)
-        }
-        Err(error) => matches!(error, ClientError::Refused { status: 403, .. }),
-    }
+/// Whether the token permits agents, as far as the node says.
+async fn may_run_agents(daemon: &DaemonClient) -> bool {
+    !matches!(
+        daemon.agents().await,
+        Err(ClientError::Refused { status: 403, .. })
+    )
 }
 
 /// The message of the node, if it has no such model, or the token permits none.
