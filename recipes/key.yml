@@ -1,4 +1,4 @@
-# A key for the mesh of mesh-3node.yml, mesh-gpu.yml or dev-full.yml in a file, instead of in the variable MESH_KEY:
+# A key for the mesh of mesh-3node.yml, mesh-gpu.yml or dev-full.yml in a file, instead of in the variable ASTROMESH_KEY:
 #
 #   docker run --rm astromesh:latest astromeshctl key new | sudo install -m 400 -o 65532 /dev/stdin recipes/mesh.key
 #   docker compose -f recipes/mesh-3node.yml -f recipes/key.yml up -d

@@ -22,8 +22,10 @@
 #   ASTROMESH_PUBLISH    address:port of this machine instead of 127.0.0.1:8000; see "ports" below. A port without an
 #                        address is open to other machines
 #   ASTROMESH_CONTAINER  prefix of the container names instead of astromesh
-#   MESH_KEY             a key from `astromeshctl key new`. Clients then need a token
+#   ASTROMESH_KEY        a key from `astromeshctl key new`. Clients then need a token
 #   ASTROMESH_REVOKED    names of clients whose tokens are revoked, separated by commas
+#   ASTROMESH_HOSTS, ASTROMESH_ORIGINS, ASTROMESH_OPEN, ASTROMESH_PLAIN, ASTROMESH_MESH_NAME, ASTROMESH_LOG, ASTROMESH_LOG_FORMAT
+#                        as in docs/reference/variables.md
 #   OPENAI_API_KEY, OPENAI_BASE_URL, ANTHROPIC_API_KEY, ANTHROPIC_BASE_URL, OLLAMA_URL
 #                        the model servers, such as OLLAMA_URL=http://host.docker.internal:11434 on this machine
 #
@@ -46,7 +48,15 @@ x-node: &node
 
 x-mesh: &mesh
   ASTROMESH_MESH_ENABLED: "true"
-  ASTROMESH_KEY: ${MESH_KEY:-}
+  # MESH_KEY is another name for the key. A node accepts several keys with spaces between them.
+  ASTROMESH_KEY: ${MESH_KEY:-} ${ASTROMESH_KEY:-}
+  ASTROMESH_HOSTS: ${ASTROMESH_HOSTS:-}
+  ASTROMESH_ORIGINS: ${ASTROMESH_ORIGINS:-}
+  ASTROMESH_OPEN: ${ASTROMESH_OPEN:-}
+  ASTROMESH_PLAIN: ${ASTROMESH_PLAIN:-}
+  ASTROMESH_MESH_NAME: ${ASTROMESH_MESH_NAME:-}
+  ASTROMESH_LOG: ${ASTROMESH_LOG:-}
+  ASTROMESH_LOG_FORMAT: ${ASTROMESH_LOG_FORMAT:-}
   ASTROMESH_REVOKED: ${ASTROMESH_REVOKED:-}
 
 x-worker: &worker

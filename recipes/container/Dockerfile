@@ -21,11 +21,11 @@ ARG RUST=rust:1.95.0-bookworm
 # full disk. A file can be mounted over the link.
 #
 # `COPY` and `docker cp` follow links, and a running container hides what they write to /dev/shm. The second link, which it hides
-# too, leads them on to a place where the entrypoint finds the file. `RUN` cannot make that link in place.
+# too, leads them on to a file outside the volume, which the entrypoint finds. `RUN` cannot make that link in place.
 FROM ${RUNTIME} AS links
 RUN mkdir -p /links/etc/astromesh/agents /links/dev/shm \
     && ln -s /dev/shm/astromesh.yaml /links/etc/astromesh/runtime.yaml \
-    && ln -s /run/astromesh/runtime.yaml /links/dev/shm/astromesh.yaml
+    && ln -s /etc/astromesh/copied.yaml /links/dev/shm/astromesh.yaml
 
 # Everything but the binaries. The only program that the base must have is a shell, for the entrypoint.
 FROM ${RUNTIME} AS base

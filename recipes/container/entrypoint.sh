@@ -43,15 +43,23 @@ refuse_folder() {
     fi
 }
 
-# A file in the node's folder counts as mounted. `COPY` in a Dockerfile and `docker cp` put it there (see the Dockerfile). Earlier
-# images generated their file in that place, and left it empty if the disk was full.
-link_file_of_folder() {
+# Makes a file count as mounted, unless another one is.
+link_file() {
+    if [ -f "$1" ] && [ ! -e "$config" ]; then
+        ln -sf "$1" "$target" || fail "Cannot use $1: mount it at $config, or mount a tmpfs at ${target%/*}"
+    fi
+}
+
+# `COPY` in a Dockerfile and `docker cp` write copied.yaml (see the Dockerfile). It comes before a file in the node's folder, which
+# outlasts the image. Earlier images generated their file in that folder, and left it empty if the disk was full.
+link_supplied_file() {
+    link_file "$etc/copied.yaml"
     file=/run/astromesh/runtime.yaml
     [ -f "$file" ] || return 0
     if [ ! -s "$file" ] || head -n 1 "$file" | grep -q '^# Made by the entrypoint'; then
         rm -f "$file" 2>/dev/null || true
-    elif [ ! -e "$config" ]; then
-        ln -sf "$file" "$target" || fail "Cannot use $file: mount it at $config, or mount a tmpfs at ${target%/*}"
+    else
+        link_file "$file"
     fi
 }
 
@@ -68,7 +76,7 @@ generate() {
     rm -f "$generated" && printf '%s\n' "$1" >"$generated" && ln "$generated" "$target"
 }
 
-[ -n "${ASTROMESH_ETC:-}" ] || link_file_of_folder
+[ -n "${ASTROMESH_ETC:-}" ] || link_supplied_file
 
 case ${1:-} in
     '' | -*) ;;

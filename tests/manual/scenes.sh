@@ -181,7 +181,6 @@ two_vllm_machines() {
     block sh 'key new' | bash
     block yaml 'kind: RuntimeConfig' >runtime.yaml
     add_addresses 10.0.0.{1,2}
-    export ASTROMESH_KEY_FILE=mesh.key
     local number
     for number in 1 2; do
         ASTROMESH_NODE_NAME=gpu-$number astromeshd --host "10.0.0.$number" &>"$number.log" &

@@ -161,6 +161,13 @@ impl ConfigFile {
                 Ok(content) => return Ok(content),
                 Err(error) => error,
             };
+            if matches!(error.kind, Kind::UnknownField(..))
+                && let Some(key) = in_other_section::<S>(&error.path)
+            {
+                return Err(
+                    self.error_at(&error.path, format!("unknown key; did you mean {key:?}?"))
+                );
+            }
             if !read_quoted(&mut merged, &error) {
                 // A secret in the wrong place must not reach the log.
                 let mut path = error.path.iter();
@@ -355,6 +362,29 @@ fn read_quoted(merged: &mut Value, error: &figment::Error) -> bool {
         *place = read;
     }
     is_read
+}
+
+/// The setting that has the name of the unknown key at `path`, in `spec` or one of its sections.
+fn in_other_section<S: Default + DeserializeOwned>(path: &[String]) -> Option<String> {
+    // A key that is deeper belongs to one item, such as a provider.
+    let ([name] | [_, name] | [_, _, name]) = path else {
+        return None;
+    };
+    let mut sections = vec!["spec".to_owned()];
+    sections.extend(keys_of::<S>("spec").iter().map(|key| format!("spec.{key}")));
+    let section = sections
+        .iter()
+        .find(|section| keys_of::<S>(section).contains(&name.as_str()))?;
+    Some(format!("{section}.{name}"))
+}
+
+/// The keys that a section accepts. serde lists them only in its error for an unknown key.
+fn keys_of<S: Default + DeserializeOwned>(section: &str) -> &'static [&'static str] {
+    let unknown = figment::util::nest(&format!("{section}.?"), Value::from(true));
+    match FileContent::<S>::deserialize(&unknown).map_err(|error| error.kind) {
+        Err(Kind::UnknownField(_, known)) => known,
+        _ => &[],
+    }
 }
 
 fn describe(kind: &Kind, is_secret: bool) -> String {

@@ -70,7 +70,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::available_parallelism;
 use std::time::Duration;
@@ -485,6 +485,7 @@ impl Settings {
     ) -> Result<Self, ConfigError> {
         let FileContent { metadata, spec, .. } = file.content::<RuntimeSpec>()?;
         let mut warnings = layers::warnings(environment, spec.mesh.enabled)?;
+        warnings.extend(environment.misnamed_files(flags));
         let mut ignore = |key: &str, reason: &str| {
             warnings.push(format!("{key} is ignored, because {reason}"));
         };
@@ -561,7 +562,7 @@ impl Settings {
             warnings.push(REMOVED.to_owned());
         }
         let node_name = file.parse("spec.mesh.node_name", &spec.mesh.node_name, Name::new)?;
-        let mut mesh = mesh(spec.mesh, &limits, &file)?;
+        let mut mesh = mesh(spec.mesh, &limits, &file, &mut warnings)?;
         if let Some(mesh) = &mut mesh {
             mesh.config.requires_key = key.as_ref().is_some_and(|key| !key.accepts_plain);
             mesh.find_members &= mesh.config.requires_key;
@@ -707,18 +708,40 @@ fn bind_host(
     Ok(Some(url.host().clone()))
 }
 
+/// The seeds in a `seeds_file`. `None` if it may hold something else, such as a key.
+fn read_seeds_file(path: &Path) -> Option<Vec<Seed>> {
+    if !path.is_file() {
+        return Some(Vec::new());
+    }
+    let text = text_file::read(path).ok()?;
+    let seeds: Vec<Seed> = text
+        .lines()
+        .filter_map(|line| Seed::new(line).ok())
+        .collect();
+    // A power failure can leave a file full of zeros.
+    let is_blank = text.trim_matches('\0').trim().is_empty();
+    (is_blank || !seeds.is_empty()).then_some(seeds)
+}
+
 fn mesh(
-    set: MeshSection,
+    mut set: MeshSection,
     limits: &HttpLimits,
     file: &ConfigFile,
+    warnings: &mut Vec<String>,
 ) -> Result<Option<MeshSettings>, ConfigError> {
     let mut seeds = file.parse_list("spec.mesh.seeds", &set.seeds, Seed::new)?;
-    // The node has written it. What it cannot read helps nobody.
-    let known = set.seeds_file.as_ref();
-    let known = known.and_then(|path| text_file::read(path).ok());
-    let known = known.iter().flat_map(|text| text.lines());
+    let find_members = set.find_members.unwrap_or(set.seeds_file.is_some());
+    let known = set.seeds_file.as_deref().and_then(read_seeds_file);
+    if known.is_none()
+        && let Some(path) = set.seeds_file.take()
+    {
+        warnings.push(format!(
+            "spec.mesh.seeds_file is ignored, because {} is no readable list of addresses, and the node would replace it: name another file, or empty this one",
+            path.display()
+        ));
+    }
     let mut stored_seeds = Vec::new();
-    for seed in known.filter_map(|line| Seed::new(line).ok()) {
+    for seed in known.unwrap_or_default() {
         if !seeds.contains(&seed) {
             if let Seed::Place(url) = &seed {
                 stored_seeds.push(url.clone());
@@ -786,7 +809,7 @@ fn mesh(
         failure_detector: set.failure_detector,
         lease_duration: set.lease_duration,
         seeds,
-        find_members: set.find_members.unwrap_or(set.seeds_file.is_some()),
+        find_members,
         seeds_file: set.seeds_file,
         stored_seeds,
         name_servers,

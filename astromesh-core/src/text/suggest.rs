@@ -5,12 +5,21 @@ pub(crate) fn quote(text: &str) -> String {
     format!("{:?}", text.chars().take(60).collect::<String>())
 }
 
-/// Names the most similar name in `known`, or all of them if none is similar.
+/// Names the setting in `known` that `word` misspells, or else all of them.
 pub(crate) fn suggestion(word: &str, known: &[&str]) -> String {
-    match nearest(word, known) {
+    match near_miss(word, known) {
         Some(name) => format!("did you mean {name:?}?"),
         None => format!("expected one of {}", known.join(", ")),
     }
+}
+
+/// Returns the name in `known` that is within two edits of `word`, or names the variable for it.
+/// Settings that only share a part, such as `key_file` and `seeds_file`, mean different things.
+pub(crate) fn near_miss<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+    const MAX_EDITS: usize = 2;
+    let name = nearest(word, known)?;
+    let edits = strsim::damerau_levenshtein(&word.to_ascii_lowercase(), &name.to_ascii_lowercase());
+    (edits <= MAX_EDITS || name.strip_suffix("_env") == Some(word)).then_some(name)
 }
 
 /// Names the most similar name in `known`, to be added to an error; nothing if none is similar.

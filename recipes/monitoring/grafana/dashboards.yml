@@ -3,5 +3,4 @@ apiVersion: 1
 providers:
   - name: astromesh
     type: file
-    allowUiUpdates: true
     options: {path: /etc/astromesh-dashboards}

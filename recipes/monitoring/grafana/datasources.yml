@@ -1,4 +1,4 @@
-# The data sources of Grafana: Prometheus for metrics, Jaeger for traces.
+# The data source of Grafana. Jaeger has its own page for traces.
 apiVersion: 1
 datasources:
   - name: Prometheus
@@ -8,8 +8,3 @@ datasources:
     url: http://prometheus:9090
     isDefault: true
     jsonData: {timeInterval: 5s}
-  - name: Jaeger
-    uid: jaeger
-    type: jaeger
-    access: proxy
-    url: http://jaeger:16686

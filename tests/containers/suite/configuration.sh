@@ -61,9 +61,13 @@ a_file_can_be_copied_into_an_image() {
     save_edited_copy
     printf 'FROM %s\nCOPY runtime.yaml /etc/astromesh/runtime.yaml\n' "$image" >"$folder/Dockerfile"
     docker build --tag "$mark-derived" "$folder"
-    local output
-    output=$(docker run --rm "$mark-derived" --check 2>&1) || true
+    local output beside_older
+    output=$(docker run --rm --tmpfs /run/astromesh:uid=65532 "$mark-derived" --check 2>&1) || true
+    mkdir -m 755 "$folder/volume"
+    sed 's/9100/9200/' "$folder/runtime.yaml" | install -m 644 /dev/stdin "$folder/volume/runtime.yaml"
+    beside_older=$(docker run --rm -v "$folder/volume:/run/astromesh" "$mark-derived" --check 2>&1) || true
     docker rmi "$mark-derived"
+    expect "$beside_older" '0.0.0.0:9100'
     expect "$output" 'using the mounted' '0.0.0.0:9100'
     id=$(docker create --label "test=$mark" "$image" --check)
     docker cp "$folder/runtime.yaml" "$id:/etc/astromesh/runtime.yaml"

@@ -5,7 +5,7 @@ use super::profile::PROFILES;
 use super::source_files::SourceFiles;
 use crate::config::config_file::ConfigFile;
 use crate::config::error::ConfigError;
-use crate::text::suggest::{nearest, quote, suggestion};
+use crate::text::suggest::{near_miss, nearest, quote};
 use figment::value::Value;
 use maia::Invalid;
 use secrecy::{ExposeSecret, SecretString};
@@ -145,6 +145,21 @@ impl Environment {
         let own_file = self.own_file.as_ref()?;
         let is_own = matches!(origin, Origin::File(path) if path == own_file);
         is_own.then(|| own_file.with_file_name(name))
+    }
+
+    /// Warns of each `runtime.yml` in a place where the node would read a `runtime.yaml`.
+    pub(super) fn misnamed_files(&self, flags: &Flags) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for path in self.search.iter().take_while(|path| !path.exists()) {
+            let misnamed = path.with_extension("yml");
+            if flags.config.is_none() && misnamed.exists() {
+                warnings.push(format!(
+                    "{} is ignored: rename it to runtime.yaml",
+                    misnamed.display()
+                ));
+            }
+        }
+        warnings
     }
 
     /// The names of the variables that are set.
@@ -507,11 +522,33 @@ pub(super) fn warnings(
             !links.any(|link| name.starts_with(link))
         });
     for name in ours.filter(|name| !known.contains(&name.as_str())) {
-        let advice = suggestion(name, &known);
+        let advice = advice_for_variable(name, &known);
         warnings.push(format!(
             "unknown variable {}; {advice}",
             name.escape_debug()
         ));
     }
     Ok(warnings)
+}
+
+/// Says what to use instead of the unknown variable `name`.
+fn advice_for_variable(name: &str, known: &[&str]) -> String {
+    // With the prefix that all share, any two names would be similar.
+    const PREFIX: &str = "ASTROMESH_";
+    let short = name.trim_start_matches(PREFIX);
+    let short_names: Vec<&str> = known
+        .iter()
+        .map(|name| name.trim_start_matches(PREFIX))
+        .collect();
+    let without_section = short.trim_start_matches("MESH_");
+    let meant = match short {
+        "HOST" => return "--host or spec.api.host sets the address to listen on".to_owned(),
+        "LOG_LEVEL" => Some("LOG"),
+        _ if short_names.contains(&without_section) => Some(without_section),
+        _ => near_miss(short, &short_names),
+    };
+    match meant {
+        Some(meant) => format!("did you mean \"{PREFIX}{meant}\"?"),
+        None => format!("expected one of {}", known.join(", ")),
+    }
 }
