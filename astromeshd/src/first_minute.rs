@@ -56,6 +56,14 @@ pub(crate) async fn prepare(
         return begin_there(&start, port, key).await.map(|()| None);
     }
     let membership = own_mesh::begin(&start, &settings, flags, environment, port).await?;
+    if environment.get("SUDO_USER").is_some()
+        && let Some(file) = environment.own_file()
+    {
+        say(&format!(
+            "You have used sudo, so {} belongs to another user: use sudo for each later start too, or the node will not find this mesh",
+            file.display()
+        ));
+    }
     Ok(Some(FirstMinute { membership }))
 }
 

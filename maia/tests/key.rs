@@ -102,7 +102,7 @@ async fn only_nodes_with_the_key_join() {
     let expected = "this mesh has a key: join it with the same key as the other nodes";
     assert_eq!(failure(&none).await, expected);
     let (into_plain, _) = start("into-plain", Some(&plain_url), Some(&right_keys)).await;
-    let expected = "it speaks no TLS: it has no key, and this node has";
+    let expected = "it speaks no TLS: it has no key, and this node has one";
     assert_eq!(failure(&into_plain).await, expected);
 
     assert_eq!(ana.node().view().members.len(), 2);

@@ -29,6 +29,7 @@ use astromesh_models::Models;
 use astromesh_router::RecentSessions;
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
 use hyper::body::Bytes;
+use hyper::header::CONTENT_ENCODING;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
 use maia::Label;
@@ -117,6 +118,9 @@ impl HostedAgents {
         span.set_text("gen_ai.operation.name", "invoke_agent");
         span.set_text("gen_ai.agent.name", name.as_str());
         let is_idempotent = agent.is_idempotent(head.headers.contains_key(IDEMPOTENCY_KEY));
+        let is_compressed = head.headers.get(CONTENT_ENCODING).is_some_and(|coding| {
+            matches!(coding.as_bytes(), b"gzip" | b"deflate" | b"br" | b"zstd")
+        });
         let result = match prepare_run(name, is_idempotent, head, &body, context, models) {
             Ok(run) => {
                 span.set_text("gen_ai.conversation.id", &run.session.public_id());
@@ -129,6 +133,11 @@ impl HostedAgents {
                 }
                 result
             }
+            Err(_) if is_compressed => Ok(error_response(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "the body is compressed: send it as plain JSON, without Content-Encoding"
+                    .to_owned(),
+            )),
             Err(reason) => Ok(error_response(StatusCode::BAD_REQUEST, reason)),
         };
         if result.is_err() {

@@ -264,7 +264,7 @@ async fn create(
 /// Waits until a batch has ended. Calls `on_progress` about once a second.
 ///
 /// # Errors
-/// If the requests for its state fail for two minutes.
+/// If the node rejects the token, or the requests for its state fail for two minutes.
 pub async fn wait(
     daemon: &DaemonClient,
     mut batch: Batch,
@@ -278,6 +278,7 @@ pub async fn wait(
         let answer = get(&daemon, &batch.id).await;
         match answer.and_then(|answer| answer.parse()) {
             Ok(answer) => (batch, last_answer) = (answer, Instant::now()),
+            Err(error @ ClientError::Refused { status: 401, .. }) => return Err(error),
             // The node may be starting again.
             Err(_) if last_answer.elapsed() < OUTAGE_TIMEOUT => {}
             Err(error) => return Err(error),

@@ -11,6 +11,7 @@ use astromesh_core::api::{
     MeshStatus, MeshTimes, ModelServer, Problem, ServerList, Topic, Withheld,
 };
 use astromesh_core::report::mesh_summary::{self, count};
+use http::Uri;
 use maia::{Host, Url};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -227,7 +228,11 @@ fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
     let providers = &seen.status.providers;
     let problems = providers.iter().filter_map(|provider| {
         let trouble = provider.trouble.as_ref()?;
-        Some(format!("{} at {}: {trouble}", provider.name, provider.url))
+        let mut problem = format!("{} at {}: {trouble}", provider.name, provider.url);
+        if provider.found_on_port.is_none() && provider.models == 0 && is_localhost(&provider.url) {
+            problem += "; if the node runs in a container, this address is that container, and its host is host.docker.internal";
+        }
+        Some(problem)
     });
     let different = servers.with_different_files().into_iter();
     let different = different.map(|(model, (one, other))| {
@@ -249,6 +254,11 @@ fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
         result: count(providers.len() as u64, "provider") + &remarks,
         problems: problems.chain(different).collect(),
     }
+}
+
+fn is_localhost(url: &str) -> bool {
+    let uri = url.parse::<Uri>();
+    uri.is_ok_and(|uri| matches!(uri.host(), Some("localhost" | "127.0.0.1" | "[::1]")))
 }
 
 /// Checks that the advertised address leads to this node.
@@ -283,9 +293,19 @@ fn address(seen: &StatusResponse, mesh: &MeshStatus, views: &[MemberView]) -> Ch
 }
 
 fn members(mesh: &MeshStatus) -> Check {
+    let mut result = format!("{} alive", count(mesh.members.len() as u64, "node"));
+    // This is right for the first node of a mesh, so it is no problem.
+    if let ([_], [seed]) = (&mesh.members[..], &mesh.seeds[..])
+        && seed.status == "itself"
+    {
+        result += &format!(
+            "; its only seed, {}, is this node itself: to join a mesh, name another node",
+            seed.url
+        );
+    }
     Check {
         name: "members",
-        result: format!("{} alive", count(mesh.members.len() as u64, "node")),
+        result,
         problems: Vec::new(),
     }
 }

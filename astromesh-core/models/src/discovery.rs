@@ -13,6 +13,7 @@ use astromesh_core::config::settings::{ProviderKind, ProviderSettings};
 use astromesh_core::http::read_bounded;
 use astromesh_core::model_api::model_servers::Product;
 use hyper::StatusCode;
+use hyper::header::CONTENT_TYPE;
 use maia::Label;
 use maia::wire::NODE_ID_HEADER;
 use std::sync::Arc;
@@ -158,9 +159,12 @@ async fn ask(client: &ProviderClient, port: u16) -> Reply {
             Err(error) if matches!(error.kind, NoAnswerKind::NotSent) => return Reply::Closed,
             Err(_) => return Reply::OtherProgram,
         };
+        // A login page is no model server's way to ask for a key.
+        let content_type = response.headers().get(CONTENT_TYPE);
+        let is_page = content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
         match response.status() {
             StatusCode::OK => {}
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Reply::WantsKey,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if !is_page => return Reply::WantsKey,
             // llama.cpp is loading its model.
             StatusCode::SERVICE_UNAVAILABLE => return Reply::Closed,
             _ => return Reply::OtherProgram,

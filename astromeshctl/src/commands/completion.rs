@@ -40,6 +40,11 @@ pub(super) fn run(options: &Options, definition: &CommandInfoWithArgs) -> Comman
         Shell::Fish => Fish::generate,
     };
     let script = generate("astromeshctl", definition);
+    // In bash, the function must not touch the user's variables, or read an unset one.
+    let script = script.replace(
+        "local i cur prev opts cmds",
+        "local i cur prev opts cmd cmds=''",
+    );
     // fish before 4.0 does not support `-x`.
     let script = script.replace(
         "(commandline -xpc)",

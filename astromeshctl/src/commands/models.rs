@@ -119,7 +119,7 @@ fn table(servers: &ServerList, health: &MeshHealth) -> String {
     let mut rows: Vec<TableRow> = rows.collect();
     table::remove_unknown(&mut columns, &mut rows);
     let width = terminal_width().unwrap_or(usize::MAX);
-    table::render_within(width, &columns, &rows, &SPARE)
+    table::render_cut(width, &columns, &rows, &SPARE, "SERVERS")
 }
 
 /// Names a replica with its state, or with what its server says of the model if it is healthy.

@@ -3,6 +3,7 @@
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
+use crate::terminal::terminal_width;
 use crate::terminal::text::{style, styled};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
@@ -121,10 +122,12 @@ fn table(totals: &[UsageRow]) -> String {
         ],
         style: Style::new(),
     };
-    match totals {
-        [] => "Nobody has used a model".to_owned(),
-        _ => table::render(&COLUMNS, &totals.iter().map(row).collect::<Vec<_>>()),
+    if totals.is_empty() {
+        return "Nobody has used a model".to_owned();
     }
+    let rows: Vec<_> = totals.iter().map(row).collect();
+    let width = terminal_width().unwrap_or(usize::MAX);
+    table::render_cut(width, &COLUMNS, &rows, &["SERVER TIME", "NOW"], "MODEL")
 }
 
 /// Says of each node that has not counted for all the time since when it does.

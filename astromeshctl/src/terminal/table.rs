@@ -49,6 +49,47 @@ pub(crate) fn render_within(
     rows: &[TableRow],
     spare: &[&str],
 ) -> String {
+    let (columns, rows) = without_spare(width, columns, rows, spare);
+    render(&columns, &rows)
+}
+
+/// As [`render_within`]. If the table is still too wide, the cells of the column `long` are cut.
+pub(crate) fn render_cut(
+    width: usize,
+    columns: &[Column],
+    rows: &[TableRow],
+    spare: &[&str],
+    long: &str,
+) -> String {
+    /// Shorter names could not be told apart.
+    const MIN_CHARS: usize = 12;
+    let (columns, mut rows) = without_spare(width, columns, rows, spare);
+    let excess = self::width(&columns, &rows).saturating_sub(width);
+    if let Some(place) = columns.iter().position(|column| column.title == long) {
+        let lengths = rows
+            .iter()
+            .map(|row| cut(&row.cells[place]).chars().count());
+        let limit = lengths
+            .max()
+            .unwrap_or(0)
+            .saturating_sub(excess)
+            .max(MIN_CHARS);
+        for row in &mut rows {
+            let cell = &mut row.cells[place];
+            if cell.chars().count() > limit {
+                *cell = cell.chars().take(limit - 1).chain(['…']).collect();
+            }
+        }
+    }
+    render(&columns, &rows)
+}
+
+fn without_spare(
+    width: usize,
+    columns: &[Column],
+    rows: &[TableRow],
+    spare: &[&str],
+) -> (Vec<Column>, Vec<TableRow>) {
     let (mut columns, mut rows) = (columns.to_vec(), rows.to_vec());
     let mut spare = spare.iter();
     while self::width(&columns, &rows) > width
@@ -62,7 +103,7 @@ pub(crate) fn render_within(
             row.cells.remove(place);
         }
     }
-    render(&columns, &rows)
+    (columns, rows)
 }
 
 /// Returns how many columns of the terminal a table takes.

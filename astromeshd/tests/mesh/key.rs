@@ -94,7 +94,7 @@ async fn only_nodes_with_the_key_form_a_mesh() {
     let expected = "this mesh has a key: set ASTROMESH_KEY as on the other nodes";
     assert_eq!(rejection(&none).await, expected);
     let into_none = node("into-none", Some(&none), "", key).await;
-    let expected = "it speaks no TLS: it has no key, and this node has";
+    let expected = "it speaks no TLS: it has no key, and this node has one";
     assert_eq!(rejection(&into_none).await, expected);
     assert_eq!(gateway.view().unwrap().members.len(), 2);
 }

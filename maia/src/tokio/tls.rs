@@ -319,7 +319,7 @@ impl Tls {
                 }
                 Some(Error::InvalidMessage(_)) => {
                     return Err(unverified(
-                        "it speaks no TLS: it has no key, and this node has".into(),
+                        "it speaks no TLS: it has no key, and this node has one".into(),
                     ));
                 }
                 Some(_) => {

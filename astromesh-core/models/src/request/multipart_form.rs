@@ -17,15 +17,23 @@ impl Form {
     /// The form in a body with these headers, if it is one.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
         let content_type = headers.get(CONTENT_TYPE)?;
-        let mut parts = content_type.to_str().ok()?.split(';').map(str::trim);
-        let is_form = parts.next()?.eq_ignore_ascii_case("multipart/form-data");
+        let parts = content_type.to_str().ok()?.split(';').map(str::trim);
         let boundary = parts.filter_map(|part| part.split_once('='));
         let mut boundary = boundary.filter(|(name, _)| name.eq_ignore_ascii_case("boundary"));
-        let (_, boundary) = boundary.next().filter(|_| is_form)?;
+        let (_, boundary) = boundary.next().filter(|_| Self::is_announced(headers))?;
         Some(Self {
             content_type: content_type.clone(),
             delimiter: format!("--{}", boundary.trim_matches('"')),
         })
+    }
+
+    /// Whether these headers say that the body is a form, with or without its boundary.
+    pub(super) fn is_announced(headers: &HeaderMap) -> bool {
+        let text = headers
+            .get(CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok());
+        let media_type = text.and_then(|text| text.split(';').next());
+        media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("multipart/form-data"))
     }
 
     /// The value of the field `name` in `body`, as a text.

@@ -283,7 +283,8 @@ impl Route {
         }
     }
 
-    /// Returns the route of a request. If that is one of OpenAI's without `/v1`, the request gets the whole path.
+    /// Returns the route of a request. If its path has a usual mistake, the request gets the right one:
+    /// `/v1` is missing or doubled, or the path of a run ends with a slash.
     pub(crate) fn resolve(uri: &mut Uri) -> Option<&'static Self> {
         const OPENAI: [&str; 7] = [
             "audio",
@@ -294,14 +295,32 @@ impl Route {
             "models",
             "responses",
         ];
-        if let Some(route) = Self::find(uri.path()) {
+        let path = uri.path();
+        let right = if let Some(shorter) = path.strip_suffix('/')
+            && Self::find(shorter).is_some_and(Self::is_traced)
+        {
+            shorter.to_owned()
+        } else if let Some(route) = Self::find(path) {
             return Some(route);
-        }
-        if !OPENAI.contains(&uri.path().split('/').nth(1)?) {
+        } else if let Some(rest) = path.strip_prefix("/v1/v1/") {
+            format!("/v1/{rest}")
+        } else if OPENAI.contains(&path.split('/').nth(1)?) {
+            format!("/v1{path}")
+        } else {
+            return None;
+        };
+        let route = Self::find(&right)?;
+        // A proxy in front may guard the routes of operators by their paths.
+        if !matches!(
+            route.kind,
+            Kind::Run | Kind::Model | Kind::Batches | Kind::Channel
+        ) {
             return None;
         }
-        let whole: Uri = format!("/v1{}", uri.path_and_query()?).parse().ok()?;
-        let route = Self::find(whole.path())?;
+        let whole: Uri = match uri.query() {
+            Some(query) => format!("{right}?{query}").parse().ok()?,
+            None => right.parse().ok()?,
+        };
         // The host of an absolute URL stays, because it is checked later.
         let mut parts = uri.clone().into_parts();
         parts.path_and_query = whole.into_parts().path_and_query;
@@ -369,8 +388,10 @@ impl Route {
         let (placeholders, end) = rest.rsplit_once('}')?;
         let parameter = path.strip_prefix(start)?.strip_suffix(end)?;
         let mut between = placeholders.split(['}', '{']).skip(1).step_by(2);
+        // Servers name a model by the path of its file.
+        let may_be_path = placeholders == "model";
         let is_missing = parameter.is_empty()
-            || parameter.starts_with('/')
+            || (parameter.starts_with('/') && !may_be_path)
             || !between.all(|text| parameter.contains(text));
         (!is_missing).then_some(parameter)
     }

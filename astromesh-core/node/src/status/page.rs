@@ -103,7 +103,7 @@ pub(crate) async fn show(call: Call<'_>) -> HandlerResult {
         View::Nodes => Some(lists::nodes(&snapshot, filter)),
         View::Services(kind) => Some(lists::services(&snapshot, *kind, filter)),
         View::Events => Some(lists::events(app, filter)),
-        View::Requests | View::Request(_) if !may_read(&call) => Some(requests::closed()),
+        View::Requests | View::Request(_) if !may_read(&call) => Some(requests::closed(app)),
         View::Requests => Some(requests::list(app, &address).await),
         View::Request(id) => requests::one(app, id).await,
         View::Node(who) => details::node(app, &snapshot, who),

@@ -17,12 +17,21 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_BYTES: usize = 16 * 1_024 * 1_024;
 
 /// Why a caller may not read the records.
-pub(crate) const ONLY_ON_THIS_MACHINE: &str = "this node lets clients in without a token, so only programs on its own machine and other members may see the requests of all clients: use astromeshctl requests there, or give the mesh a key and leave out ASTROMESH_OPEN";
+pub(crate) fn why_closed(app: &App) -> String {
+    let way_out = if app.settings.api.open {
+        "give the mesh a key and leave out ASTROMESH_OPEN"
+    } else {
+        "give the mesh a key"
+    };
+    format!(
+        "this node lets clients in without a token, so only programs on its own machine and other members may see the requests of all clients: use astromeshctl requests there, or {way_out}"
+    )
+}
 
 /// Answers another node with the requests of this one, and everybody else with those of all.
 pub(crate) async fn list(call: Call<'_>) -> HandlerResult {
     if !may_read(&call) {
-        return Err(error_response(StatusCode::FORBIDDEN, ONLY_ON_THIS_MACHINE));
+        return Err(error_response(StatusCode::FORBIDDEN, why_closed(call.app)));
     }
     let filter = RequestFilter::parse(call.request.uri().query().unwrap_or_default());
     let filter = filter.map_err(|detail| error_response(StatusCode::BAD_REQUEST, detail))?;

@@ -3,7 +3,7 @@
 use super::address::{Address, View, requests_href};
 use super::state_label::Tone;
 use crate::app::App;
-use crate::status::requests::{self, ONLY_ON_THIS_MACHINE};
+use crate::status::requests::{self, why_closed};
 use askama::Template;
 use astromesh_core::api::{MissingNode, RequestFilter, RequestOutcome, RequestRecord};
 use astromesh_core::report::health::text::milliseconds;
@@ -44,7 +44,7 @@ struct RequestView<'a> {
 #[derive(Template)]
 #[template(path = "requests_closed.html")]
 struct ClosedView {
-    reason: &'static str,
+    reason: String,
 }
 
 /// The time of a request as three parts of one bar.
@@ -70,9 +70,9 @@ struct Row {
 }
 
 /// Says why this caller sees no requests.
-pub(super) fn closed() -> String {
+pub(super) fn closed(app: &App) -> String {
     ClosedView {
-        reason: ONLY_ON_THIS_MACHINE,
+        reason: why_closed(app),
     }
     .to_string()
 }
