@@ -63,8 +63,8 @@ pub use node_status::{
 pub use problem::{Problem, Severity, Topic};
 pub use removal::{KeyChange, RemainingMachine, Removal, RemovalRequest};
 pub use requests::{
-    CandidateCost, MissingNode, RecordedChoice, RequestAttempt, RequestFilter, RequestList,
-    RequestOutcome, RequestRecord, RequestTokens,
+    CandidateCost, MissingNode, RecordedChoice, Refusal, RequestAttempt, RequestFilter,
+    RequestList, RequestOutcome, RequestRecord, RequestTokens,
 };
 pub use responses::{CommonError, Deleted, Done, ErrorMessage, Trouble};
 pub use revocations::{

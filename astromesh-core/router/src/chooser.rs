@@ -4,6 +4,7 @@ use crate::Router;
 use crate::affinity::continues;
 use crate::attempt_end::{AttemptEnd, UnreachableNode};
 use crate::attempts::{Attempts, Choice, RemoteChoice};
+use crate::explanation::Wait;
 use crate::failures::Failures;
 use crate::late_binding::{Grant, ReservedSlot, Waited};
 use crate::outcome::Outcome;
@@ -26,6 +27,8 @@ pub(crate) struct Chooser<'a, S> {
     next: Next,
     /// Those of the last choice.
     candidates: Option<Candidates>,
+    /// The last node that was chosen without a wait.
+    preferred: Option<NodeId>,
     /// The slot that a node holds for the present attempt.
     reserved: Option<ReservedSlot>,
     /// Without room in the queue of this node, only a free slot helps.
@@ -59,6 +62,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
             selection: Selection::new(selector, router.rng()).expecting_members(),
             next: Next::AnyNode,
             candidates: None,
+            preferred: None,
             reserved: None,
             has_room: true,
             declined_by: None,
@@ -201,7 +205,15 @@ impl<'a, S: Selector> Chooser<'a, S> {
         attempts: &mut Attempts<'_, T>,
     ) -> Choice {
         let (router, request) = (self.router, request_info(attempts.job));
-        attempts.record_choice(candidates, node, grant.is_some());
+        let wait = if grant.is_none() {
+            self.preferred = Some(node.id().clone());
+            Wait::None
+        } else if self.preferred.as_ref() == Some(node.id()) {
+            Wait::ForChosenNode
+        } else {
+            Wait::ForOtherNode
+        };
+        attempts.record_choice(candidates, node, wait);
         let mut window_slot = None;
         let slot = match grant {
             Some(Grant::Reserved(reserved)) => {

@@ -16,18 +16,22 @@ const MAX_CANDIDATES: usize = 16;
 /// The most candidates whose costs are recorded.
 const MAX_COSTS: usize = 4;
 
+/// Whether a request has waited for the slot of its attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wait {
+    None,
+    /// It has got a slot of the node that was chosen before the wait.
+    ForChosenNode,
+    ForOtherNode,
+}
+
 impl<T: Target> Attempts<'_, T> {
-    /// Records that the next attempt goes to `node`. `is_granted` says whether the request has waited for its slot.
-    pub(crate) fn record_choice(
-        &self,
-        candidates: &Candidates,
-        node: &Candidate<'_>,
-        is_granted: bool,
-    ) {
+    /// Records that the next attempt goes to `node`.
+    pub(crate) fn record_choice(&self, candidates: &Candidates, node: &Candidate<'_>, wait: Wait) {
         let Some(recorder) = &self.recorder else {
             return;
         };
-        let reason = self.reason(node, is_granted);
+        let reason = self.reason(node, wait);
         let mut costs = Vec::new();
         if let Some(cost) = self.target.lowest_cost() {
             costs = candidate_costs(
@@ -65,10 +69,22 @@ impl<T: Target> Attempts<'_, T> {
         );
     }
 
-    fn reason(&self, node: &Candidate<'_>, is_granted: bool) -> Reason {
+    fn reason(&self, node: &Candidate<'_>, wait: Wait) -> Reason {
+        if wait == Wait::None {
+            return self.reason_of_selector(node);
+        }
+        let mut reason = Reason::public("it had the first free slot");
+        // A request waits for its cache or its session also beside an idle node.
+        let has_affinity = self.job.session.is_some() || self.target.reason(node.id()).is_some();
+        if wait == Wait::ForChosenNode && has_affinity {
+            reason.for_operators = self.reason_of_selector(node).for_operators;
+        }
+        reason
+    }
+
+    fn reason_of_selector(&self, node: &Candidate<'_>) -> Reason {
         let session = self.job.session.as_ref();
         Reason::public(match session {
-            _ if is_granted => "it had the first free slot",
             _ if self.router.context.mesh.is_none() => {
                 "its turn among the peers with the fewest requests in flight"
             }

@@ -5,7 +5,7 @@
 
 use crate::client_addr::is_sidecar;
 use crate::cross_origin::is_cross_site;
-use astromesh_core::api::{OutdatedToken, Revocations};
+use astromesh_core::api::{OutdatedToken, Refusal, Revocations};
 use astromesh_core::clock;
 use astromesh_core::config::settings::Api;
 use data_encoding::BASE64;
@@ -17,7 +17,7 @@ use maia::tokio::Tls;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
@@ -97,8 +97,13 @@ pub enum Denied {
     )]
     RevokedInMesh(Label),
     /// The token had an end.
-    #[error("the token has expired at {}: make a new one with astromeshctl key client", clock::text(*.0))]
-    Expired(SystemTime),
+    #[error("the token has expired at {}: make a new one with astromeshctl key client {client}", clock::text(*end))]
+    Expired {
+        /// The name of the client.
+        client: Label,
+        /// When the token expired.
+        end: SystemTime,
+    },
     /// The token is valid, but not for this.
     #[error(
         "the token of the client {client} does not permit this: make one with astromeshctl key client {client} --can {needed}"
@@ -135,6 +140,30 @@ fn scope_name(needed: Option<Scope>) -> &'static str {
 }
 
 impl Denied {
+    /// The client whose token this mesh has signed, if there is one.
+    pub fn client(&self) -> Option<&Label> {
+        match self {
+            Self::Revoked(client)
+            | Self::RevokedInMesh(client)
+            | Self::NotAMember(client)
+            | Self::Expired { client, .. }
+            | Self::MissingScope { client, .. } => Some(client),
+            _ => None,
+        }
+    }
+
+    /// Its kind, for the record of the request.
+    pub fn refusal(&self) -> Refusal {
+        match self {
+            Self::NoToken(_) => Refusal::NoToken,
+            Self::InvalidToken(_) => Refusal::InvalidToken,
+            Self::Revoked(_) | Self::RevokedInMesh(_) => Refusal::Revoked,
+            Self::Expired { .. } => Refusal::Expired,
+            Self::MissingScope { .. } | Self::NotAMember(_) => Refusal::MissingScope,
+            Self::NoKey | Self::PublicAddress(_) | Self::NotOnThisMachine => Refusal::Forbidden,
+        }
+    }
+
     /// 401 if other credentials help, else 403.
     pub fn status(&self) -> StatusCode {
         match self {
@@ -142,7 +171,7 @@ impl Denied {
             | Self::InvalidToken(_)
             | Self::Revoked(_)
             | Self::RevokedInMesh(_)
-            | Self::Expired(_)
+            | Self::Expired { .. }
             | Self::NoKey => StatusCode::UNAUTHORIZED,
             Self::MissingScope { .. }
             | Self::NotAMember(_)
@@ -190,11 +219,19 @@ impl AccessRules {
         self.revoked.read().contains(client) || self.revocations.read().is_revoked(client)
     }
 
-    /// Whether a token that was accepted still is.
-    pub fn accepts(&self, token: &ClientToken) -> bool {
-        let has_key = self.keys.as_ref().is_some_and(|keys| keys.has(token.key));
-        let has_expired = token.expires.is_some_and(|end| end <= clock::now());
-        self.is_open || has_key && !has_expired && !self.is_revoked(token.name.as_str())
+    /// Why a token that was accepted no longer is. `None` if it still is.
+    pub fn recheck(&self, token: &ClientToken) -> Option<Refusal> {
+        if self.is_open {
+            None
+        } else if !self.keys.as_ref().is_some_and(|keys| keys.has(token.key)) {
+            Some(Refusal::InvalidToken)
+        } else if token.expires.is_some_and(|end| end <= clock::now()) {
+            Some(Refusal::Expired)
+        } else if self.is_revoked(token.name.as_str()) {
+            Some(Refusal::Revoked)
+        } else {
+            None
+        }
     }
 
     /// Whether callers at `address` can use this node at all: only a node without a key rejects some.
@@ -235,7 +272,12 @@ impl AccessRules {
         match (needed, self.check_token(&keys, scope, caller.headers)) {
             (Access::MeshKey | Access::Invited, Ok(token)) => Err(Denied::NotAMember(token.name)),
             (Access::MeshKey | Access::Invited, Err(_)) => Err(Denied::NoKey),
-            (_, Err(_)) if self.is_open || is_trusted => Ok(None),
+            (_, Err(_)) if self.is_open => Ok(None),
+            // Many programs must send some key. But an operator who has ended a token wants its program to stop.
+            (_, Err(denied)) if is_trusted => match denied.refusal() {
+                Refusal::Revoked | Refusal::Expired => Err(denied),
+                _ => Ok(None),
+            },
             (_, checked) => checked.map(Some),
         }
     }
@@ -258,7 +300,14 @@ impl AccessRules {
                     checked = Ok(token);
                     break;
                 }
-                Err(TokenError::Expired(end)) => checked = Err(Denied::Expired(end)),
+                Err(TokenError::Expired(end)) => {
+                    // Before its end, the token is valid and shows its name.
+                    if let Ok(ClientToken { name: client, .. }) =
+                        keys.verify_token_at(&token, UNIX_EPOCH)
+                    {
+                        checked = Err(Denied::Expired { client, end });
+                    }
+                }
                 Err(_) => {}
             }
         }

@@ -1,6 +1,7 @@
 //! The address of a client, and whether the client runs on this machine.
 
 use crate::connections::Activity;
+use astromesh_telemetry::requests::Recorder;
 use hyper::header::{HeaderMap, HeaderValue};
 use maia::key::{ClientToken, KeyId};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -57,9 +58,10 @@ impl ClientAddr {
         self.key.is_some()
     }
 
-    /// Records the token of the present request. If it is no longer accepted, the connection closes before the response ends.
-    pub fn set_token(&self, token: ClientToken) {
-        self.activity.set_token(token);
+    /// Records the token of the present request. If it is no longer accepted, the connection closes before the response ends,
+    /// and the `recorder` is told why.
+    pub fn set_token(&self, token: ClientToken, recorder: Option<Recorder>) {
+        self.activity.set_token(token, recorder);
     }
 
     /// Whether a request with these headers was sent by a program on this machine: from loopback or the address that it

@@ -3,7 +3,9 @@
 use crate::Server;
 use crate::half_close::HalfClosed;
 use crate::https::ClientConnection;
+use astromesh_core::api::Refusal;
 use astromesh_core::config::settings::HttpLimits;
+use astromesh_telemetry::requests::Recorder;
 use maia::key::{ClientToken, KeyId};
 use parking_lot::{Mutex, MutexGuard};
 use socket2::SockRef;
@@ -106,14 +108,20 @@ impl Connections {
     }
 
     /// Closes the connections with a request whose token is no longer accepted.
-    pub(crate) fn close_denied(&mut self, accepts: impl Fn(&ClientToken) -> bool) {
+    pub(crate) fn close_denied(&mut self, recheck: impl Fn(&ClientToken) -> Option<Refusal>) {
         self.open.retain(|_, connection| {
             let state = connection.activity.state();
-            let is_accepted = state.token.as_ref().is_none_or(&accepts);
-            if !is_accepted {
-                connection.task.abort();
+            let Some((token, recorder)) = &state.token else {
+                return true;
+            };
+            let Some(refusal) = recheck(token) else {
+                return true;
+            };
+            if let Some(recorder) = recorder {
+                recorder.refuse(refusal);
             }
-            is_accepted
+            connection.task.abort();
+            false
         });
     }
 
@@ -194,8 +202,8 @@ struct ConnectionState {
     had_request: bool,
     /// Whether a request has no response yet.
     awaits_response: bool,
-    /// The token of the request that is being answered, if it has one.
-    token: Option<ClientToken>,
+    /// The token of the request that is being answered, if it has one, and the record of that request.
+    token: Option<(ClientToken, Option<Recorder>)>,
     /// The key with which a member has opened the connection, and when it was found to be revoked.
     key: Option<KeyId>,
     revoked_since: Option<Instant>,
@@ -250,8 +258,8 @@ impl Activity {
         state.had_request |= phase == ConnectionPhase::Request;
     }
 
-    pub(crate) fn set_token(&self, token: ClientToken) {
-        self.state().token = Some(token);
+    pub(crate) fn set_token(&self, token: ClientToken, recorder: Option<Recorder>) {
+        self.state().token = Some((token, recorder));
     }
 
     pub(crate) fn set_key(&self, key: Option<KeyId>) {

@@ -47,6 +47,9 @@ pub struct RequestRecord {
     pub at: f64,
     /// How far it has come, or how it has ended.
     pub outcome: RequestOutcome,
+    /// Why the node has denied its client access, at its arrival or while it ran.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<Refusal>,
     /// The status that its client has got.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
@@ -78,13 +81,33 @@ pub enum RequestOutcome {
     Running,
     /// Its client has the whole answer.
     Success,
-    /// Its client has got a 4xx status other than 429, or such an error in a stream.
+    /// Its client has got a 4xx status other than 429, or such an error in a stream, or has lost its access meanwhile.
     Refused,
     /// Its client has left before the end.
     Abandoned,
     /// Its client has got 429, a 5xx status, or an answer that is not complete.
     #[serde(other)]
     Failed,
+}
+
+/// Why a node has denied a client access.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Refusal {
+    /// The request has no token.
+    NoToken,
+    /// No present key of the mesh has signed its token.
+    InvalidToken,
+    /// Its token has expired.
+    Expired,
+    /// Its client is revoked.
+    Revoked,
+    /// Its token does not permit the call.
+    MissingScope,
+    /// Another rule forbids the call, such as that for public addresses.
+    #[serde(other)]
+    Forbidden,
 }
 
 /// The tokens of one request. A number is absent if its server has not reported it.
@@ -175,7 +198,7 @@ pub struct RequestFilter {
     pub client: Option<String>,
     /// Only those that this node has received, or has had an attempt of.
     pub node: Option<String>,
-    /// Only those that have failed.
+    /// Only those that have failed, or were refused with a token of this mesh.
     pub is_failed: bool,
     /// Only those that have taken at least so long.
     pub min_ms: u32,
@@ -210,6 +233,20 @@ impl RequestOutcome {
     /// Whether the request has not ended.
     pub fn is_open(self) -> bool {
         matches!(self, Self::Waiting | Self::Running)
+    }
+}
+
+impl Refusal {
+    /// The reason in words.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::NoToken => "it has no token",
+            Self::InvalidToken => "no key of the mesh has signed its token",
+            Self::Expired => "its token has expired",
+            Self::Revoked => "its client is revoked",
+            Self::MissingScope => "its token lacks the scope",
+            Self::Forbidden => "its caller has no access",
+        }
     }
 }
 
@@ -319,6 +356,12 @@ impl RequestFilter {
         let is_its_node = |node: &String| {
             request.node == *node || request.attempts.iter().any(|attempt| attempt.node == *node)
         };
+        // Anybody can cause the other refusals, which would crowd the failures out.
+        let has_failed = request.outcome == RequestOutcome::Failed
+            || matches!(
+                request.refusal,
+                Some(Refusal::Expired | Refusal::Revoked | Refusal::MissingScope)
+            );
         self.id.as_ref().is_none_or(|id| request.id == *id)
             && self
                 .name
@@ -326,7 +369,7 @@ impl RequestFilter {
                 .is_none_or(|name| is_same_model(&request.name, name))
             && self.client.as_ref().is_none_or(is_its_client)
             && self.node.as_ref().is_none_or(is_its_node)
-            && (!self.is_failed || request.outcome == RequestOutcome::Failed)
+            && (!self.is_failed || has_failed)
             && request.total_ms >= self.min_ms
     }
 }

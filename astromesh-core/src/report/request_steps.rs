@@ -96,7 +96,11 @@ pub fn steps(request: &RequestRecord) -> Vec<Step> {
         _ => (None, first_ones),
     };
     for attempt in failed {
-        add("attempt", None, ended(attempt));
+        add(
+            "attempt",
+            Some(duration_ms(request, attempt)),
+            ended(attempt),
+        );
     }
     if let Some(attempt) = serving {
         // After a failover, the numbers are those of another server.
@@ -105,17 +109,30 @@ pub fn steps(request: &RequestRecord) -> Vec<Step> {
         } else {
             attempt.place()
         };
-        if request.first_token_ms.is_some() {
-            add("first token", Some(phases.first_token_ms), source);
+        // The time before this attempt belongs to those that have failed.
+        let start_ms = if failed.is_empty() {
+            0
+        } else {
+            attempt.start_ms
+        };
+        if let Some(first_token_ms) = request.first_token_ms {
+            let own_ms = first_token_ms.saturating_sub(start_ms);
+            add(
+                "first token",
+                Some(phases.first_token_ms.min(own_ms)),
+                source,
+            );
             add("answer", Some(phases.answer_ms), answer(request, phases));
         } else {
             let tokens = request
                 .tokens
                 .answer
                 .map(|tokens| format!("; {} in the answer", token_count(tokens)));
+            // Without a first token, nobody knows how much of this time was the answer.
+            let own_ms = request.total_ms.saturating_sub(start_ms);
             add(
-                "answer",
-                Some(phases.answer_ms),
+                "running",
+                Some(phases.answer_ms.min(own_ms)),
                 source + &tokens.unwrap_or_default(),
             );
         }
@@ -130,6 +147,9 @@ pub fn steps(request: &RequestRecord) -> Vec<Step> {
             None,
             format!("after {time} and {tokens}, to {}", ended(attempt)),
         );
+    }
+    if let Some(refusal) = request.refusal {
+        add("refused", None, refusal.text().to_owned());
     }
     if let Some(attempt) = serving {
         for (chosen, choice) in [
@@ -148,6 +168,18 @@ pub fn steps(request: &RequestRecord) -> Vec<Step> {
         }
     }
     steps
+}
+
+/// The time from the start of one of the request's attempts to the next one, or to the end.
+fn duration_ms(request: &RequestRecord, attempt: &RequestAttempt) -> u32 {
+    let mut from_this = request
+        .attempts
+        .iter()
+        .skip_while(|other| !std::ptr::eq(*other, attempt));
+    let end_ms = from_this
+        .nth(1)
+        .map_or(request.total_ms, |next| next.start_ms);
+    end_ms.saturating_sub(attempt.start_ms)
 }
 
 fn queue(request: &RequestRecord) -> String {

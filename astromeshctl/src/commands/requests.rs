@@ -42,7 +42,7 @@ pub(crate) struct Options {
     /// list only the requests that this node has received, or has had an attempt of
     #[argh(option, arg_name = "name")]
     node: Option<String>,
-    /// list only the requests that have failed
+    /// list only the requests that have failed, or whose token was expired, revoked or without the scope
     #[argh(switch)]
     failed: bool,
     /// list only the requests that have taken at least so long, in seconds or with a unit as in `500ms`

@@ -173,18 +173,19 @@ fn note_settings(node: &mut NodeRevocation, still_rejects: bool) {
 fn with_absent(app: &App, mut nodes: Vec<NodeRevocation>) -> Vec<NodeRevocation> {
     for departed in app.mesh.iter().flat_map(|mesh| mesh.departed_nodes()) {
         if nodes.iter().all(|it| it.node != departed.name) {
-            nodes.push(without_answer(departed.name, NOT_IN_MESH));
+            nodes.push(without_answer(app, departed.name, NOT_IN_MESH));
         }
     }
     nodes.sort_by_cached_key(|it| by_number(&it.node));
     nodes
 }
 
-fn without_answer(node: String, reason: &str) -> NodeRevocation {
+fn without_answer(app: &App, node: String, reason: &str) -> NodeRevocation {
     NodeRevocation {
         node,
         trouble: Some(reason.to_owned()),
-        pending: matches!(reason, NO_ANSWER | NOT_IN_MESH),
+        // Static peers exchange nothing by themselves.
+        pending: app.mesh.is_some() && matches!(reason, NO_ANSWER | NOT_IN_MESH),
     }
 }
 
@@ -210,7 +211,7 @@ async fn exchange(
                 add(app, receipt.revocations).await;
                 result
             }
-            Err(reason) => without_answer(node, reason),
+            Err(reason) => without_answer(app, node, reason),
         });
     }
     results

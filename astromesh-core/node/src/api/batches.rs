@@ -6,7 +6,7 @@ use crate::app::App;
 use astromesh_batches::{BackgroundRun, Batches, RunOptions, RunRequest};
 use astromesh_core::api::BatchStatus;
 use astromesh_core::config::settings::node_folder;
-use astromesh_core::http::response::{Response, common_error, error_response};
+use astromesh_core::http::response::{Response, common_error, error_response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_mesh::{NodeContext, OwnFolder};
 use astromesh_models::{Models, Sender};
@@ -18,10 +18,14 @@ use hyper::{Request, StatusCode};
 use maia::Label;
 use maia::key::MachineId;
 use maia::store::Disk;
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+/// How often a background run checks that its client is not revoked.
+const REVOCATION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Opens the lists of this machine. `None` if it has no folder for them.
 pub(crate) async fn open(
@@ -40,7 +44,8 @@ pub(crate) async fn open(
     opened.await.ok().flatten()
 }
 
-/// Runs a request of a batch with the rights of its client. If its client is revoked, the rest of the batch fails.
+/// Runs a request of a batch with the rights of its client. If its client is revoked, the rest of the batch fails, and
+/// the run of an agent ends.
 pub(crate) fn runner(app: &Arc<App>) -> RunRequest {
     let app = Arc::clone(app);
     Arc::new(move |mut request| {
@@ -59,9 +64,11 @@ pub(crate) fn runner(app: &Arc<App>) -> RunRequest {
                     return error_response(StatusCode::BAD_REQUEST, detail);
                 };
                 let (agents, id, may_have_begun) = (&app.agents, &run.id, run.may_have_begun);
-                return agents
-                    .run_in_background(&agent, id, may_have_begun, request)
-                    .await;
+                return tokio::select! {
+                    biased;
+                    response = agents.run_in_background(&agent, id, may_have_begun, request) => response,
+                    response = wait_for_revocation(&app, token) => response,
+                };
             }
             let options: RunOptions = request.extensions_mut().remove().unwrap_or_default();
             let sender = Sender {
@@ -76,6 +83,19 @@ pub(crate) fn runner(app: &Arc<App>) -> RunRequest {
             answer.unwrap_or_else(|refusal| refusal)
         })
     })
+}
+
+/// Waits until `client` is revoked, and returns the result of the run that this ends.
+async fn wait_for_revocation(app: &App, client: &str) -> Response {
+    while !app.access.is_revoked(client) {
+        sleep(REVOCATION_INTERVAL).await;
+    }
+    let detail =
+        format!("the run was stopped, because the tokens of the client {client} are revoked");
+    json(
+        StatusCode::FORBIDDEN,
+        &json!({"detail": detail, "may_have_acted": true}),
+    )
 }
 
 /// Begins a run of an agent whose client comes back for the answer.

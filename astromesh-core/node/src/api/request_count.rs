@@ -52,6 +52,8 @@ enum Stage {
     /// The beginning of this body has the message.
     Error(StatusCode, Vec<u8>),
     Answering(StatusCode, AnswerStatus),
+    /// The node has closed the connection, because the token is no longer valid.
+    AccessEnded,
 }
 
 impl RequestCount {
@@ -121,6 +123,7 @@ impl RequestCount {
         Some(match &self.stage {
             Stage::Declined => return None,
             Stage::Waiting => RequestOutcome::Abandoned,
+            Stage::AccessEnded => RequestOutcome::Refused,
             Stage::Responded(status) | Stage::Error(status, _) => match status.as_u16() {
                 ..400 => RequestOutcome::Success,
                 429 | 500.. => RequestOutcome::Failed,
@@ -146,6 +149,7 @@ impl RequestCount {
                 StatusCode::from_u16(499).expect("a status has three digits"),
                 left(),
             ),
+            Stage::AccessEnded => (StatusCode::UNAUTHORIZED, ClientEnding::Served),
             Stage::Responded(status) => (*status, ClientEnding::Served),
             Stage::Error(status, body) => {
                 let error = format!("HTTP {}: {}", status.as_u16(), error_reason(body));
@@ -176,6 +180,11 @@ impl RequestCount {
 impl Drop for RequestCount {
     fn drop(&mut self) {
         if let Some(recorded) = self.recorded.take() {
+            if recorded.recorder.is_refused()
+                && matches!(self.stage, Stage::Waiting | Stage::Answering(..))
+            {
+                self.stage = Stage::AccessEnded;
+            }
             recorded.end(&self.app, self.outcome());
         }
         let Some((status, ending)) = self.ending() else {

@@ -34,6 +34,7 @@ fn message(request: &RequestRecord) -> String {
     if request.outcome != RequestOutcome::Success {
         parts.push(request.outcome.name().to_owned());
     }
+    parts.extend(request.refusal.map(|refusal| refusal.text().to_owned()));
     // The quotes keep a name from passing as further parts.
     parts.push(format!("request {:?} of {:?}", request.id, request.client));
     parts.extend(
@@ -101,6 +102,7 @@ fn fields(request: &RequestRecord) -> Map<String, Value> {
         ),
         ("gen_ai.usage.output_tokens", json!(request.tokens.answer)),
         ("astromesh.outcome", json!(request.outcome)),
+        ("astromesh.refusal", json!(request.refusal)),
         ("astromesh.queue_time", json!(seconds(request.queue_ms))),
         ("astromesh.attempts", json!(attempts(request))),
         (

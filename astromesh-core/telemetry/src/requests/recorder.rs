@@ -2,8 +2,8 @@
 
 use crate::requests::copy;
 use astromesh_core::api::{
-    CandidateStatus, ChoiceReason, RecordedChoice, RequestAttempt, RequestOutcome, RequestRecord,
-    RequestTokens, ServiceKind,
+    CandidateStatus, ChoiceReason, RecordedChoice, Refusal, RequestAttempt, RequestOutcome,
+    RequestRecord, RequestTokens, ServiceKind,
 };
 use astromesh_core::clock;
 use hyper::StatusCode;
@@ -89,9 +89,12 @@ impl Recorder {
         })))
     }
 
-    /// Names its client.
+    /// Names its client, unless it has a name already.
     pub fn set_client(&self, client: &str) {
-        self.0.lock().request.client = cut(client);
+        let request = &mut self.0.lock().request;
+        if request.client.is_empty() {
+            request.client = cut(client);
+        }
     }
 
     /// Names the agent or the model that it is for.
@@ -227,6 +230,16 @@ impl Recorder {
     /// Its client gets this status.
     pub fn set_status(&self, status: StatusCode) {
         self.0.lock().request.status = Some(status.as_u16());
+    }
+
+    /// The node denies its client access, and so ends the request.
+    pub fn refuse(&self, refusal: Refusal) {
+        self.0.lock().request.refusal = Some(refusal);
+    }
+
+    /// Whether [`Recorder::refuse`] was called.
+    pub fn is_refused(&self) -> bool {
+        self.0.lock().request.refusal.is_some()
     }
 
     /// Its stream has its first output now.

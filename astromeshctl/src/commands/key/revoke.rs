@@ -10,12 +10,13 @@ use astromesh_core::api::{RevocationReceipt, RevocationRequest};
 use astromesh_core::clock;
 use astromesh_core::report::mesh_summary::count;
 use astromesh_core::text::one_line;
+use astromesh_core::text::suggest::did_you_mean;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The default of `--timeout`. The daemon waits up to 10 s for other nodes, and these write to their disks.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// `key client` works without a node, so it does not wait long for one.
+/// The commands work without their warnings, so they do not wait long for these.
 const TIMEOUT_FOR_WARNING: Duration = Duration::from_secs(1);
 
 const AFTER_RESTART: &str = "After a restart of all nodes, this holds only if one of them has kept its folder. The Helm chart has no volume by default: there, also name the client in spec.api.revoked";
@@ -60,14 +61,36 @@ pub(super) async fn revoke(options: &Revoke, context: &Context) -> CommandResult
     };
     let body = daemon.revocations(&request).await?;
     let receipt = body.parse()?;
-    let output = CommandOutput::done(match context.json {
+    let mut output = CommandOutput::done(match context.json {
         true => body.text()?,
         false => render_change(options, &receipt),
     });
+    if !options.undo
+        && let Some(remark) = misspelling(&options.name, context).await
+    {
+        output = output.remarking(remark);
+    }
     if receipt.nodes.iter().any(|node| node.trouble.is_some()) {
         return Ok(output.but(Exit::NotAlive, "not all nodes have stored the change"));
     }
     Ok(output)
+}
+
+/// Says that the usage has a client with a similar name, and none with this one.
+async fn misspelling(client: &str, context: &Context) -> Option<String> {
+    let daemon = context.client(TIMEOUT_FOR_WARNING).ok()?;
+    let rows = daemon.usage(31).await.ok()?.parse().ok()?.totals();
+    let known: Vec<&str> = rows
+        .iter()
+        .filter_map(|row| row.client.split('/').next())
+        .collect();
+    let suggestion = did_you_mean(client, &known);
+    if known.contains(&client) || suggestion.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the usage of the last 31 days has no client {client:?}{suggestion}"
+    ))
 }
 
 fn render_change(options: &Revoke, receipt: &RevocationReceipt) -> String {
@@ -126,7 +149,7 @@ pub(super) async fn list(context: &Context) -> CommandResult {
         let since = UNIX_EPOCH.checked_add(Duration::from_millis(revocation.at_ms));
         rows.push(row(
             client,
-            "all nodes",
+            "list of key revoke",
             since.map(clock::text).unwrap_or_default(),
         ));
     }
