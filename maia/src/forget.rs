@@ -42,11 +42,16 @@ impl Node {
                 return Err(Invalid::new("node_id", reason));
             }
         };
-        let Some(url) = url.filter(|url| !self.has_member_at(url)) else {
-            return Ok(false);
-        };
-        self.forget_address(&url);
-        Ok(self.publish_forgotten(&url))
+        Ok(url.is_some_and(|url| self.forget_everywhere(&url)))
+    }
+
+    /// Makes all members stop calling `url`, unless one is there. True if the record of this node has changed.
+    pub(crate) fn forget_everywhere(&mut self, url: &Url) -> bool {
+        if self.has_member_at(url) {
+            return false;
+        }
+        self.forget_address(url);
+        self.publish_forgotten(url)
     }
 
     pub(crate) fn has_member_at(&self, url: &Url) -> bool {

@@ -106,6 +106,9 @@ pub enum Command {
         /// The term of the task.
         term: u64,
     },
+    /// Makes all members stop calling this address, as [`Command::Forget`] does. Use it for a node that your program remembers from
+    /// before its start. It has no effect if a member is present at the address.
+    ForgetAddress(Url),
 }
 
 /// The load of a node. Percentages have three decimals, and 0 % of the memory means that the machine was not measured.

@@ -1,8 +1,9 @@
 //! Remembers the members across a restart. At the next start, one member at its old address is enough to find the mesh again.
 //!
 //! A member that is only off stays in the list, and one that has left for good or was forgotten does not. The list is in the folder of the
-//! node. If the operator has set a `seeds_file`, the addresses are also in that file, and it decides at the next start.
+//! node. A member that returns at another address loses its old one. If the operator has set a `seeds_file`, the addresses are also in that file, and it decides at the next start.
 
+use crate::namesakes::has_returned;
 use crate::{LOG, Membership, OwnFolder};
 use astromesh_core::config::settings::{MeshSettings, Settings};
 use astromesh_core::text::text_file;
@@ -59,6 +60,9 @@ struct Entry {
     node_id: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     name: String,
+    /// How many other members of its name were alive together with it.
+    #[serde(default)]
+    namesakes: usize,
     /// When it was last a member, or when this node started.
     #[serde(skip, default = "Instant::now")]
     seen: Instant,
@@ -165,7 +169,12 @@ impl FormerMembers {
 
 impl Stored {
     /// Adds the members of `view`. A node that sees no other keeps the last ones, however old they are.
-    fn update(&mut self, view: &View, retention: Option<Duration>) {
+    fn update(
+        &mut self,
+        view: &View,
+        retention: Option<Duration>,
+        namesakes: impl Fn(&NodeId) -> usize,
+    ) {
         let is_present = |member: &&Member| {
             let is_alive = matches!(member.status, Status::Alive | Status::Suspect);
             !member.is_local && member.confirmed && is_alive
@@ -187,15 +196,28 @@ impl Stored {
                 url: url.to_string(),
                 node_id: member.id().to_string(),
                 name: member.name().to_string(),
+                namesakes: namesakes(member.id()),
                 seen: now,
             };
             self.left_behind.retain(|other| other.url != entry.url);
             match self.members.iter_mut().find(|other| other.url == entry.url) {
+                // Its namesakes may only be off.
+                Some(known) if known.name == entry.name => {
+                    *known = Entry {
+                        namesakes: known.namesakes.max(entry.namesakes),
+                        ..entry
+                    }
+                }
                 Some(known) => *known = entry,
                 None => self.members.insert(0, entry),
             }
             has_others = true;
         }
+        self.members.retain(|entry| {
+            let mut present = view.members.iter().filter(is_present);
+            present.any(|member| member.id().as_str() == entry.node_id)
+                || !has_returned(&entry.name, entry.namesakes, view)
+        });
         if let Some(retention) = retention.filter(|_| has_others) {
             self.members.retain(|entry| now - entry.seen <= retention);
         }
@@ -230,6 +252,7 @@ impl Entry {
             url: url.to_string(),
             node_id: String::new(),
             name: String::new(),
+            namesakes: 0,
             seen: Instant::now(),
         }
     }
@@ -298,7 +321,7 @@ impl Membership {
         let mut stored = self.former.stored.lock();
         let view = self.view();
         if !view.left {
-            stored.update(&view, self.former.retention);
+            stored.update(&view, self.former.retention, |id| self.namesakes(id));
         }
     }
 
@@ -310,7 +333,7 @@ impl Membership {
             let view = self.view();
             if stored.members.is_empty() && stored.left_behind.is_empty() {
                 // A member may have joined in the last moment.
-                stored.update(&view, None);
+                stored.update(&view, None, |id| self.namesakes(id));
             }
             if !stored.members.is_empty() {
                 stored.left_behind = std::mem::take(&mut stored.members);
@@ -321,6 +344,12 @@ impl Membership {
             file.written = None;
         }
         self.former.write().await;
+    }
+
+    /// Whether this node has left its mesh for good, and is not merely shutting down.
+    pub fn has_left_members_behind(&self) -> bool {
+        let stored = self.former.stored.lock();
+        self.view().left && stored.members.is_empty() && !stored.left_behind.is_empty()
     }
 
     /// Undoes [`Membership::leave_members_behind`], after this node has rejoined.

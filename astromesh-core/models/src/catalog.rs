@@ -5,7 +5,7 @@ pub(crate) mod model_states;
 pub(crate) mod published_fields;
 pub(crate) mod refresh;
 
-use crate::catalog::model_list::KnownModels;
+use crate::catalog::model_list::{KnownModels, LastNames};
 use crate::catalog::model_states::ModelStates;
 use crate::endpoint::Endpoint;
 use crate::names;
@@ -66,6 +66,9 @@ impl Catalog {
             models,
             ..ModelServer::default()
         };
+        if !is_complete {
+            server.last_models = self.known_models.last_names().names.to_vec();
+        }
         if self.known_models.leads_back() {
             server
                 .models
@@ -81,6 +84,12 @@ impl Catalog {
     /// What it has, by the settings and its last lists.
     pub(crate) fn description(&self) -> Arc<ModelServer> {
         self.server.load_full()
+    }
+
+    /// Takes the names of an earlier list. They count until the server sends a list.
+    pub(crate) fn restore(&self, last: LastNames) {
+        self.known_models.restore(last);
+        self.update_description();
     }
 
     /// The name under which the server lists a model. It differs if `name` is one of the model's aliases there.

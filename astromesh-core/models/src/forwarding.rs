@@ -189,6 +189,18 @@ impl ModelCall {
         let own = providers.fit(&wanted).map(|fit| fit.best.name);
         let best = own.into_iter().chain(fits.best_name).min();
         let mut worst_name = limit.or(best).unwrap_or(NameMatch::Unlisted);
+        let mut is_of_other_node = false;
+        if origin.is_node()
+            && worst_name == NameMatch::Unlisted
+            && own.is_none_or(|own| own == NameMatch::Unlisted)
+        {
+            // A new gateway does not know the models of nodes that are off.
+            let others = models
+                .nodes
+                .fits(&models.router.inventory.others(), &wanted);
+            worst_name = others.best_name.unwrap_or(worst_name);
+            is_of_other_node = worst_name != NameMatch::Unlisted;
+        }
         if request.api.makes_vectors() && !origin.is_node() {
             let sources = providers.vector_sources(&wanted).and(&fits.vectors);
             if let Some(obstacle) = sources.obstacle(&wanted.model, worst_name) {
@@ -212,6 +224,7 @@ impl ModelCall {
             wanted,
             fits: Mutex::new(fits),
             worst_name,
+            is_of_other_node,
             cost: OnceLock::new(),
             open: Mutex::default(),
             unable: Mutex::default(),
@@ -239,12 +252,20 @@ impl Models {
         let inventory = &self.router.inventory;
         let fits = self.nodes.fits(&inventory.others(), wanted);
         let own = providers.fit(wanted).map(|fit| fit.best.name);
-        let mut names = own.into_iter().chain(fits.best_name);
+        let mut names = own.into_iter().chain(fits.best_present_name);
         if names.any(|name| name != NameMatch::Unlisted) {
             inventory.need();
             return fits;
         }
-        self.router.request_servers(Need::Missing);
+        // A former member that had the model may be back, with a list that this node lacks.
+        let is_remembered = fits
+            .best_name
+            .is_some_and(|name| name != NameMatch::Unlisted);
+        self.router.request_servers(if is_remembered {
+            Need::Routing
+        } else {
+            Need::Missing
+        });
         inventory.wait(LIST_TIMEOUT).await;
         self.nodes.fits(&inventory.others(), wanted)
     }

@@ -58,6 +58,9 @@ pub(crate) fn find<'a>(server: &'a ModelServer, name: &'a str) -> Option<(NameMa
     if let Some(found) = same.or_else(prefixed) {
         return Some((NameMatch::Listed, found));
     }
+    if was_listed(server, name) {
+        return Some((NameMatch::Listed, name));
+    }
     if server.only_listed {
         return None;
     }
@@ -74,6 +77,11 @@ pub(crate) fn find<'a>(server: &'a ModelServer, name: &'a str) -> Option<(NameMa
         return Some((NameMatch::Variant, found));
     }
     server.incomplete.then_some((NameMatch::Unlisted, name))
+}
+
+/// Whether `server` listed the model before its node started, and has sent no list since.
+pub(crate) fn was_listed(server: &ModelServer, name: &str) -> bool {
+    server.last_models.iter().any(|last| is_same(last, name))
 }
 
 /// The model in a list that `name` means: the one with this name, else the first with the [same](is_same), else the one with this alias.

@@ -86,7 +86,11 @@ impl Provider {
         }
         let mut endpoint = Endpoint::new(others);
         endpoint.is_private = self.endpoint.is_private.clone();
-        Arc::new(Self::with(endpoint, Arc::clone(&self.slots)))
+        let provider = Self::with(endpoint, Arc::clone(&self.slots));
+        provider
+            .catalog
+            .restore(self.catalog.known_models.last_names());
+        Arc::new(provider)
     }
 
     pub(crate) fn name(&self) -> &str {

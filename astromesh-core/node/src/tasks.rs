@@ -4,6 +4,7 @@ use crate::administration::{deletion, key_change, reload, revocation};
 use crate::api::batches;
 use crate::app::App;
 use crate::joining::machine;
+use crate::last_seen;
 use crate::power::{sleep, sleep_after};
 use crate::status::{servers, usage};
 use astromesh_core::config::agent::folder::Folder;
@@ -57,6 +58,7 @@ pub(crate) fn start(app: &Arc<App>, agents_folder: Option<Folder>) -> Tasks {
     tasks.spawn("list of servers", servers::publish(Arc::clone(app)));
     tasks.spawn("load samples", servers::sample_load(Arc::clone(app)));
     tasks.spawn("usage file", usage::keep(Arc::clone(app)));
+    tasks.spawn("last seen", last_seen::keep(Arc::clone(app)));
     tasks.spawn("deletions", deletion::follow(Arc::clone(app)));
     tasks.spawn("revocations", revocation::follow(Arc::clone(app)));
     tasks.spawn("health of agents", Arc::clone(&app.agents).check_health());

@@ -38,14 +38,18 @@ impl Router {
         };
         // The lists follow the view a little later.
         let gone = lists.lists().filter(|(id, ..)| view.member(id).is_none());
-        let removed = lists.removed().chain(gone.map(|(_, list, _)| list));
-        let removed = removed.filter(|list| !is_back(&list.node));
+        let gone = gone
+            .map(|(_, list, _)| list)
+            .filter(|list| !is_back(&list.node));
+        let removed = lists.removed().chain(gone);
         let removed = removed.filter(|list| has(None, list).is_some());
         let asleep = mesh.machines.asleep();
         let removed = removed.map(|list| {
             let is_asleep = asleep.iter().any(|(_, machine)| machine.name == list.node);
             let reason = if is_asleep {
                 ASLEEP
+            } else if is_back(&list.node) {
+                "has not listed it again"
             } else {
                 "no longer in the mesh"
             };

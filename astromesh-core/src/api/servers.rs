@@ -158,6 +158,9 @@ pub struct ModelServer {
     /// Whether it may have other models.
     #[serde(default)]
     pub incomplete: bool,
+    /// The names on its last list, if it has sent none since its node started. No other model answers for these.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub last_models: Vec<String>,
     /// Whether it gets only requests for models that it lists: the node has found it, and nobody has configured it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_listed: bool,

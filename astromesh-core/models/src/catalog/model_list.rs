@@ -2,8 +2,10 @@
 
 use crate::catalog::published_fields;
 use astromesh_core::api::Model;
+use astromesh_core::clock;
 use astromesh_core::json_tree;
 use astromesh_core::model_api::model_servers::{Product, is_temporary};
+use astromesh_router::are_names_expired;
 use hyper::body::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -47,6 +49,16 @@ struct Known {
     /// From the last request, if it failed.
     error: Option<ListError>,
     requested: Option<Instant>,
+    last_names: LastNames,
+}
+
+/// The names and aliases on the last list of a provider, which may be from before the start.
+#[derive(Clone, Debug, Default)]
+pub struct LastNames {
+    /// The names.
+    pub names: Arc<Vec<String>>,
+    /// When the provider listed them, in Unix seconds.
+    pub seen: u64,
 }
 
 impl KnownModels {
@@ -54,6 +66,23 @@ impl KnownModels {
     pub(crate) fn models(&self) -> (Option<Arc<Vec<Model>>>, Option<ListError>) {
         let known = self.0.lock();
         (known.models.clone(), known.error.clone())
+    }
+
+    /// The names on the last list. There are none if that is too old.
+    pub(crate) fn last_names(&self) -> LastNames {
+        let last = &self.0.lock().last_names;
+        if are_names_expired(last.seen) {
+            return LastNames::default();
+        }
+        last.clone()
+    }
+
+    /// Takes the names of an earlier list, unless there is a newer one.
+    pub(crate) fn restore(&self, last: LastNames) {
+        let mut known = self.0.lock();
+        if known.models.is_none() {
+            known.last_names = last;
+        }
     }
 
     /// Whether the last request has reached a node of this mesh.
@@ -87,8 +116,24 @@ impl KnownModels {
     /// Stores the result of a request. After a failure the last list remains. Call [`KnownModels::finish`] next.
     pub(crate) fn store(&self, result: Result<Vec<Model>, ListError>) {
         let mut known = self.0.lock();
+        if matches!(
+            result,
+            Err(ListError::Unsupported | ListError::LeadsBack(_))
+        ) {
+            // Another program has the address.
+            known.last_names = LastNames::default();
+        }
         match result {
-            Ok(models) => (known.models, known.error) = (Some(Arc::new(models)), None),
+            Ok(models) => {
+                let names = models
+                    .iter()
+                    .flat_map(|model| model.aliases().chain([model.id.as_str()]));
+                known.last_names = LastNames {
+                    names: Arc::new(names.map(str::to_owned).collect()),
+                    seen: clock::unix_time().as_secs(),
+                };
+                (known.models, known.error) = (Some(Arc::new(models)), None);
+            }
             Err(error @ ListError::LeadsBack(_)) => {
                 (known.models, known.error) = (None, Some(error));
             }

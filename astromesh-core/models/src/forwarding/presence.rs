@@ -11,7 +11,7 @@ use astromesh_router::Need;
 use std::time::Duration;
 
 /// When a client may ask again if servers that may have its model are absent.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
+pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 impl ModelCall {
     /// Checks that a server in the mesh may have the model. Nothing is sent to that server.

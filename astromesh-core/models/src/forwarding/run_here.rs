@@ -1,6 +1,7 @@
 //! Runs a request to a model on this node, and counts its tokens.
 
 use crate::answer::stream_usage::without_unwanted_usage;
+use crate::forwarding::presence::RETRY_AFTER;
 use crate::forwarding::target::ModelTarget;
 use crate::routing::providers::dispatch::{DispatchOptions, NoProvider};
 use crate::routing::providers::failed_attempts::RetryCauses;
@@ -148,6 +149,17 @@ impl ModelTarget<'_> {
                 Err(NoProvider::Replaced) if !may_decline || *runs != FailedRuns::read(headers) => {
                 }
                 Err(NoProvider::Declined | NoProvider::Replaced) => return Err(NotRun::Declined),
+                Err(NoProvider::Rejected(rejection))
+                    if self.is_of_other_node && rejection.status == StatusCode::NOT_FOUND =>
+                {
+                    let reason = format!(
+                        "No available node provides {} (the node that had it is missing)",
+                        self.description()
+                    );
+                    return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, reason)
+                        .with_retry_after(RETRY_AFTER)
+                        .into());
+                }
                 Err(NoProvider::Rejected(rejection)) => return Err(NotRun::Rejected(rejection)),
             }
             admission = Admission::Queue;

@@ -29,6 +29,8 @@ pub(super) struct ModelTarget<'a> {
     pub(super) fits: Mutex<NodeFits>,
     /// Servers that list the model worse would answer with another one.
     pub(super) worst_name: NameMatch,
+    /// Whether the gateway knows no server of the model, and this node knows one on another node.
+    pub(super) is_of_other_node: bool,
     /// The cache-aware rule, if the nodes were asked about the prompt.
     pub(super) cost: OnceLock<LowestCost>,
     /// The node that has the request now, and since when.

@@ -27,6 +27,8 @@ pub(crate) struct NodeFits {
     by_node: Arc<BTreeMap<NodeId, Option<NodeFit>>>,
     /// The best name by which any server has the model, also of nodes that are down or were removed. `None` if nobody has it.
     pub(crate) best_name: Option<NameMatch>,
+    /// The same for the present members.
+    pub(crate) best_present_name: Option<NameMatch>,
     /// What they have under the name, if the request is for vectors.
     pub(crate) vectors: Arc<VectorSources>,
     /// The nodes that have a server with the model, and one without it.
@@ -79,6 +81,7 @@ impl NodeFits {
                 server.shares_context && names::find(server, &wanted.model).is_some()
             }),
             mixed: Arc::new(mixed.map(|(id, ..)| id.clone()).collect()),
+            best_present_name: names.clone().min(),
             best_name: names.chain(removed).min(),
             vectors: match wanted.api.makes_vectors() {
                 true => {

@@ -8,13 +8,13 @@ pub(crate) mod selection;
 pub(crate) mod sets;
 mod slot_wait;
 
-use crate::catalog::model_list::{RETRY_INTERVAL, TTL, model};
+use crate::catalog::model_list::{LastNames, RETRY_INTERVAL, TTL, model};
 use crate::endpoint::client::ProviderClient;
 use crate::endpoint::own_mesh::OwnMesh;
 use crate::fit::vectors::VectorSources;
 use crate::fit::{NodeFit, ServerFit, SlotWeight};
 use crate::health::record::PauseState;
-use crate::names::NameMatch;
+use crate::names::{self, NameMatch};
 use crate::provider::{Provider, trace_names};
 use crate::request::Wanted;
 use crate::routing::providers::echo::ECHO;
@@ -145,7 +145,11 @@ impl Providers {
                 .any(|provider| provider.health.answers_lists())
         };
         let is_missing = match name {
-            Some(NameMatch::Listed | NameMatch::Variant) => false,
+            // A server may have got another model while this node was off.
+            Some(NameMatch::Listed | NameMatch::Variant) => allowed.iter().any(|provider| {
+                provider.catalog.is_new()
+                    && names::was_listed(&provider.catalog.description(), &wanted.model)
+            }),
             Some(NameMatch::Unlisted) => is_any_new() || can_say(),
             None => true,
         };
@@ -380,6 +384,32 @@ impl Providers {
             ..ModelServer::default()
         });
         servers.chain(echo).collect()
+    }
+
+    /// The base URL of each provider, and the names on its last list.
+    pub fn last_names(&self) -> impl Iterator<Item = (&str, LastNames)> {
+        self.providers.iter().map(|provider| {
+            (
+                provider.endpoint.settings.base_url.as_str(),
+                provider.catalog.known_models.last_names(),
+            )
+        })
+    }
+
+    /// Gives the providers at `base_url` the names that they listed before this node started.
+    pub fn restore_names(&self, base_url: &str, last: &LastNames) {
+        for provider in &self.providers {
+            if provider.endpoint.settings.base_url == base_url {
+                provider.catalog.restore(last.clone());
+            }
+        }
+    }
+
+    /// Whether one of the servers answers for any name with its own model.
+    pub fn takes_any_name(&self) -> bool {
+        self.providers
+            .iter()
+            .any(|provider| provider.catalog.product().takes_any_name)
     }
 
     /// The state of each provider, for `/v1/system/status`.

@@ -75,8 +75,14 @@ pub(crate) async fn set_log_level(call: Call<'_>) -> HandlerResult {
 /// `POST /v1/mesh/forget`: removes a dead member from the member list of this node, before `forget_after` has passed. The other
 /// nodes learn that by gossip, stop listing it, and do not call its address again. That also holds for a node that left or died within the last day.
 pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
-    let mesh = call.app.mesh.as_ref().ok_or_else(mesh_off)?;
+    let app = call.app;
+    let mesh = app.mesh.as_ref().ok_or_else(mesh_off)?;
     let ForgetRequest { node_id } = call.read_from_administrator().await?;
+    // A node remembers the agents and models of a member for longer than it lists that member.
+    for list in app.router.forget_lists(&node_id) {
+        mesh.forget_address(&list.url);
+        mesh.add_forgotten(&list.node_id, &list.servers.node);
+    }
     // Scripts repeat the call on each node. The status no longer has the id of a forgotten node, so its name is accepted too.
     let forgotten = mesh.find_forgotten(&node_id);
     let node_id = forgotten.as_ref().map_or(node_id, |it| it.node_id.clone());
@@ -114,6 +120,7 @@ pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
         return Err(not_dead(&member));
     }
     mesh.forget_departed(id);
+    app.router.forget_lists(&node_id);
     let name = member.name().to_string();
     mesh.add_forgotten(&node_id, &name);
     log::info!(target: LOG, "{name} ({id}) was removed from the member list on request");

@@ -1,0 +1,150 @@
+//! Keeps across a restart what may be missing: the dead members, and the names of the agents and
+//! models of each member and of each own provider. A file that cannot be read counts as empty.
+
+mod format;
+
+use crate::app::App;
+use astromesh_core::clock;
+use astromesh_core::config::settings::Settings;
+use astromesh_core::text::text_file;
+use astromesh_mesh::OwnFolder;
+use astromesh_models::LastNames;
+use format::{MeshIdentity, Stored, StoredMember, StoredProvider, start_of_day};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+const FILE: &str = "last_seen.json";
+
+/// How often the node looks for changes.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The file in the folder of the node.
+pub(crate) struct LastSeen {
+    /// `None` if the node has no folder.
+    path: Option<PathBuf>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    written: Stored,
+    /// The version of the members' lists in `written`, and the day. Thousands of names are
+    /// compared only if one of the two has changed.
+    source: Option<(u64, u64)>,
+    is_failing: bool,
+}
+
+impl LastSeen {
+    pub(crate) fn open(settings: &Settings) -> Self {
+        let path = OwnFolder::node_file(settings, FILE);
+        let text = path.as_deref().and_then(|path| text_file::read(path).ok());
+        let written = text.and_then(|text| serde_json::from_str(&text).ok());
+        let state = State {
+            written: written.unwrap_or_default(),
+            ..State::default()
+        };
+        Self {
+            path,
+            state: Mutex::new(state),
+        }
+    }
+}
+
+/// Gives the parts of a node what the file has. Call this before the first request.
+pub(crate) async fn restore(app: &App) {
+    let stored = &app.last_seen.state.lock().await.written;
+    for provider in &stored.providers {
+        let last = LastNames {
+            names: Arc::new(provider.models.clone()),
+            seen: provider.seen,
+        };
+        app.models
+            .providers_here()
+            .restore_names(&provider.base_url, &last);
+    }
+    if let Some(mesh) = &app.mesh
+        && stored.mesh.is_same(&MeshIdentity::new(&app.settings))
+    {
+        mesh.restore_dead_members(&stored.dead);
+        let lists: Vec<_> = stored.members.iter().map(StoredMember::to_list).collect();
+        app.router.inventory.remember(&lists);
+        app.router.inventory.review(mesh);
+    }
+}
+
+/// Keeps the file up to date. Runs until it is dropped.
+pub(crate) async fn keep(app: Arc<App>) {
+    loop {
+        if let Some(mesh) = &app.mesh {
+            app.router.inventory.review(mesh);
+        }
+        if app.models.providers().takes_any_name() {
+            // Also without clients, this node must know which names belong to other nodes.
+            app.router.inventory.need();
+        }
+        store(&app).await;
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Writes the file if it is out of date.
+pub(crate) async fn store(app: &App) {
+    let Some(path) = &app.last_seen.path else {
+        return;
+    };
+    let mut state = app.last_seen.state.lock().await;
+    let mut next = Stored::default();
+    for (base_url, last) in app.models.providers_here().last_names() {
+        if !last.names.is_empty() {
+            next.providers.push(StoredProvider {
+                base_url: base_url.to_owned(),
+                seen: start_of_day(last.seen),
+                models: last.names.to_vec(),
+            });
+        }
+    }
+    let mut source = None;
+    if let Some(mesh) = &app.mesh
+        && !mesh.has_left_members_behind()
+    {
+        if mesh.view().left {
+            // A node that shuts down no longer follows its members.
+            return;
+        }
+        let others = app.router.inventory.others();
+        source = Some((others.version(), start_of_day(clock::unix_time().as_secs())));
+        next.dead = mesh.dead_members();
+        if source == state.source
+            && next.dead == state.written.dead
+            && next.providers == state.written.providers
+        {
+            return;
+        }
+        next.mesh = MeshIdentity::new(&app.settings);
+        next.members = others.last_lists().map(StoredMember::from_list).collect();
+    }
+    if next != state.written {
+        let text = serde_json::to_string(&next).expect("texts and numbers always make JSON");
+        let file = path.clone();
+        let result = spawn_blocking(move || text_file::replace(&file, &text)).await;
+        if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
+            if !state.is_failing && app.folder_problem.is_none() {
+                log::warn!(
+                    "cannot write {}: {error}; until that works, a restart makes this node forget which members and models are missing",
+                    path.display()
+                );
+            }
+            state.is_failing = true;
+            return;
+        }
+    }
+    *state = State {
+        written: next,
+        source,
+        is_failing: false,
+    };
+}
