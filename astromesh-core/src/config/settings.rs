@@ -160,6 +160,7 @@ pub struct Api {
     /// The file with the key of the mesh. None by default. The variable ASTROMESH_KEY can contain the key instead.
     pub key_file: Option<PathBuf>,
     /// With true, programs on this machine need no token, also if the mesh has a key. Web pages of other origins and proxies do.
+    /// A revoked or expired token is still refused.
     pub trust_local: bool,
     /// With a certificate, the port also speaks HTTPS. None by default.
     pub tls: Option<CertificateFiles>,
@@ -361,7 +362,7 @@ struct MeshSection {
     /// Any nodes of the mesh, through which this one joins: http://host:port, or srv://name for SRV records. None by default.
     seeds: Vec<String>,
     /// A file in which the node keeps the addresses of up to 64 members, also of those that are off. When it starts, these are seeds,
-    /// too. `mesh leave` empties the file. None by default.
+    /// too. `mesh leave` empties the file. A file with other text and no address is left alone. None by default.
     seeds_file: Option<PathBuf>,
     /// Whether the node looks in its own networks for members that are missing, because they may have new addresses. This needs a key. By
     /// default, a node with a `seeds_file` looks.
