@@ -61,15 +61,16 @@ pub(super) async fn revoke(options: &Revoke, context: &Context) -> CommandResult
     };
     let body = daemon.revocations(&request).await?;
     let receipt = body.parse()?;
-    let mut output = CommandOutput::done(match context.json {
-        true => body.text()?,
-        false => render_change(options, &receipt),
-    });
-    if !options.undo
-        && let Some(remark) = misspelling(&options.name, context).await
-    {
-        output = output.remarking(remark);
-    }
+    let text = if context.json {
+        body.text()?
+    } else {
+        let mut lines = vec![render_change(options, &receipt)];
+        if !options.undo {
+            lines.extend(misspelling(&options.name, context).await);
+        }
+        lines.join("\n")
+    };
+    let output = CommandOutput::done(text);
     if receipt.nodes.iter().any(|node| node.trouble.is_some()) {
         return Ok(output.but(Exit::NotAlive, "not all nodes have stored the change"));
     }
@@ -89,7 +90,7 @@ async fn misspelling(client: &str, context: &Context) -> Option<String> {
         return None;
     }
     Some(format!(
-        "the usage of the last 31 days has no client {client:?}{suggestion}"
+        "! the usage of the last 31 days has no client {client:?}{suggestion}"
     ))
 }
 
