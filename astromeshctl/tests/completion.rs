@@ -12,7 +12,7 @@ fn script(shell: &str) -> String {
 /// The completions that bash offers after these words.
 fn completions(words: &[&str]) -> Vec<String> {
     let command = format!(
-        "COMP_WORDS=(astromeshctl {} ''); COMP_CWORD={}; _astromeshctl; printf '%s\\n' \"${{COMPREPLY[@]}}\"",
+        "set -u; cmd=mine; COMP_WORDS=(astromeshctl {} ''); COMP_CWORD={}; _astromeshctl; [ $cmd = mine ] && printf '%s\\n' \"${{COMPREPLY[@]}}\"",
         words.join(" "),
         words.len() + 1
     );

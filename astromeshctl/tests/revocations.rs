@@ -96,7 +96,7 @@ async fn one_command_revokes_a_client_at_all_nodes_and_another_one_ends_that() {
 
     let output = mesh.run_cli(&two, "key revoked").await;
     assert!(
-        output.stdout.contains("\napp     all nodes  2"),
+        output.stdout.contains("\napp     list of key revoke  2"),
         "{output:?}"
     );
     let output = mesh.run_cli(&two, "key client app --can run").await;
@@ -235,4 +235,28 @@ async fn a_token_is_accepted_until_its_end_and_the_error_names_that() {
             .code,
         2
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_misspelled_client_gets_a_remark() {
+    use crate::stage::daemons::{environment, member_settings, start};
+
+    let mesh = Mesh::new();
+    let variables = environment("one", "inference").with("ASTROMESH_KEY", &mesh.keys.expose());
+    let node = start(member_settings(variables, &[])).await;
+    let token = mesh
+        .keys
+        .sign_token("shop-app", [Scope::Models])
+        .expect("a valid name");
+    run_cli_with(
+        &local_url(&node),
+        &[("ASTROMESH_TOKEN", &token)],
+        "run echo hi",
+    )
+    .await;
+    eventually("the usage comes in time for the remark", async || {
+        let output = mesh.run_cli(&node, "key revoke shop_app").await;
+        ok_if(output.stdout.contains("did you mean \"shop-app\"?"), output)
+    })
+    .await;
 }

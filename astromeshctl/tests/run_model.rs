@@ -1,7 +1,8 @@
 //! `run` with the name of a model, and `doctor` for the server of another node.
 
 use crate::stage::daemons::{
-    environment, local_url, member_settings, run_cli_at, run_cli_with, start, start_member,
+    environment, local_url, member_settings, run_cli_at, run_cli_with, settings_of, start,
+    start_member,
 };
 use lab::servers::scripted::{MockServer, reply_json, stream_response};
 use lab::{eventually, ok_if};
@@ -18,7 +19,21 @@ async fn a_model_is_asked_without_a_failed_run_and_with_a_token_for_models_alone
     let variables = environment("one", "full")
         .with("OPENAI_BASE_URL", &server.url("/v1"))
         .with("ASTROMESH_KEY", &keys.expose());
-    let node = start(member_settings(variables, &[])).await;
+    // A node that has not found its mesh still serves its own models.
+    let variables = variables
+        .with("ASTROMESH_MESH_ENABLED", "true")
+        .with("ASTROMESH_SEEDS", &lab::free_address().to_string());
+    let node = start(settings_of(&variables)).await;
+    eventually("the model is listed", async || {
+        let output = run_cli_with(
+            &local_url(&node),
+            &[("ASTROMESH_KEY", &keys.expose())],
+            "models",
+        )
+        .await;
+        ok_if(output.stdout.contains("\nm "), output)
+    })
+    .await;
     for scopes in [&[Scope::Models, Scope::Run][..], &[Scope::Models]] {
         let token = keys
             .sign_token("app", scopes.iter().copied())
@@ -48,10 +63,10 @@ async fn a_model_is_asked_without_a_failed_run_and_with_a_token_for_models_alone
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_model_answers_for_an_agent_of_the_same_name_on_a_drained_node() {
+async fn no_model_answers_for_an_agent_of_the_same_name_on_a_drained_or_stopped_node() {
     let node = start_member("models", "inference", &[]).await;
     let worker = start_member("worker", "worker", &[&node]).await;
-    let run = async |node, line| run_cli_at(&local_url(node), line).await;
+    let run = async |node: &astromeshd::Daemon, line| run_cli_at(&local_url(node), line).await;
     eventually("the agent is known", async || {
         let output = run(&node, "agents").await;
         ok_if(output.stdout.contains("healthy"), output)
@@ -61,6 +76,16 @@ async fn no_model_answers_for_an_agent_of_the_same_name_on_a_drained_node() {
     eventually("the agent is down", async || {
         let output = run(&node, "agents").await;
         ok_if(output.stdout.contains("down"), output)
+    })
+    .await;
+    let output = run(&node, "run echo hi").await;
+    assert!(
+        output.code == 1 && output.stderr.contains("worker"),
+        "{output:?}"
+    );
+    worker.stop().await;
+    eventually("it has left", || {
+        node.view().is_some_and(|view| view.members.len() == 1)
     })
     .await;
     let output = run(&node, "run echo hi").await;
@@ -84,6 +109,30 @@ async fn doctor_names_the_url_of_a_model_server_that_is_down_on_another_node() {
         let is_named =
             |line: &str| line.contains(" models ") && line.contains("gpu/") && line.contains(&url);
         ok_if(output.stdout.lines().any(is_named), output)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_explains_a_seed_and_a_server_at_the_own_address() {
+    let address = lab::free_address();
+    let variables = environment("gpu", "inference")
+        .with(
+            "OPENAI_BASE_URL",
+            &format!("http://{}/v1", lab::free_address()),
+        )
+        .with("ASTROMESH_MESH_ENABLED", "true")
+        .with("ASTROMESH_SEEDS", &address.to_string());
+    let mut settings = settings_of(&variables);
+    settings.api.port = address.port();
+    let node = start(settings).await;
+    eventually("doctor explains both", async || {
+        let output = run_cli_at(&local_url(&node), "doctor").await;
+        ok_if(
+            output.stdout.contains("host.docker.internal")
+                && output.stdout.contains("is this node itself"),
+            output,
+        )
     })
     .await;
 }

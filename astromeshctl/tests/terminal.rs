@@ -86,6 +86,23 @@ As gateway sees it (* leader)
     assert_eq!(without_marks, daemon.run_cli("mesh nodes").stdout);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn models_and_usage_fit_the_terminal() {
+    use crate::stage::daemons::{local_url, run_cli_at, start_member};
+
+    let node = start_member("the-gaming-pc-upstairs", "inference", &[]).await;
+    let url = local_url(&node);
+    assert_eq!(run_cli_at(&url, "run echo hi").await.code, 0);
+    for (line, columns) in [("models", 50), ("usage", 70)] {
+        let printed = on_terminal(columns, line, url.as_str());
+        let row = printed.lines().nth(1).expect("a row");
+        assert!(
+            row.contains("echo") && row.chars().count() <= columns.into(),
+            "{printed}"
+        );
+    }
+}
+
 #[test]
 fn mesh_nodes_marks_the_leader_and_this_node_on_a_terminal() {
     let mut seen = five_nodes();

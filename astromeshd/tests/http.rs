@@ -7,5 +7,7 @@ mod foreign_page;
 mod hangups;
 mod limits;
 mod long_texts;
+mod refusals;
 mod smuggling;
 mod tokens;
+mod usual_mistakes;

@@ -9,6 +9,7 @@ mod failure_detection;
 mod former_members;
 mod invitations;
 pub(crate) mod key;
+mod last_seen;
 mod lost_nodes;
 mod members;
 mod membership;

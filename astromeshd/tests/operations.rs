@@ -21,5 +21,6 @@ mod reload;
 mod request_records;
 mod rolling;
 mod stopping;
+mod supplied_settings;
 mod targets;
 mod traces;

@@ -52,12 +52,21 @@ async fn an_alias_names_the_model_of_its_server() {
 
 #[tokio::test(start_paused = true)]
 async fn the_list_begins_with_a_real_model_and_has_no_command_line() {
-    let status = json!({"value": "loaded", "args": ["--hf-token", "hf_invented"]});
+    let meta = json!({"llamaswap": {"type": "alias", "token": "hf_invented"}});
+    let status = json!({"value": "loaded", "args": ["--hf-token", "hf_invented", "--ctx-size", "8192", "--fit-ctx", "/srv"]});
     let (nodes, _servers) =
-        mesh(&[json!({"id": "llama", "owned_by": "llamacpp", "status": status})]).await;
+        mesh(&[json!({"id": "llama", "owned_by": "llamacpp", "status": status, "meta": meta})])
+            .await;
     let list: Value = get(&nodes[0], "/v1/models").await.json().unwrap();
     assert_eq!([&list["first_id"], &list["last_id"]], ["llama", "echo"]);
-    assert_eq!(list["data"][0]["status"], json!({"value": "loaded"}));
+    assert_eq!(
+        list["data"][0]["status"],
+        json!({"value": "loaded", "args": ["--ctx-size", "8192"]})
+    );
+    assert_eq!(
+        list["data"][0]["meta"],
+        json!({"llamaswap": {"type": "alias"}})
+    );
     let servers = get(&nodes[0], "/v1/mesh/servers").await.body;
     assert!(!String::from_utf8(servers).unwrap().contains("hf_invented"));
 }

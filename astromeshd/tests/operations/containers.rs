@@ -94,3 +94,17 @@ async fn a_node_with_a_configured_key_is_not_told_to_use_a_code() {
     mesh.configured = false;
     assert!(has(&mesh, "--join CODE"));
 }
+
+#[tokio::test]
+async fn a_probe_without_a_token_does_not_mute_the_warning_about_a_refused_client() {
+    let mut command = program();
+    command.env("ASTROMESH_KEY", Key::generate().expose());
+    let node = start(command, "").await;
+    for path in ["/api/hello", "/v1/messages"] {
+        let answer =
+            crate::support::post_with(&node.url, path, "{}", hyper::HeaderMap::new()).await;
+        assert_eq!(answer.status, 401);
+    }
+    eventually("it warns", || !node.logged("was refused").is_empty()).await;
+    assert!(node.logged("was refused")[0].contains("/v1/messages"));
+}

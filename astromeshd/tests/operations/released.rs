@@ -18,6 +18,7 @@
 //! | `node-NAME/sessions.jsonl` beside them | `written_at` in Unix milliseconds, then a line for each session, as nodes send it to each other |
 //! | `node-NAME/revoked.json` | for each client `at_ms` in Unix milliseconds, and `revoked` |
 //! | `node-NAME/drain.json` | the `reason` of a drain that persists, and `since` in Unix seconds |
+//! | `node-NAME/last_seen.json` | `dead`, and the names of `members` and `providers`; `mesh/last_seen.rs` opens the sample |
 //! | `spec.usage_file` | JSON: `since` in Unix seconds, and `rows`, each with a day, a client and a model |
 
 use crate::redis_server::RedisServer;

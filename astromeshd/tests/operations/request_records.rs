@@ -378,3 +378,62 @@ async fn an_open_node_with_a_key_shows_no_records_to_a_caller_on_another_machine
     let answer = client().send_request(&node.url(), request).await.unwrap();
     assert_eq!(answer.status, 403, "{}", answer.detail());
 }
+
+#[test]
+fn the_time_of_a_failed_attempt_is_its_own() {
+    let attempts =
+        json!([{"node": "gpu-1", "outcome": "unavailable"}, {"node": "gpu-2", "start_ms": 6_000}]);
+    for (first_token_ms, expected) in [
+        (Some(6_200), ("first token", Some(200))),
+        (None, ("running", Some(1_000))),
+    ] {
+        let record = json!({"status": 200, "first_token_ms": first_token_ms, "total_ms": 7_000, "attempts": attempts});
+        let steps = steps(&serde_json::from_value(record).unwrap());
+        let times: Vec<_> = steps
+            .iter()
+            .map(|step| (step.name, step.duration_ms))
+            .collect();
+        assert_eq!(times[..2], [("attempt", Some(6_000)), expected]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_waits_for_its_cache_keeps_that_reason() {
+    let gateway = steady_member("gateway", &[], "agents: false, inference: false").await;
+    let servers = [
+        Server::start(Kind::Unknown, 1).await,
+        Server::start(Kind::Unknown, 1).await,
+    ];
+    let ana = worker("ana", &gateway, &servers[0], "parallel: 1").await;
+    let bob = worker("bob", &gateway, &servers[1], "parallel: 1").await;
+    settle(&[&gateway, &ana, &bob]).await;
+    let prompt = format!("greet {}", "the same words ".repeat(8_000));
+    send(&gateway, "first", &prompt, true).await;
+    let mut body = chat("m", &prompt);
+    let mut next_turn = || {
+        let turn = ["assistant", "user"].map(|role| json!({"role": role, "content": "greet"}));
+        body["messages"].as_array_mut().unwrap().extend(turn);
+        body.to_string()
+    };
+    let busy = open(&gateway, CHAT, &next_turn()).await;
+    post_with(
+        &gateway.url(),
+        CHAT,
+        &next_turn(),
+        header("x-request-id", "waits"),
+    )
+    .await;
+    drop(busy);
+    let request = ended(&gateway, "id=waits").await;
+    let choice = request
+        .attempts
+        .last()
+        .unwrap()
+        .node_choice
+        .as_ref()
+        .unwrap();
+    assert!(
+        request.attempts[0].is_declined() && choice.reason.contains("cache"),
+        "{request:?}"
+    );
+}

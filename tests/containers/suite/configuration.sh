@@ -75,8 +75,9 @@ a_file_can_be_copied_into_an_image() {
 }
 
 a_node_can_begin_a_mesh() {
-    start --network none "$image" --invite
+    start --network none --env SUDO_USER=ana "$image" --invite
     within 30 ctl "$id" mesh status
+    expect "$(docker logs "$id" 2>&1)" 'use sudo for each later start'
     docker restart "$id"
     within 30 ctl "$id" mesh status
     discard "$id"

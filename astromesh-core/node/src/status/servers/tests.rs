@@ -50,8 +50,13 @@ async fn serve(answers: &'static [(u16, &'static str)]) -> (u16, Arc<AtomicUsize
             let number = counter.fetch_add(1, Ordering::Relaxed);
             let (status, body) = answers[number.min(answers.len() - 1)];
             let length = body.len();
+            let kind = if body.starts_with("<html>") {
+                "text/html"
+            } else {
+                "application/json"
+            };
             let answer = format!(
-                "HTTP/1.1 {status} X\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+                "HTTP/1.1 {status} X\r\ncontent-type: {kind}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
             );
             drop(stream.write_all(answer.as_bytes()).await);
         }
@@ -78,10 +83,12 @@ async fn found_servers_are_for_this_machine_until_the_mesh_has_a_key() {
     let (ollama, _) = serve(&[LIST]).await;
     let (other, requests) = serve(&[NO_LIST]).await;
     let (secured, _) = serve(&[(401, "")]).await;
+    let (login_page, _) = serve(&[(403, "<html>Log in</html>")]).await;
     let (loading, _) = serve(&[(503, ""), VLLM_LIST]).await;
     let places = vec![
         (ollama, "Ollama"),
         (other, "LM Studio"),
+        (login_page, "LocalAI"),
         (secured, "Jan"),
         (loading, "vLLM"),
     ];

@@ -1,0 +1,296 @@
+//! A restart does not make a node forget which members, agents and models are missing.
+
+use crate::support::chats::CHAT;
+use crate::support::{
+    QUICK, eventually, get, post, run, settings_in, wait_for_members, write_agent,
+};
+use astromesh_core::clock;
+use astromesh_core::config::settings::Environment;
+use astromeshd::Daemon;
+use lab::servers::scripted::{MockServer, reply_json};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+const GATEWAY: &str = "services: {agents: false, inference: false}";
+const DAY: u64 = 24 * 60 * 60;
+
+/// A machine with a folder, on which nodes are started.
+struct Machine {
+    name: &'static str,
+    port: u16,
+    spec: String,
+    folder: TempDir,
+}
+
+impl Machine {
+    fn alone(name: &'static str, spec: &str) -> Self {
+        Self {
+            name,
+            port: lab::free_address().port(),
+            spec: spec.to_owned(),
+            folder: TempDir::new().unwrap(),
+        }
+    }
+
+    fn member(name: &'static str, seeds: &[&Self], spec: &str) -> Self {
+        let seeds: Vec<_> = seeds.iter().map(|seed| seed.address()).collect();
+        Self::alone(
+            name,
+            &format!("mesh: {{enabled: true, {QUICK}, seeds: {seeds:?}}}\n{spec}"),
+        )
+    }
+
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.folder
+            .path()
+            .join(format!("own/node-{}/{name}", self.name))
+    }
+
+    fn store(&self, text: &str) {
+        fs::create_dir_all(self.file("")).unwrap();
+        fs::write(self.file("last_seen.json"), text).unwrap();
+    }
+
+    async fn start(&self) -> Daemon {
+        let mut settings = settings_in(&self.folder, self.name, &self.spec);
+        settings.environment =
+            Environment::empty().with_own_file(self.folder.path().join("own/runtime.yaml"));
+        settings.api.port = self.port;
+        let node = Daemon::start(settings).await.unwrap();
+        eventually("it is ready", async || {
+            get(&node, "/readyz").await.status == 200
+        })
+        .await;
+        node
+    }
+
+    async fn restart(&self, node: Daemon) -> Daemon {
+        pass_timeouts().await;
+        node.kill().await;
+        pass_timeouts().await;
+        self.start().await
+    }
+}
+
+/// Afterwards, killed nodes are dead, and the others have exchanged and stored their lists.
+async fn pass_timeouts() {
+    sleep(Duration::from_secs(8)).await;
+}
+
+/// A llama.cpp, which answers for any name. Without a model, it is loading.
+struct Llama {
+    server: MockServer,
+    model: Arc<Mutex<Option<&'static str>>>,
+}
+
+impl Llama {
+    async fn start(name: &'static str) -> Self {
+        let model = Arc::new(Mutex::new(Some(name)));
+        let shared = Arc::clone(&model);
+        let server = MockServer::with_list(move |request, _| {
+            match (*shared.lock().unwrap(), request.path.as_str()) {
+                (None, _) => reply_json(503, &json!({"error": {"message": "Loading model"}})),
+                (Some(id), "/v1/models") => {
+                    reply_json(200, &json!({"data": [{"id": id, "owned_by": "llamacpp"}]}))
+                }
+                (Some(id), _) => reply_json(200, &json!({"model": id})),
+            }
+        });
+        Self {
+            server: server.await,
+            model,
+        }
+    }
+}
+
+fn providers(servers: &[&Llama]) -> String {
+    let providers = servers.iter().enumerate().map(|(number, llama)| json!({"name": format!("p{number}"), "base_url": llama.server.url("/v1")}));
+    format!("providers: {}", Value::from_iter(providers))
+}
+
+/// Asserts which model answers a chat and an embedding for `model`, or the status of the error.
+async fn assert_answer(node: &Daemon, model: &str, expected: &str) {
+    for path in [CHAT, "/v1/embeddings"] {
+        let answer = post(node, path, &json!({"model": model}).to_string()).await;
+        let body: Value = answer.json().unwrap();
+        let found = body["model"].as_str().unwrap_or(answer.status.as_str());
+        assert_eq!(
+            found,
+            expected,
+            "{model} by {path} at {}: {body}",
+            node.name()
+        );
+    }
+}
+
+async fn is_target(node: &Daemon, address: &str) -> bool {
+    let targets = get(node, "/v1/mesh/targets").await.body;
+    String::from_utf8(targets).unwrap().contains(address)
+}
+
+async fn forget(node: &Daemon, who: &str) {
+    let answer = post(
+        node,
+        "/v1/mesh/forget",
+        &json!({"node_id": who}).to_string(),
+    )
+    .await;
+    assert_eq!(answer.status, 200, "{}", answer.detail());
+    pass_timeouts().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_other_model_answers_for_an_own_server_that_is_loading_at_the_start() {
+    let (wanted, other) = (Llama::start("wanted").await, Llama::start("other").await);
+    let mut machine = Machine::alone("desk", &providers(&[&other, &wanted]));
+    machine.store("{\"providers\": [damaged");
+    let mut node = machine.start().await;
+    assert_answer(&node, "wanted", "wanted").await;
+    *wanted.model.lock().unwrap() = None;
+    for _ in 0..2 {
+        node = machine.restart(node).await;
+        assert_answer(&node, "wanted", "503").await;
+    }
+
+    // A newer list ends the memory of a name, and so does the removal of the provider.
+    *wanted.model.lock().unwrap() = Some("newer");
+    eventually("the list is read", async || {
+        get(&node, "/v1/models/newer").await.status == 200
+    })
+    .await;
+    *wanted.model.lock().unwrap() = None;
+    let node = machine.restart(node).await;
+    pass_timeouts().await;
+    assert_answer(&node, "wanted", "other").await;
+    assert_answer(&node, "newer", "503").await;
+    machine.spec = providers(&[&other]);
+    assert_answer(&machine.restart(node).await, "newer", "other").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_other_model_answers_for_a_stopped_member_also_through_a_new_gateway() {
+    let (wanted, other) = (Llama::start("wanted").await, Llama::start("other").await);
+    let attic = Machine::member("attic", &[], &providers(&[&other]));
+    let node = attic.start().await;
+    let desk = Machine::member("desk", &[&attic], &providers(&[&wanted]))
+        .start()
+        .await;
+    pass_timeouts().await;
+    desk.stop().await;
+    let node = attic.restart(node).await;
+    let gateway = Machine::member("gateway", &[&attic], GATEWAY).start().await;
+    wait_for_members(&[&node, &gateway]).await;
+    for node in [&node, &gateway] {
+        assert_answer(node, "wanted", "503").await;
+        assert_answer(node, "never-listed", "other").await;
+    }
+
+    // It returns without its folder, and its server is not ready.
+    *wanted.model.lock().unwrap() = None;
+    let desk = Machine::member("desk", &[&attic], &providers(&[&wanted]))
+        .start()
+        .await;
+    pass_timeouts().await;
+    assert_answer(&node, "wanted", "503").await;
+    desk.stop().await;
+    let node = attic.restart(node).await;
+    forget(&node, "desk").await;
+    assert_answer(&node, "wanted", "other").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_member_stays_dead_until_one_node_forgets_it_for_all() {
+    let one = Machine::member("one", &[], GATEWAY);
+    let two = Machine::member("two", &[&one], GATEWAY);
+    let lost = Machine::member("lost", &[&one], "");
+    write_agent(
+        lost.folder.path(),
+        "coder",
+        "model: {primary: {provider: echo}}",
+    );
+    let (first, second, worker) = (one.start().await, two.start().await, lost.start().await);
+    let id = worker.id().to_string();
+    for node in [worker, second] {
+        pass_timeouts().await;
+        node.kill().await;
+    }
+    // It becomes ready although all its stored members are dead.
+    let nodes = [one.restart(first).await, two.start().await];
+    pass_timeouts().await;
+    for node in &nodes {
+        assert!(is_target(node, &lost.address()).await);
+        assert_eq!(run(node, "coder", "hi").await.status, 503);
+    }
+    forget(&nodes[0], &id).await;
+    for node in &nodes {
+        assert!(!is_target(node, &lost.address()).await, "{}", node.name());
+        assert_eq!(run(node, "coder", "hi").await.status, 404);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_returns_at_a_new_address_and_its_namesake_does_not_stand_in() {
+    let machine = Machine::member("gateway", &[], GATEWAY);
+    let [twin, lost, moved] = ["pi"; 3].map(|name| Machine::member(name, &[&machine], ""));
+    write_agent(
+        lost.folder.path(),
+        "coder",
+        "model: {primary: {provider: echo}}",
+    );
+    let (gateway, twin, worker) = (
+        machine.start().await,
+        twin.start().await,
+        lost.start().await,
+    );
+    pass_timeouts().await;
+    worker.kill().await;
+    let gateway = machine.restart(gateway).await;
+    wait_for_members(&[&gateway, &twin]).await;
+    let remembered = async || {
+        pass_timeouts().await;
+        let addresses = fs::read_to_string(machine.file("members.json")).unwrap();
+        [
+            is_target(&gateway, &lost.address()).await,
+            addresses.contains(&lost.address()),
+            run(&gateway, "coder", "hi").await.status == 503,
+        ]
+    };
+    assert_eq!(remembered().await, [true; 3]);
+    let _worker = moved.start().await;
+    assert_eq!(remembered().await, [false; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_file_keeps_the_dead_for_a_day_and_names_for_30_days() {
+    const SAMPLE: &str = include_str!("../../../tests/released/0.1.7/node/last_seen.json");
+    let (loading, other) = (Llama::start("own").await, Llama::start("other").await);
+    *loading.model.lock().unwrap() = None;
+    for (age, is_dead, answer) in [
+        (DAY / 2, true, "503"),
+        (29 * DAY, false, "503"),
+        (31 * DAY, false, "other"),
+    ] {
+        let machine = Machine::member("attic", &[], &providers(&[&other, &loading]));
+        let time = (clock::unix_time().as_secs() - age).to_string();
+        machine.store(
+            &SAMPLE
+                .replace("1798675200", &time)
+                .replace("http://127.0.0.1:8080", &loading.server.url("")),
+        );
+        let node = machine.start().await;
+        pass_timeouts().await;
+        assert_eq!(is_target(&node, "127.0.0.1:8001").await, is_dead, "{age}");
+        for model in ["own", "wanted", "its-alias"] {
+            assert_answer(&node, model, answer).await;
+        }
+    }
+}
