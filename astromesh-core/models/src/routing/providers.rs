@@ -145,11 +145,13 @@ impl Providers {
                 .any(|provider| provider.health.answers_lists())
         };
         let is_missing = match name {
-            // A server may have got another model while this node was off.
-            Some(NameMatch::Listed | NameMatch::Variant) => allowed.iter().any(|provider| {
-                provider.catalog.is_new()
-                    && names::was_listed(&provider.catalog.description(), &wanted.model)
-            }),
+            // The model may have moved to another server while this node was off.
+            Some(NameMatch::Listed | NameMatch::Variant) => {
+                is_any_new()
+                    && allowed.iter().any(|provider| {
+                        names::was_listed(&provider.catalog.description(), &wanted.model)
+                    })
+            }
             Some(NameMatch::Unlisted) => is_any_new() || can_say(),
             None => true,
         };
