@@ -467,7 +467,11 @@ mod tests {
 
     #[test]
     fn a_released_file_has_the_attempts_of_its_turns() {
-        let sample = include_str!("../../../../tests/released/0.1.7/node/sessions.jsonl");
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../tests/released/0.1.7/node/sessions.jsonl"
+        );
+        let sample = text_file::read(path.as_ref()).expect("the sample exists");
         let line = sample.lines().nth(1).expect("a session");
         let stored: SessionUpdate = serde_json::from_str(line).expect("it opens");
         let sessions = ReplicatedStore::new(&Default::default());
