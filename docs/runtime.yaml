@@ -30,7 +30,7 @@ spec:
     # [ASTROMESH_KEY_FILE]
     key_file: /etc/astromesh/mesh.key
     # With true, programs on this machine need no token, also if the mesh has a key. Web pages of other origins and
-    # proxies do.
+    # proxies do. A revoked or expired token is still refused.
     trust_local: false
     # With a certificate, the port also speaks HTTPS. None by default.
     tls:
@@ -79,7 +79,8 @@ spec:
     # default. [ASTROMESH_SEEDS]
     seeds: ["http://10.0.0.1:8000", "http://10.0.0.2:8000"]
     # A file in which the node keeps the addresses of up to 64 members, also of those that are off. When it starts,
-    # these are seeds, too. `mesh leave` empties the file. None by default.
+    # these are seeds, too. `mesh leave` empties the file. A file with other text and no address is left alone. None by
+    # default.
     seeds_file: /var/lib/astromesh/members
     # Whether the node looks in its own networks for members that are missing, because they may have new addresses. This
     # needs a key. By default, a node with a `seeds_file` looks.

@@ -109,9 +109,11 @@ if [[ -x $daemon ]]; then
             printf "%s", runtime > (path "/runtime.yaml")
         }
         inside { text = text $0 "\n" }' docs/*.md docs/*/*.md
+    # The pages name this file as their key_file.
+    install -m 600 tests/released/0.1.7/home/.astromesh/mesh.key "$folder/mesh.key"
     for configuration in "$folder"/*/; do
         configurations=$((configurations + 1))
-        env -i "$daemon" --config "$configuration" --check >/dev/null || report_error "a configuration in the documents is not valid"
+        env -i -C "$folder" "$PWD/$daemon" --config "$configuration" --check >/dev/null || report_error "a configuration in the documents is not valid"
     done
 else
     not_run "configurations in the documents, because there is no $daemon"

@@ -65,7 +65,7 @@ pub(super) fn status() -> Group {
             .in_query("name", "Lists only the requests for this agent or model.", json!({"type": "string"}))
             .in_query("client", "Lists only the requests of this client.", json!({"type": "string"}))
             .in_query("node", "Lists only the requests that this node has received, or has had an attempt of.", json!({"type": "string"}))
-            .in_query("failed", "Lists only the requests that have failed.", json!({"type": "boolean"}))
+            .in_query("failed", "Lists only the requests that have failed, or whose token was expired, revoked or without the scope.", json!({"type": "boolean"}))
             .in_query("min_ms", "Lists only the requests that have taken at least so many milliseconds.", json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}))
             .in_query("limit", "The most requests in the list.", json!({"type": "integer", "minimum": 1, "maximum": RequestFilter::MAX_LIMIT, "default": RequestFilter::default().limit}))
             .returns::<RequestList>("The requests, and the nodes that have not listed theirs."),
