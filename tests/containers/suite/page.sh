@@ -234,7 +234,7 @@ a_lonely_node_shows_the_listed_symptoms() {
 off the mesh is off
 seed-is-off Mesh not enabled on this node
 other-name it belongs to the mesh default, and this node to
-with-key it has no key, and this node has
+with-key it has no key, and this node has one
 without-key this mesh has a key
 twin as this node does, which happens to containers on different hosts
 wrong-port ! no other node reaches this one
