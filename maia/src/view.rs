@@ -73,8 +73,8 @@ pub struct Member {
     pub since: Instant,
     /// When the last heartbeat arrived. Time during which this node was suspended does not count.
     pub heard: Instant,
-    /// Whether the member answered this node, or a verified member reported it. Unverified members are sent requests only if
-    /// no other member can run them.
+    /// Whether the member answered this node, or a confirmed member reported it. Other members are sent requests only if
+    /// no confirmed one can run them. [`verified`](Self::verified) is stricter.
     pub confirmed: bool,
     /// Whether the member has answered this node at its [`url`](Self::url). If not, another node may have invented it:
     /// call [`Handle::verify`](crate::driver::Handle::verify) before you send it confidential data.
