@@ -25,6 +25,7 @@ mod run_answer;
 mod servers;
 mod sleep;
 mod slots;
+mod states;
 mod targets;
 mod usage;
 
@@ -77,5 +78,6 @@ pub use servers::{
 };
 pub use sleep::{SleepAnswer, SleepRequest, WakeRequest};
 pub use slots::{PromptQuote, QuoteRequest, SlotGrant, SlotReservation, SlotTarget, WantedModel};
+pub use states::{AttemptOutcome, MemberState, RoutingState, SeedState};
 pub use targets::{TargetGroup, TargetLabels};
 pub use usage::{NodeUsage, UsageList, UsageRow, grouped};

@@ -2,4 +2,5 @@
 
 pub mod health;
 pub mod mesh_summary;
+mod request_kind;
 pub mod request_steps;

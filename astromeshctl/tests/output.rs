@@ -212,7 +212,7 @@ Failures   5 requests
 fn mesh_status_shows_ejected_and_recovered_nodes() {
     let failing = ejected("worker-3", "its last 5 requests failed: HTTP 500");
     let mut returned = ejected("worker-4", "connection refused");
-    returned.routing.state = "healthy".to_owned();
+    returned.routing.state = "healthy".into();
     let mut long_ago = returned.clone();
     long_ago.name = "worker-5".to_owned();
     long_ago.routing.since_seconds = Some(3_600.0);

@@ -302,7 +302,7 @@ async fn forget_removes_dead_members_by_name_or_id() {
 fn forget_lists_the_ids_of_members_with_the_same_name() {
     let mut one = member("bob");
     let mut two = member("bob");
-    (one.node_id, one.status) = ("1-one".to_owned(), "dead".to_owned());
+    (one.node_id, one.status) = ("1-one".to_owned(), "dead".into());
     two.node_id = "2-two".to_owned();
     let status: SystemStatus = seen_by_gateway(vec![member("gateway"), one, two]);
     let status = serde_json::to_vec(&status).expect("JSON");

@@ -277,8 +277,8 @@ impl Year {
                 let is_slow = |reason: &String| reason.contains("longer than");
                 member.node_id == mesh.node_id
                     && member.url == worker.url.as_str()
-                    && member.status == "alive"
-                    && (member.routing.state == "healthy"
+                    && member.status.as_str() == "alive"
+                    && (member.routing.state.as_str() == "healthy"
                         || member.routing.reason.as_ref().is_some_and(is_slow))
             };
             if !members.iter().any(is_used) {

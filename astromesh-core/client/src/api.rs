@@ -4,9 +4,9 @@ use crate::client::{DaemonClient, QueryResponse, Response, StatusResponse};
 use crate::error::ClientError;
 use astromesh_core::api::{
     AgentList, DataToDelete, DeletionReceipt, DeletionRequest, ForgetRequest, Forgotten,
-    HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, MeshHealth, ModelList, Readiness,
-    Removal, RemovalRequest, RequestFilter, RequestList, RevocationReceipt, RevocationRequest,
-    RunRequest, ServerList, SleepAnswer, SleepRequest, UsageList, WakeRequest,
+    HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, MemberState, MeshHealth, ModelList,
+    Readiness, Removal, RemovalRequest, RequestFilter, RequestList, RevocationReceipt,
+    RevocationRequest, RunRequest, ServerList, SleepAnswer, SleepRequest, UsageList, WakeRequest,
 };
 use maia::wire::Endpoint;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -216,11 +216,13 @@ impl DaemonClient {
         }
         #[derive(Deserialize)]
         struct Member {
-            #[serde(default)]
-            status: String,
+            status: Option<MemberState>,
         }
         let Members { nodes } = self.post_json(Endpoint::Join.path(), &this_node()).await?;
-        Ok(nodes.iter().filter(|node| node.status != "dead").count())
+        Ok(nodes
+            .iter()
+            .filter(|node| node.status != Some(MemberState::Dead))
+            .count())
     }
 
     /// Makes a code with which other machines can join; an `old` one is for release 0.1.2. `None` if the mesh has no key, or the daemon

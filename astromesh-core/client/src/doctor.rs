@@ -8,7 +8,7 @@ use crate::error::ClientError;
 use crate::member_views::{self, MemberView};
 use crate::status;
 use astromesh_core::api::{
-    MeshStatus, MeshTimes, ModelServer, Problem, ServerList, Topic, Withheld,
+    MeshStatus, MeshTimes, ModelServer, Problem, SeedState, ServerList, Topic, Withheld,
 };
 use astromesh_core::report::mesh_summary::{self, count};
 use http::Uri;
@@ -113,11 +113,7 @@ fn url_of_server<'a>(problem: &Problem, servers: &'a ServerList) -> Option<&'a s
         .nodes
         .iter()
         .find(|node| problem.node_id.as_ref() == Some(&node.node_id))?;
-    let is_named = |server: &&ModelServer| {
-        problem
-            .text
-            .starts_with(&format!("{}/{}: ", node.node, server.name))
-    };
+    let is_named = |server: &&ModelServer| problem.server.as_ref() == Some(&server.name);
     node.models.iter().find(is_named)?.url.as_deref()
 }
 
@@ -296,7 +292,7 @@ fn members(mesh: &MeshStatus) -> Check {
     let mut result = format!("{} alive", count(mesh.members.len() as u64, "node"));
     // This is right for the first node of a mesh, so it is no problem.
     if let ([_], [seed]) = (&mesh.members[..], &mesh.seeds[..])
-        && seed.status == "itself"
+        && seed.status == SeedState::Itself
     {
         result += &format!(
             "; its only seed, {}, is this node itself: to join a mesh, name another node",
@@ -327,8 +323,9 @@ fn versions(mesh: &MeshStatus) -> Check {
     // Programs that embed `maia` have none.
     let members = mesh.members.iter();
     let versions: BTreeSet<&str> = members.filter_map(|it| it.version.as_deref()).collect();
+    let are_mixed = versions.len() > 1;
     let versions = Vec::from_iter(versions).join(", ");
-    let differ = versions.contains(", ").then(|| {
+    let differ = are_mixed.then(|| {
         format!("the nodes run different versions ({versions}): finish the upgrade; astromeshctl mesh nodes shows which")
     });
     Check {

@@ -2,7 +2,7 @@
 
 use crate::client::DaemonClient;
 use crate::error::ClientError;
-use astromesh_core::api::{MeshStatus, NodeStatus, SystemStatus, Withheld};
+use astromesh_core::api::{MemberState, MeshStatus, NodeStatus, SystemStatus, Withheld};
 use astromesh_core::clock;
 use astromesh_core::text::one_line;
 use maia::Url;
@@ -31,7 +31,11 @@ pub struct MemberView {
 /// Requests the state of the mesh from all members that are not dead, at the same time. Programs that embed `maia` have no such call.
 pub async fn ask_all(mesh: &MeshStatus, daemon: &DaemonClient) -> Vec<MemberView> {
     let mut asked = JoinSet::new();
-    for member in mesh.members.iter().filter(|member| member.status != "dead") {
+    for member in mesh
+        .members
+        .iter()
+        .filter(|member| member.status != MemberState::Dead)
+    {
         let (name, url) = (member.name.clone(), member.url.clone());
         let is_daemon = member.version.is_some();
         let node = Url::lenient(&url).map(|url| daemon.other_node(url));
@@ -129,7 +133,7 @@ struct MemberId<'a> {
 
 fn alive(mesh: &MeshStatus) -> BTreeSet<MemberId<'_>> {
     let members = mesh.members.iter();
-    let alive = members.filter(|member| member.status == "alive");
+    let alive = members.filter(|member| member.status == MemberState::Alive);
     let alive = alive.map(|member| MemberId {
         id: &member.node_id,
         name: &member.name,

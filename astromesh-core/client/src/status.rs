@@ -3,7 +3,7 @@
 use crate::client::{DaemonClient, POLL_INTERVAL, POLL_TIMEOUT, StatusResponse};
 use crate::error::ClientError;
 use astromesh_core::api::{
-    DepartedNode, MemberStatus, MeshStatus, NodeServers, Problem, SystemStatus, Topic,
+    DepartedNode, MemberState, MemberStatus, MeshStatus, NodeServers, Problem, SystemStatus, Topic,
 };
 use astromesh_core::report::health::text::some_of;
 use astromesh_core::report::mesh_summary::{all_problems, count, is_alone, setup};
@@ -88,7 +88,7 @@ pub async fn problems(status: &SystemStatus, daemon: &DaemonClient) -> Vec<Probl
 pub fn count_alive(mesh: &MeshStatus) -> usize {
     mesh.members
         .iter()
-        .filter(|member| member.status == "alive")
+        .filter(|member| member.status == MemberState::Alive)
         .count()
 }
 
@@ -162,7 +162,7 @@ pub fn find_member<'a>(
         [] if let Some(node) = find_departed(who, mesh) => Err(ClientError::UnknownMember {
             why: format!(
                 "{who:?} is no member any more: its status is {}",
-                one_line(&node.status)
+                one_line(node.status.as_str())
             ),
         }),
         [] => Err(ClientError::UnknownMember {
@@ -184,7 +184,7 @@ fn ambiguous(who: &str, several: &[&MemberStatus]) -> String {
         several.len()
     );
     for member in several {
-        let (id, status) = (one_line(&member.node_id), one_line(&member.status));
+        let (id, status) = (one_line(&member.node_id), one_line(member.status.as_str()));
         let _ = write!(why, "\n  {id}  {status}");
     }
     why

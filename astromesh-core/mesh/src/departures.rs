@@ -7,7 +7,7 @@ use crate::events::EventLog;
 use crate::identity::ROLE;
 use crate::namesakes::{Namesakes, alive_members, has_returned};
 use crate::sleep;
-use astromesh_core::api::{DepartedNode, Forgotten};
+use astromesh_core::api::{DepartedNode, Forgotten, MemberState};
 use astromesh_core::clock;
 use maia::view::{Member, Status, View};
 use maia::{Event, MemberEvent, NodeId, Reason, Url};
@@ -21,9 +21,6 @@ use tokio::time::Instant;
 /// How long nodes that are gone are listed, and how many of them.
 const KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 const MAX_DEPARTED: usize = 64;
-
-/// The status of a node that has died, in contrast to one that has left.
-pub(crate) const DEAD: &str = "dead";
 
 /// The nodes that left or died within the last day.
 #[derive(Debug, Default)]
@@ -80,7 +77,7 @@ impl Departures {
             if has_died(member, &state.view) {
                 dead.push(
                     state
-                        .departure(member, DEAD, now.since(member.since))
+                        .departure(member, MemberState::Dead, now.since(member.since))
                         .to_stored(),
                 );
             }
@@ -116,14 +113,14 @@ impl Departures {
     pub(crate) fn add(&self, event: &Event) {
         let mut state = self.0.lock();
         match event {
-            Event::Left(member) => state.add(member, "left", Duration::ZERO),
+            Event::Left(member) => state.add(member, MemberState::Left, Duration::ZERO),
             Event::Suspected(member) if state.has_drained(member) => {
-                state.add(member, "left", Duration::ZERO);
+                state.add(member, MemberState::Left, Duration::ZERO);
             }
             // Of nodes that left, the view has none.
             Event::Forgotten(member) if state.is_expected(member) => {}
             Event::Forgotten(member) if member.reason == Reason::Expired => {
-                state.add(member, DEAD, member.after);
+                state.add(member, MemberState::Dead, member.after);
             }
             Event::Forgotten(member) | Event::Joined(member) | Event::Recovered(member) => {
                 // Gossip may bring the old record of a restored node, so the view decides about that one.
@@ -201,7 +198,7 @@ impl Departure {
             url: member.url,
             role: member.role,
             version: member.version,
-            status: DEAD.to_owned(),
+            status: MemberState::Dead,
             since_seconds: clock::unix_time()
                 .saturating_sub(Duration::from_secs(member.died))
                 .as_secs_f64(),
@@ -233,7 +230,7 @@ impl Departure {
     }
 
     fn is_dead(&self) -> bool {
-        self.node.status == DEAD
+        self.node.status == MemberState::Dead
     }
 
     /// Whether an event is about this node, or about its successor.
@@ -315,7 +312,7 @@ impl KnownDepartures {
         member.is_some_and(|member| is_expected(member, &self.view))
     }
 
-    fn add(&mut self, event: &MemberEvent, status: &str, since: Duration) {
+    fn add(&mut self, event: &MemberEvent, status: MemberState, since: Duration) {
         let Some(member) = self.view.member(&event.id) else {
             return;
         };
@@ -328,7 +325,7 @@ impl KnownDepartures {
         }
     }
 
-    fn departure(&self, member: &Member, status: &str, since: Duration) -> Departure {
+    fn departure(&self, member: &Member, status: MemberState, since: Duration) -> Departure {
         let reason = drain_status(member).map(|drain| drain.reason);
         let node = DepartedNode {
             node_id: member.id().to_string(),
@@ -336,11 +333,11 @@ impl KnownDepartures {
             url: member.url().to_string(),
             role: member.metadata().get(ROLE).map(str::to_owned),
             version: member.release().map(ToString::to_string),
-            status: status.to_owned(),
+            status,
             since_seconds: since.as_secs_f64(),
             reason: reason.filter(|reason| !reason.is_empty()),
         };
-        let namesakes = if status == DEAD {
+        let namesakes = if node.status == MemberState::Dead {
             self.namesakes.count(member.id())
         } else {
             0

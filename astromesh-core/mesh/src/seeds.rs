@@ -6,7 +6,7 @@
 
 use crate::dns::NameServers;
 use arc_swap::ArcSwap;
-use astromesh_core::api::SeedStatus;
+use astromesh_core::api::{SeedState, SeedStatus};
 use astromesh_core::config::settings::{MeshSettings, Seed};
 use maia::tokio::HttpTransport;
 use maia::view::SeedView;
@@ -234,19 +234,19 @@ impl ResolvedSeed {
             .iter()
             .any(|attempt| attempt.outcome == Some(Ok(())));
         let status = if has_joined {
-            "joined"
+            SeedState::Joined
         } else if !self.urls.is_empty() && attempts.is_empty() {
-            "itself"
+            SeedState::Itself
         } else if !failures.is_empty() && failures.len() >= attempts.len() {
-            "failing"
+            SeedState::Failing
         } else {
-            "trying"
+            SeedState::Trying
         };
         let others = self.urls.iter().filter(|url| !is_as_configured(url));
         SeedStatus {
             url: self.seed.to_string(),
-            status: status.to_owned(),
-            reason: (status == "failing").then(|| failures.join("; ")),
+            reason: (status == SeedState::Failing).then(|| failures.join("; ")),
+            status,
             addresses: others.map(ToString::to_string).collect(),
         }
     }

@@ -3,7 +3,7 @@
 use crate::announced::{ASLEEP, CARDS, asleep_since, is_alive, is_asleep, is_drained, machine_of};
 use crate::events::{EventLog, unix_seconds};
 use crate::{LOG, Membership, wake_on_lan};
-use astromesh_core::api::{DepartedNode, NodeServers};
+use astromesh_core::api::{DepartedNode, MemberState, NodeServers};
 use maia::view::View;
 use maia::{Command, Event, Metadata, NodeId};
 
@@ -99,7 +99,7 @@ impl Membership {
                     url: asleep.url,
                     role: None,
                     version: None,
-                    status: "asleep".to_owned(),
+                    status: MemberState::Asleep,
                     reason: None,
                     name: machine.name,
                 })

@@ -108,7 +108,7 @@ impl Membership {
             node_id: member.id().to_string(),
             name: member.name().to_string(),
             url: member.url().to_string(),
-            status: member.status.to_string(),
+            status: member.status.into(),
             since_seconds: now.since(member.since).as_secs_f64(),
             silent_seconds: silent.as_secs_f64(),
             draining: member.is_draining(),

@@ -8,9 +8,11 @@ use crate::answer::events::body_of;
 use crate::call::ModelCall;
 use crate::endpoint::error_words::error_message;
 use crate::{ApiFormat, ModelRequest, Models};
+use astromesh_core::api::AttemptOutcome;
 use astromesh_core::api::{
     CONTINUES_HEADER, INFERENCE_NODE_HEADER, PROVIDER_HEADER, TOKENS_BEFORE_HEADER,
 };
+use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::{Body, BoxError, empty, read_bounded};
 use astromesh_core::model_api::SentText;
@@ -124,6 +126,7 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
         of_server,
         of_client,
         is_closed: false,
+        reached_limit: None,
         source,
         sent,
         models: Arc::clone(&call.models),
@@ -169,6 +172,8 @@ struct ContinuedAnswer {
     /// The status of the whole answer, as the client gets it.
     of_client: AnswerStatus,
     is_closed: bool,
+    /// Describes the timeout at which this node has cut the current stream off, if it has.
+    reached_limit: Option<String>,
     source: String,
     sent: SentAnswer,
     models: Arc<Models>,
@@ -377,6 +382,11 @@ impl ContinuedAnswer {
         };
         let frame = self.watch.next_frame(&mut self.body, can_move).await;
         self.is_closed = frame.is_none();
+        if let Some(Err(error)) = &frame
+            && let Some(CutOff::Limit(limit)) = error.downcast_ref()
+        {
+            self.reached_limit = Some(limit.clone());
+        }
         frame.or_else(|| Some(Ok(Frame::data(self.sent.end_of_last_event()?))))
     }
 
@@ -416,9 +426,9 @@ impl ContinuedAnswer {
             recorder.begin_failover(
                 tokens,
                 if is_cut_off {
-                    "broke_off"
+                    &AttemptOutcome::BrokeOff
                 } else {
-                    "error_event"
+                    &AttemptOutcome::ErrorEvent
                 },
             );
         }
@@ -437,7 +447,7 @@ impl ContinuedAnswer {
     fn lose(&mut self, ending: Ending, reason: &str) -> Option<Result<Frame<Bytes>, BoxError>> {
         self.is_over = true;
         let (source, tokens) = (&self.source, self.sent.tokens);
-        let limit = self.reached_limit();
+        let limit = self.reached_limit.take();
         let (events, outcome) = match ending {
             Ending::Failed(mut events) => {
                 let outcome = self.of_server.outcome();
@@ -476,15 +486,6 @@ impl ContinuedAnswer {
         Some(Ok(Frame::data(events.into())))
     }
 
-    /// Describes the timeout at which this node has cut the stream off, if it has. Only such a
-    /// cause names a setting.
-    fn reached_limit(&self) -> Option<String> {
-        match self.of_server.outcome() {
-            AnswerOutcome::CutOff(cause) if cause.contains("limits.") => Some(cause),
-            _ => None,
-        }
-    }
-
     /// Takes over what another server answers.
     fn go_on(&mut self, mut response: Response) {
         let source = source(response.headers());
@@ -497,6 +498,7 @@ impl ContinuedAnswer {
         } else {
             self.failovers.breaks.push((before, self.sent.tokens));
         }
+        self.reached_limit = None;
         self.of_server = AnswerStatus::follow(&mut response, self.text);
         self.is_at_seam = true;
         self.watch = StreamWatch::of(&response);

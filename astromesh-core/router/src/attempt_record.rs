@@ -1,12 +1,12 @@
 //! Records the [`Outcome`] of each attempt exactly once: for the health of its replica, in the record of its request, in its span, and in the
 //! metrics.
 
-use crate::forward::CutOff;
 use crate::outcome::Outcome;
 use crate::retry_log::id_text;
 use crate::send_ahead::WindowSlot;
 use crate::{Router, headers};
 use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, REQUEST_ID_HEADER};
+use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
@@ -127,7 +127,7 @@ impl AttemptRecord {
             slot.finish(latency + self.since.elapsed());
         }
         if let Some(recorder) = &self.recorder {
-            recorder.end(outcome.name(), || outcome.to_string());
+            recorder.end(outcome.kind(), || outcome.to_string());
         }
         self.update_health(outcome);
         self.update_span(outcome);

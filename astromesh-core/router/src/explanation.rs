@@ -3,7 +3,9 @@
 use crate::affinity::continues;
 use crate::attempts::Attempts;
 use crate::target::{Reason, Target};
-use astromesh_core::api::{CandidateCost, CandidateStatus, ChoiceReason, RecordedChoice};
+use astromesh_core::api::{
+    AttemptOutcome, CandidateCost, CandidateStatus, ChoiceReason, RecordedChoice,
+};
 use astromesh_core::http::response::header_text;
 use astromesh_telemetry::requests::AttemptChoice;
 use hyper::header::HeaderValue;
@@ -152,7 +154,7 @@ pub fn candidate_costs(
 /// Returns the choices as a header value: JSON, percent-encoded outside visible ASCII.
 pub(crate) fn header(mut choices: Vec<ChoiceReason>) -> HeaderValue {
     for choice in &mut choices {
-        if let (Some("declined"), Some(detail)) = (choice.outcome.as_deref(), &choice.detail) {
+        if let (Some(AttemptOutcome::Declined), Some(detail)) = (&choice.outcome, &choice.detail) {
             choice.reason += &format!("; but {detail}");
         }
     }

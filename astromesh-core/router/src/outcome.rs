@@ -1,5 +1,6 @@
 //! How an attempt at a request ended. Health, the log, the metrics, the span and `X-Astromesh-Explain` all get it from here.
 
+use astromesh_core::api::AttemptOutcome;
 use astromesh_core::text::excerpt;
 use hyper::StatusCode;
 use std::fmt;
@@ -64,22 +65,27 @@ impl Outcome {
 
     /// The name in metrics, spans and explanations.
     pub fn name(&self) -> &'static str {
+        self.kind().as_str()
+    }
+
+    /// The outcome without its details, as records have it.
+    pub fn kind(&self) -> &'static AttemptOutcome {
         match self {
-            Self::Success => "success",
-            Self::Declined => "declined",
-            Self::Rejected { .. } => "rejected",
-            Self::Unavailable { .. } => "unavailable",
-            Self::Refused(_) => "refused",
-            Self::ServerError(_) => "server_error",
-            Self::ErrorEvent => "error_event",
-            Self::BrokeOff(_) => "broke_off",
-            Self::ConnectionLost | Self::Silent => "broken",
-            Self::Timeout(_) => "timeout",
-            Self::NotSent(_) => "not_sent",
-            Self::SlowConnection => "slow_connection",
-            Self::RequestTooLong => "request_too_long",
-            Self::RequestBrokeOff => "request_broke_off",
-            Self::Abandoned => "abandoned",
+            Self::Success => &AttemptOutcome::Success,
+            Self::Declined => &AttemptOutcome::Declined,
+            Self::Rejected { .. } => &AttemptOutcome::Rejected,
+            Self::Unavailable { .. } => &AttemptOutcome::Unavailable,
+            Self::Refused(_) => &AttemptOutcome::Refused,
+            Self::ServerError(_) => &AttemptOutcome::ServerError,
+            Self::ErrorEvent => &AttemptOutcome::ErrorEvent,
+            Self::BrokeOff(_) => &AttemptOutcome::BrokeOff,
+            Self::ConnectionLost | Self::Silent => &AttemptOutcome::Broken,
+            Self::Timeout(_) => &AttemptOutcome::Timeout,
+            Self::NotSent(_) => &AttemptOutcome::NotSent,
+            Self::SlowConnection => &AttemptOutcome::SlowConnection,
+            Self::RequestTooLong => &AttemptOutcome::RequestTooLong,
+            Self::RequestBrokeOff => &AttemptOutcome::RequestBrokeOff,
+            Self::Abandoned => &AttemptOutcome::Abandoned,
         }
     }
 

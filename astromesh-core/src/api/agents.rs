@@ -1,5 +1,6 @@
 //! The list of agents, their runs, and the messages of channels.
 
+use super::states::MemberState;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -76,7 +77,7 @@ pub struct Carrier {
     /// Its URL.
     pub url: String,
     /// `alive`, `suspect` or `dead`.
-    pub status: String,
+    pub status: MemberState,
     /// How many requests for the agent it is running. Absent if that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active_requests: Option<u32>,

@@ -1,5 +1,6 @@
 //! Why a request went to its node. A client asks for it with [`EXPLAIN_HEADER`](super::EXPLAIN_HEADER).
 
+use super::states::AttemptOutcome;
 use serde::{Deserialize, Serialize};
 
 /// Why a node was chosen for an attempt at a request.
@@ -15,7 +16,7 @@ pub struct ChoiceReason {
     /// How the attempt ended, such as `not_sent` or `unavailable`: the label `result` of the metric `astromesh_attempts_total`. Absent
     /// if its answer has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<String>,
+    pub outcome: Option<AttemptOutcome>,
     /// The same for people, with what the node has said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,

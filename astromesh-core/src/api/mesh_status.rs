@@ -1,5 +1,6 @@
 //! The mesh and its members, as the node that responds sees them.
 
+use super::states::{MemberState, RoutingState, SeedState};
 use super::{HealthSummary, Withheld};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -139,7 +140,7 @@ pub struct DepartedNode {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// `left`, `dead`, or `asleep`.
-    pub status: String,
+    pub status: MemberState,
     /// How long ago that was.
     pub since_seconds: f64,
     /// The reason of the operator who drained it before.
@@ -199,7 +200,7 @@ pub struct SeedStatus {
     /// The seed as in the settings.
     pub url: String,
     /// `trying`, `joined` or `failing`; `itself` if it resolves only to the responding node.
-    pub status: String,
+    pub status: SeedState,
     /// The error, if it is failing.
     pub reason: Option<String>,
     /// The addresses that it resolves to, if there are several or it is an SRV name.
@@ -218,7 +219,7 @@ pub struct MemberStatus {
     /// The URL that it advertises.
     pub url: String,
     /// `alive`, `suspect` or `dead`.
-    pub status: String,
+    pub status: MemberState,
     /// Seconds since the status changed.
     pub since_seconds: f64,
     /// Seconds since its last heartbeat.
@@ -282,7 +283,7 @@ pub struct MemberStatus {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RoutingStatus {
     /// `healthy` or `ejected`. An ejected member only gets a few requests that test whether it is healthy again.
-    pub state: String,
+    pub state: RoutingState,
     /// Seconds since it was ejected or became healthy again. Absent if it was never ejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_seconds: Option<f64>,

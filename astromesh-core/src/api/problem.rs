@@ -20,6 +20,9 @@ pub struct Problem {
     /// The name of the agent or the model, if it is about one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
+    /// The name of the agent or the model server that a node cannot use, if the topic is `servers`. Absent in older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<String>,
 }
 
 /// The severity of a problem.
@@ -69,6 +72,7 @@ impl Problem {
             text,
             node_id: None,
             service: None,
+            server: None,
         }
     }
 
@@ -85,6 +89,11 @@ impl Problem {
     pub(crate) fn about_node(self, id: &str) -> Self {
         let node_id = (!id.is_empty()).then(|| id.to_owned());
         Self { node_id, ..self }
+    }
+
+    pub(crate) fn about_server(self, name: &str) -> Self {
+        let server = Some(name.to_owned());
+        Self { server, ..self }.of(Topic::Servers)
     }
 
     pub(crate) fn about_service(self, kind: ServiceKind, name: &str) -> Self {

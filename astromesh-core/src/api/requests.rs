@@ -1,5 +1,6 @@
 //! The records of requests for agents and models. They have no text of a prompt, of an answer or of an error.
 
+use super::states::AttemptOutcome;
 use super::{ServiceKind, is_same_model};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -149,7 +150,7 @@ pub struct RequestAttempt {
     pub server_choice: Option<RecordedChoice>,
     /// How it has ended: the label `result` of the metric `astromesh_attempts_total`. Absent while it lasts.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<String>,
+    pub outcome: Option<AttemptOutcome>,
 }
 
 /// A choice among nodes, or among the model servers of a node.
@@ -261,7 +262,7 @@ impl RequestAttempt {
 
     /// Whether its node had no free slot.
     pub fn is_declined(&self) -> bool {
-        self.outcome.as_deref() == Some("declined")
+        self.outcome == Some(AttemptOutcome::Declined)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use super::body::{BoxError, causes, chain};
 use crate::http::allowed_hosts::AllowList;
+use crate::http::tls;
 use hyper::Uri;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -122,8 +123,20 @@ impl ConnectError {
 
     /// Whether a server answers by HTTPS with a certificate that this client does not accept.
     pub fn is_untrusted(&self) -> bool {
-        // Only the text of the error of rustls is left.
-        self.reason().contains("invalid peer certificate")
+        self.certificate_error().is_some()
+    }
+
+    /// Whether that certificate is self-signed, or from an authority that this client does not know.
+    pub fn has_unknown_authority(&self) -> bool {
+        self.certificate_error()
+            .is_some_and(tls::is_unknown_authority)
+    }
+
+    fn certificate_error(&self) -> Option<&rustls::Error> {
+        match self {
+            Self::Unreachable { source, .. } => tls::certificate_error(source),
+            _ => None,
+        }
     }
 
     /// Whether this side has stopped waiting for the handshake, or the server may have: it closes the connection then.
@@ -335,6 +348,9 @@ impl ConnectError {
 }
 
 fn copy(error: &io::Error) -> io::Error {
+    if let Some(cause) = tls::certificate_error(error) {
+        return io::Error::new(error.kind(), cause.clone());
+    }
     match error.raw_os_error() {
         Some(number) => io::Error::from_raw_os_error(number),
         None => io::Error::new(error.kind(), error.to_string()),
@@ -439,7 +455,7 @@ mod tests {
         let mut connector = ServerConnector::new(
             Reach::Anywhere,
             Duration::from_secs(5),
-            crate::http::tls::settings(false),
+            tls::settings(false),
             None,
         );
         let uri = format!("http://{address}").parse().expect("a URL");

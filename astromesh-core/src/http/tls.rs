@@ -212,6 +212,23 @@ fn is_authority(error: &Error) -> bool {
     error.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
 }
 
+/// Whether a certificate was rejected because no known authority has signed it.
+pub(super) fn is_unknown_authority(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::InvalidCertificate(CertificateError::UnknownIssuer)
+    ) || is_authority(error)
+}
+
+/// Why the certificate of a server was rejected, if that has caused `error`. Each layer of a connector wraps it in another I/O error.
+pub(super) fn certificate_error(error: &io::Error) -> Option<&Error> {
+    let cause = error.get_ref()?;
+    match cause.downcast_ref::<Error>() {
+        Some(error @ Error::InvalidCertificate(_)) => Some(error),
+        _ => certificate_error(cause.downcast_ref()?),
+    }
+}
+
 impl Verifier {
     fn verify_server_cert(
         &self,

@@ -7,10 +7,12 @@
 pub mod text;
 
 use crate::api::{
-    HealthSummary, MemberStatus, MeshHealth, MeshStatus, NodeServers, ReplicaHealth, ReplicaReport,
-    ReplicaState, RoutingStatus, ServiceHealth, ServiceKind, ServiceState, Traffic, is_same_model,
+    HealthSummary, MemberState, MemberStatus, MeshHealth, MeshStatus, NodeServers, ReplicaHealth,
+    ReplicaReport, ReplicaState, RoutingState, RoutingStatus, ServiceHealth, ServiceKind,
+    ServiceState, Traffic, is_same_model,
 };
 use crate::report::mesh_summary::{by_number, shown_status};
+use crate::report::request_kind::named_service;
 use std::collections::BTreeMap;
 
 /// A replica, as the list of its node describes it.
@@ -59,7 +61,7 @@ pub fn assess(
     // An agent does not vanish with its last node. But a node that others have replaced does not keep it degraded.
     let mut lost = Replicas::new();
     let departed = mesh.into_iter().flat_map(|mesh| &mesh.departed);
-    for dead in departed.filter(|node| node.status == "dead") {
+    for dead in departed.filter(|node| node.status == MemberState::Dead) {
         let of_node = (ReplicaState::Unreachable, "its node is dead".to_owned());
         for node in removed.iter().filter(|node| node.node == dead.name) {
             add_replicas(&mut lost, node, Some(&of_node), None);
@@ -142,27 +144,27 @@ pub fn replicas_of(node: &NodeServers) -> impl Iterator<Item = ListedReplica<'_>
 fn state_of_member(member: &MemberStatus) -> Option<(ReplicaState, String)> {
     let status = shown_status(member);
     let state = match status {
-        "alive" => return None,
-        "drained" | "draining" | "left" => ReplicaState::Drained,
+        MemberState::Alive => return None,
+        MemberState::Drained | MemberState::Draining | MemberState::Left => ReplicaState::Drained,
         _ => ReplicaState::Unreachable,
     };
-    let verb = if status == "left" { "has" } else { "is" };
+    let verb = if *status == MemberState::Left {
+        "has"
+    } else {
+        "is"
+    };
     Some((state, format!("its node {verb} {status}")))
 }
 
 /// Why a replica is ejected, by the `routing` to its node.
 fn ejection(routing: &RoutingStatus, replica: &ListedReplica<'_>) -> Option<String> {
-    // A kind of request begins like `model "qwen3"`.
-    let is_its_kind = |kind: &String| {
-        let mut parts = kind.split('"');
-        parts.next().map(str::trim_end) == Some(replica.kind.name())
-            && parts
-                .next()
-                .is_some_and(|name| is_same_model(name, replica.name))
+    let is_its_kind = |key: &String| {
+        named_service(key)
+            .is_some_and(|(kind, name)| kind == replica.kind && is_same_model(name, replica.name))
     };
     let kinds = &routing.ejected_for;
-    let is_ejected =
-        routing.state == "ejected" && (kinds.is_empty() || kinds.iter().any(is_its_kind));
+    let is_ejected = routing.state == RoutingState::Ejected
+        && (kinds.is_empty() || kinds.iter().any(is_its_kind));
     is_ejected.then(|| routing.reason.clone().unwrap_or_default())
 }
 

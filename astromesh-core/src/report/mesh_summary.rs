@@ -10,10 +10,12 @@ pub mod setup;
 pub use crate::api::{Problem, Severity};
 
 use crate::api::{
-    BatchReplicas, DepartedNode, MemberStatus, MeshStatus, NodeServers, ReplicaHealth,
-    ReplicaState, SeedStatus, ServiceHealth, ServiceState, Topic, Traffic, Withheld,
+    BatchReplicas, DepartedNode, MemberState, MemberStatus, MeshStatus, NodeServers, ReplicaHealth,
+    ReplicaState, RoutingState, SeedState, SeedStatus, ServiceHealth, ServiceState, Traffic,
+    Withheld,
 };
 use crate::report::health::text::{self as health_text, some_of};
+use crate::report::request_kind::named_service;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +59,7 @@ fn running<'a>(
     nodes: &'a [NodeServers],
 ) -> impl Iterator<Item = &'a NodeServers> + Clone {
     let members = mesh.iter().flat_map(|mesh| &mesh.members);
-    let members = members.filter(|member| member.here || member.status == "alive");
+    let members = members.filter(|member| member.here || member.status == MemberState::Alive);
     let ids: BTreeSet<&str> = members.map(|member| member.node_id.as_str()).collect();
     let nodes = nodes.iter();
     nodes.filter(move |node| !node.asleep && (mesh.is_none() || ids.contains(&*node.node_id)))
@@ -81,16 +83,15 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
             "{name} joined, but this node cannot reach it: {reason}; open its TCP port there, or set ASTROMESH_ADVERTISE"
         ))
     });
-    let seeds = mesh
-        .seeds
-        .iter()
-        .filter(|seed| is_alone(mesh) && !matches!(&*seed.status, "joined" | "itself"));
+    let seeds = mesh.seeds.iter().filter(|seed| {
+        is_alone(mesh) && !matches!(&seed.status, SeedState::Joined | SeedState::Itself)
+    });
     let unhealthy = mesh.health.as_ref().map_or(&[][..], |it| &it.unhealthy);
     let mut members: Vec<&MemberStatus> = mesh.members.iter().collect();
     members.sort_by_cached_key(|member| order(member));
     let members = members.into_iter().flat_map(|member| {
-        let (problem, troubles) = match &*member.status {
-            "alive" => (
+        let (problem, troubles) = match &member.status {
+            MemberState::Alive => (
                 drain_note(member).or_else(|| routing_problem(member, unhealthy)),
                 &member.troubles[..],
             ),
@@ -184,7 +185,7 @@ pub fn service_problems<'a>(services: impl IntoIterator<Item = &'a ServiceHealth
 }
 
 fn server_problem(node: &str, server: &str, reason: &str) -> Problem {
-    warning(format!("{node}/{server}: {reason}")).of(Topic::Servers)
+    warning(format!("{node}/{server}: {reason}")).about_server(server)
 }
 
 /// Returns the services whose requests fail on a member, each with its replica there.
@@ -206,24 +207,31 @@ pub fn tally(mesh: &MeshStatus) -> String {
     if mesh.left {
         return "left".to_owned();
     }
-    let with = |status| {
+    let with = |status: MemberState| {
         let members = mesh.members.iter();
         members.filter(|member| member.status == status).count()
     };
     let removed = mesh.departed.iter();
-    let removed = removed.filter(|node| node.status == "dead").count();
+    let removed = removed
+        .filter(|node| node.status == MemberState::Dead)
+        .count();
     let tally = format!(
         "{}: {} alive, {} suspect, {} dead",
         count((mesh.members.len() + removed) as u64, "node"),
-        with("alive"),
-        with("suspect"),
-        with("dead") + removed
+        with(MemberState::Alive),
+        with(MemberState::Suspect),
+        with(MemberState::Dead) + removed
     );
     let members = mesh.members.iter();
     let ejected = members.filter(|member| is_ejected(member)).count();
     let departed = mesh.departed.iter();
-    let asleep = departed.filter(|node| node.status == "asleep").count();
-    let others = [(ejected, "ejected"), (asleep, "asleep")];
+    let asleep = departed
+        .filter(|node| node.status == MemberState::Asleep)
+        .count();
+    let others = [
+        (ejected, MemberState::Ejected),
+        (asleep, MemberState::Asleep),
+    ];
     let others = others.iter().filter(|(count, _)| *count > 0);
     others.fold(tally, |tally, (count, what)| {
         format!("{tally}; {count} {what}")
@@ -233,10 +241,10 @@ pub fn tally(mesh: &MeshStatus) -> String {
 /// Returns the sort key of a member: those with problems first, then by name and id.
 pub fn order(member: &MemberStatus) -> (u8, Vec<(String, u64)>, String) {
     let rank = match shown_status(member) {
-        "dead" => 0,
-        "suspect" => 1,
-        "ejected" => 2,
-        "alive" => 4,
+        MemberState::Dead => 0,
+        MemberState::Suspect => 1,
+        MemberState::Ejected => 2,
+        MemberState::Alive => 4,
         _ => 3,
     };
     (rank, by_number(&member.name), member.node_id.clone())
@@ -261,11 +269,11 @@ pub fn by_number(name: &str) -> Vec<(String, u64)> {
 }
 
 /// Returns the status to show. An alive member may be `ejected`, `drained` by an operator, or `draining` before it stops.
-pub fn shown_status(member: &MemberStatus) -> &str {
-    match &*member.status {
-        "alive" if is_ejected(member) => "ejected",
-        "alive" if member.drain.is_some() => "drained",
-        "alive" if member.draining => "draining",
+pub fn shown_status(member: &MemberStatus) -> &MemberState {
+    match &member.status {
+        MemberState::Alive if is_ejected(member) => &MemberState::Ejected,
+        MemberState::Alive if member.drain.is_some() => &MemberState::Drained,
+        MemberState::Alive if member.draining => &MemberState::Draining,
         status => status,
     }
 }
@@ -273,8 +281,8 @@ pub fn shown_status(member: &MemberStatus) -> &str {
 /// Returns for how many seconds the member has had its [`shown_status`].
 pub fn status_age(member: &MemberStatus) -> f64 {
     match (shown_status(member), member.routing.since_seconds) {
-        ("ejected", Some(since)) => since,
-        ("drained", _) => member
+        (MemberState::Ejected, Some(since)) => since,
+        (MemberState::Drained, _) => member
             .drain
             .as_ref()
             .map_or(0.0, |drain| drain.since_seconds),
@@ -289,7 +297,7 @@ pub fn role(member: &MemberStatus) -> &str {
 
 /// Whether the load of a member is current. For dead members it is the last one that they reported.
 pub fn has_load(member: &MemberStatus) -> bool {
-    !matches!(&*member.status, "dead" | "left")
+    !matches!(&member.status, MemberState::Dead | MemberState::Left)
 }
 
 /// Returns the requests in flight of a member, which for a gateway are those that it has forwarded. `None` if its load is not current.
@@ -377,7 +385,10 @@ fn drain_note(member: &MemberStatus) -> Option<Problem> {
 const MOST_NAMED: usize = 3;
 
 fn have_many_left(mesh: &MeshStatus) -> bool {
-    let left = mesh.departed.iter().filter(|node| node.status == "left");
+    let left = mesh
+        .departed
+        .iter()
+        .filter(|node| node.status == MemberState::Left);
     left.count() > MOST_NAMED
 }
 
@@ -385,12 +396,15 @@ fn have_many_left(mesh: &MeshStatus) -> bool {
 pub fn departures(mesh: &MeshStatus) -> impl Iterator<Item = &DepartedNode> {
     let have_many_left = have_many_left(mesh);
     let departed = mesh.departed.iter();
-    departed.filter(move |node| !have_many_left || node.status != "left")
+    departed.filter(move |node| !have_many_left || node.status != MemberState::Left)
 }
 
 /// Says how many nodes have left, if they are not named.
 fn others_left(mesh: &MeshStatus) -> Option<String> {
-    let left = mesh.departed.iter().filter(|node| node.status == "left");
+    let left = mesh
+        .departed
+        .iter()
+        .filter(|node| node.status == MemberState::Left);
     let number = left.count() as u64;
     have_many_left(mesh).then(|| format!("{} left in the last 24h", count(number, "node")))
 }
@@ -398,9 +412,9 @@ fn others_left(mesh: &MeshStatus) -> Option<String> {
 fn departure_note(node: &DepartedNode) -> Problem {
     let (name, age) = (&node.name, age(node.since_seconds));
     let reason = reason(node.reason.as_deref().unwrap_or_default());
-    match &*node.status {
-        "left" => intended(format!("{name} left {age} ago{reason}")),
-        "asleep" => intended(format!("{name} asleep for {age}")),
+    match &node.status {
+        MemberState::Left => intended(format!("{name} left {age} ago{reason}")),
+        MemberState::Asleep => intended(format!("{name} asleep for {age}")),
         // It may only be off, and nothing is solved.
         status => error(format!(
             "{name} {status} for {age}{reason}; {}",
@@ -461,7 +475,9 @@ fn reason(reason: &str) -> String {
 /// Whether an alive member gets no requests at all. If it is only avoided for some agents or models, these have the problem.
 fn is_ejected(member: &MemberStatus) -> bool {
     let routing = &member.routing;
-    member.status == "alive" && routing.state == "ejected" && routing.ejected_for.is_empty()
+    member.status == MemberState::Alive
+        && routing.state == RoutingState::Ejected
+        && routing.ejected_for.is_empty()
 }
 
 /// A problem for each name that several members have. One without a heartbeat in the last rounds may be a container that has returned
@@ -473,8 +489,9 @@ fn same_names(mesh: &MeshStatus) -> impl Iterator<Item = Problem> {
         .times
         .as_ref()
         .map_or(2.0, |times| times.gossip_interval);
-    let is_heard =
-        |member: &&MemberStatus| member.status == "alive" && member.silent_seconds <= 1.5 * round;
+    let is_heard = |member: &&MemberStatus| {
+        member.status == MemberState::Alive && member.silent_seconds <= 1.5 * round
+    };
     let members = members.filter(|member| member.version.is_some());
     for member in members.filter(is_heard) {
         *counts.entry(&member.name).or_insert(0) += 1;
@@ -489,7 +506,7 @@ fn same_names(mesh: &MeshStatus) -> impl Iterator<Item = Problem> {
 
 fn member_problem(member: &MemberStatus) -> Problem {
     let (name, status) = (&member.name, &member.status);
-    if status == "left" {
+    if *status == MemberState::Left {
         // Only the responding node itself has this status.
         return warning(left_hint(name, &member.url));
     }
@@ -501,7 +518,7 @@ fn member_problem(member: &MemberStatus) -> Problem {
         "{name} {status} for {}: {reason}",
         age(member.since_seconds)
     );
-    if status == "dead" {
+    if *status == MemberState::Dead {
         return error(format!("{text}; {}", forget_hint(name)));
     }
     let next = next_status(member).unwrap_or("becomes dead if no heartbeat arrives");
@@ -512,10 +529,9 @@ fn member_problem(member: &MemberStatus) -> Problem {
 /// services say, which all nodes have.
 fn routing_problem(member: &MemberStatus, unhealthy: &[ServiceHealth]) -> Option<Problem> {
     let (name, routing) = (&member.name, &member.routing);
-    // The router names a kind of request as `agent "coder"` or `model "qwen3" (…)`.
     let is_said = |text: &String| {
         let mut failing = failing_at(member, unhealthy);
-        failing.any(|(it, _)| text.starts_with(&format!("{} {:?}", it.kind, it.name)))
+        failing.any(|(it, _)| named_service(text) == Some((it.kind, &it.name)))
     };
     if let Some(failing) = &routing.failing {
         return (!is_said(failing)).then(|| warning(format!("{name} fails: {failing}")));
@@ -532,7 +548,7 @@ fn routing_problem(member: &MemberStatus, unhealthy: &[ServiceHealth]) -> Option
     }
     let text = || format!("{name} healthy again for {age}; it was ejected: {reason}");
     // Only requests show that an agent or a model has recovered, and its own state follows those.
-    let was_whole = !reason.starts_with("agent \"") && !reason.starts_with("model \"");
+    let was_whole = named_service(reason).is_none();
     (since < RECENT && was_whole).then(|| resolved(text()))
 }
 

@@ -2,7 +2,8 @@
 //! texts contain names from clients and other nodes, which the caller must escape.
 
 use crate::api::{
-    CandidateCost, RecordedChoice, RequestAttempt, RequestOutcome, RequestRecord, grouped, size,
+    AttemptOutcome, CandidateCost, RecordedChoice, RequestAttempt, RequestOutcome, RequestRecord,
+    grouped, size,
 };
 use crate::report::health::text::milliseconds;
 
@@ -213,7 +214,10 @@ fn ended(attempt: &RequestAttempt) -> String {
     format!(
         "{}: {}",
         attempt.place(),
-        attempt.outcome.as_deref().unwrap_or("running")
+        attempt
+            .outcome
+            .as_ref()
+            .map_or("running", AttemptOutcome::as_str)
     )
 }
 

@@ -175,7 +175,7 @@ mod tests {
                 if number % 7 > attempt {
                     recorder.set_client("ana");
                     recorder.begin_server("vllm", (number % 11 > 4).then(|| choice.clone()));
-                    recorder.end_server("refused");
+                    recorder.end_server(&"refused".into());
                 }
             }
             let place = records.open(&recorder);

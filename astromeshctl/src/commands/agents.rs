@@ -5,15 +5,15 @@ use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::health;
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::terminal_width;
-use crate::terminal::text::{list, style, styled};
+use crate::terminal::text::{ERROR, PLAIN, WARNING, list, styled};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::daemon_url::DaemonUrl;
 use astromesh_client::member_views;
 use astromesh_core::api::{
-    AgentList, AgentStatus, Carrier, MeshHealth, ReplicaHealth, ReplicaState, ServiceHealth,
-    ServiceKind, UnavailableAgent, Withheld,
+    AgentList, AgentStatus, Carrier, MemberState, MeshHealth, ReplicaHealth, ReplicaState,
+    ServiceHealth, ServiceKind, UnavailableAgent, Withheld,
 };
 use astromesh_core::config::agent::FILE_SUFFIX;
 use astromesh_core::report::mesh_summary::{by_number, count};
@@ -151,7 +151,7 @@ fn reach(agent: &AgentStatus) -> AgentReach {
     let alive = agent
         .nodes
         .iter()
-        .filter(|node| node.status == "alive")
+        .filter(|node| node.status == MemberState::Alive)
         .count();
     match alive {
         0 => AgentReach::Nowhere,
@@ -185,11 +185,11 @@ impl<'a> Row<'a> {
             name: &agent.name,
             health: None,
             nodes,
-            style: style(match reach(agent) {
-                AgentReach::Nowhere => "dead",
-                AgentReach::Partly => "suspect",
-                AgentReach::Everywhere => "alive",
-            }),
+            style: match reach(agent) {
+                AgentReach::Nowhere => ERROR,
+                AgentReach::Partly => WARNING,
+                AgentReach::Everywhere => PLAIN,
+            },
         }
     }
 }
@@ -238,9 +238,9 @@ fn first_of(names: &[String], width: usize) -> String {
 }
 
 fn node_name(node: &Carrier) -> String {
-    match (node.status.as_str(), node.active_requests) {
-        ("alive", None | Some(0)) => node.name.clone(),
-        ("alive", Some(running)) => format!("{} ({running} running)", node.name),
+    match (&node.status, node.active_requests) {
+        (MemberState::Alive, None | Some(0)) => node.name.clone(),
+        (MemberState::Alive, Some(running)) => format!("{} ({running} running)", node.name),
         (status, _) => format!("{} ({status})", node.name),
     }
 }
@@ -252,37 +252,37 @@ fn unavailable(agent: &UnavailableAgent) -> String {
         "! {name}: unavailable on {node}: {}",
         one_line(&agent.reason)
     );
-    styled(style("dead"), &line)
+    styled(ERROR, &line)
 }
 
 /// Formats an agent that the responding node has but cannot run now.
 fn withheld(agent: &Withheld) -> String {
     let (name, reason) = (one_line(&agent.name), one_line(&agent.reason));
     let line = format!("! {name}: unavailable on this node: {reason}");
-    styled(style("dead"), &line)
+    styled(ERROR, &line)
 }
 
 /// Formats an agent file that the responding node does not use.
 fn rejected_file(file: &Withheld) -> String {
     let line = format!("! {}: {}", one_line(&file.name), one_line(&file.reason));
-    styled(style("dead"), &line)
+    styled(ERROR, &line)
 }
 
 fn warning(agent: &AgentStatus) -> Option<String> {
     let name = one_line(&agent.name);
-    let (status, why) = match reach(agent) {
+    let (style, why) = match reach(agent) {
         AgentReach::Everywhere => return None,
         AgentReach::Partly => (
-            "suspect",
+            WARNING,
             "not all its nodes are alive; the others take its requests",
         ),
         AgentReach::Nowhere => (
-            "dead",
+            ERROR,
             "none of its nodes is alive; requests may fail until one is",
         ),
     };
     Some(styled(
-        style(status),
+        style,
         &format!("! {name}: {why} (astromeshctl mesh nodes)"),
     ))
 }

@@ -4,7 +4,7 @@
 use crate::context::Context;
 use crate::output::{CommandError, CommandOutput, CommandResult, Exit};
 use crate::terminal::table::{self, Column, TableRow};
-use crate::terminal::text::style;
+use crate::terminal::text::{PLAIN, WARNING};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::batch::input::{Input, InputError, InputOptions, describe};
 use astromesh_client::batch::results::Results;
@@ -202,10 +202,10 @@ async fn show_all(daemon: &DaemonClient, json: bool) -> CommandResult {
                     time(Timestamp::now().as_second().saturating_add(left))
                 }),
             ],
-            style: style(match counts.failed {
-                0 if batch.status != "failed" => "alive",
-                _ => "suspect",
-            }),
+            style: match counts.failed {
+                0 if batch.status != "failed" => PLAIN,
+                _ => WARNING,
+            },
         }
     };
     let columns = [

@@ -2,7 +2,7 @@
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult, Exit};
-use crate::terminal::text::{style, styled};
+use crate::terminal::text::{ERROR, styled};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::doctor::{Check, WAKE_AFTER_SECONDS, all_checks, check_wake_on_lan};
 use astromesh_core::report::mesh_summary::count;
@@ -62,7 +62,7 @@ fn render(check: &Check) -> String {
     }
     let line = |problem: &String| {
         let line = format!("!   {name:<11}  {}", one_line(problem));
-        styled(style("dead"), &line)
+        styled(ERROR, &line)
     };
     check
         .problems

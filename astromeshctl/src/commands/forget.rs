@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::output::{CommandError, CommandOutput, CommandResult, Exit};
 use crate::terminal::table::{self, Column, TableRow};
-use crate::terminal::text::{node_troubles, style, styled};
+use crate::terminal::text::{WARNING, node_troubles, styled};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{DeletionReceipt, NodeDeletion, grouped};
@@ -122,7 +122,7 @@ fn render(receipt: &DeletionReceipt, what: &str, is_client: bool) -> String {
     ));
     if receipt.nodes.iter().any(|node| node.unnamed_sessions > 0) {
         let line = "! Some sessions were stored by earlier releases, without their client: they end when they are unused for spec.limits.session_timeout";
-        parts.push(styled(style("suspect"), line));
+        parts.push(styled(WARNING, line));
     }
     let rest =
         "Not deleted: what model servers, servers of agents, log files, metrics and traces have";

@@ -3,7 +3,7 @@
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
-use crate::terminal::text::{list, problem_line, style, styled};
+use crate::terminal::text::{ERROR, PLAIN, WARNING, list, problem_line, styled};
 use crate::terminal::{health, terminal_width};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
@@ -135,11 +135,11 @@ fn replica_name(replica: &ReplicaHealth, servers: &[ServerOfModel<'_>]) -> Strin
 
 fn style_of(servers: &[ServerOfModel<'_>]) -> Style {
     let healthy = servers.iter().filter(|server| server.trouble.is_none());
-    style(match healthy.count() {
-        0 => "dead",
-        some if some < servers.len() => "suspect",
-        _ => "alive",
-    })
+    match healthy.count() {
+        0 => ERROR,
+        some if some < servers.len() => WARNING,
+        _ => PLAIN,
+    }
 }
 
 /// A line for each machine with models that no other one has.
@@ -163,7 +163,7 @@ fn problems(servers: &ServerList, health: &MeshHealth) -> Vec<String> {
         let lines = servers.filter_map(|server| {
             let (node, name) = (one_line(&node.node), one_line(&server.name));
             let line = format!("! {node}/{name}: {}", excerpt(server.trouble.as_ref()?));
-            Some(styled(style("dead"), &line))
+            Some(styled(ERROR, &line))
         });
         lines.collect::<Vec<_>>()
     };

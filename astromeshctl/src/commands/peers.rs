@@ -3,7 +3,8 @@
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
-use crate::terminal::text::{list, style};
+use crate::terminal::text::{PLAIN, list, style};
+use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{MemberStatus, PeerStatus, SystemStatus};
 use astromesh_core::config::settings::Service;
@@ -48,6 +49,8 @@ struct Peer<'a> {
     status: &'a str,
     url: &'a str,
     services: Vec<String>,
+    #[serde(skip)]
+    style: Style,
 }
 
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
@@ -74,7 +77,8 @@ fn peers(status: &SystemStatus) -> Vec<Peer<'_>> {
 fn member(member: &MemberStatus) -> Peer<'_> {
     Peer {
         name: &member.name,
-        status: shown_status(member),
+        status: shown_status(member).as_str(),
+        style: style(shown_status(member)),
         url: &member.url,
         services: member.services.clone(),
     }
@@ -89,6 +93,7 @@ fn static_peer(peer: &PeerStatus) -> Peer<'_> {
     Peer {
         name: &peer.name,
         status: STATIC,
+        style: PLAIN,
         url: &peer.url,
         services,
     }
@@ -97,7 +102,8 @@ fn static_peer(peer: &PeerStatus) -> Peer<'_> {
 fn row(peer: &Peer<'_>) -> TableRow {
     let mut cells = Vec::from([peer.name, peer.status, peer.url].map(one_line));
     cells.push(list(&peer.services, ","));
-    let is_static = peer.status == STATIC;
-    let style = style(if is_static { "alive" } else { peer.status });
-    TableRow { cells, style }
+    TableRow {
+        cells,
+        style: peer.style,
+    }
 }

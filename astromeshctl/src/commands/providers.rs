@@ -3,7 +3,7 @@
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
-use crate::terminal::text::style;
+use crate::terminal::text::{ERROR, PLAIN};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::ProviderStatus;
 use astromesh_core::text::one_line;
@@ -51,8 +51,8 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
 
 fn row(provider: &ProviderStatus) -> TableRow {
     let (status, style) = match &provider.trouble {
-        Some(trouble) => (format!("failing: {}", one_line(trouble)), style("dead")),
-        None => ("ok".to_owned(), style("alive")),
+        Some(trouble) => (format!("failing: {}", one_line(trouble)), ERROR),
+        None => ("ok".to_owned(), PLAIN),
     };
     let cells = vec![
         one_line(&provider.name),

@@ -3,7 +3,7 @@
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandError, CommandOutput, CommandResult, Exit};
 use crate::terminal::table::{self, Column, TableRow};
-use crate::terminal::text::{style, styled};
+use crate::terminal::text::{ERROR, WARNING, styled};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::error::ClientError;
@@ -90,7 +90,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
                 it.node, it.reason
             )
         });
-        parts.extend(missing.map(|line| styled(style("suspect"), &one_line(&line))));
+        parts.extend(missing.map(|line| styled(WARNING, &one_line(&line))));
     }
     let output = if parts.is_empty() {
         CommandOutput::silent()
@@ -145,8 +145,8 @@ fn table(requests: &[RequestRecord]) -> String {
                 known(request_steps::place(request)),
             ],
             style: match request.outcome {
-                RequestOutcome::Failed => style("dead"),
-                RequestOutcome::Waiting => style("suspect"),
+                RequestOutcome::Failed => ERROR,
+                RequestOutcome::Waiting => WARNING,
                 _ => Style::new(),
             },
         }

@@ -4,7 +4,7 @@ use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use crate::terminal::terminal_width;
-use crate::terminal::text::{style, styled};
+use crate::terminal::text::{WARNING, styled};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::spreadsheet::add_line;
@@ -58,7 +58,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         });
     }
     let mut parts = vec![table(&usage.totals())];
-    parts.extend(gaps.map(|line| styled(style("suspect"), &line)));
+    parts.extend(gaps.map(|line| styled(WARNING, &line)));
     parts.extend(starts(&usage, days).map(|line| styled(Style::new().dimmed(), &line)));
     Ok(CommandOutput::done(parts.join("\n")))
 }

@@ -1,6 +1,6 @@
 //! Events of the mesh as lines: the time, the node and the message.
 
-use crate::terminal::text::{style, styled};
+use crate::terminal::text::{ERROR, WARNING, styled};
 use anstyle::Style;
 use astromesh_core::api::MeshEvent;
 use astromesh_core::text::{one_line, printable};
@@ -63,9 +63,8 @@ impl Printer {
 
 fn style_of(kind: &str) -> Style {
     match kind {
-        "suspect" | "dead" => style(kind),
-        "failing" | "unavailable" => style("dead"),
-        "conflict" | "quorum" | "seed_failed" | "ejected" | "degraded" => style("suspect"),
+        "dead" | "failing" | "unavailable" => ERROR,
+        "suspect" | "conflict" | "quorum" | "seed_failed" | "ejected" | "degraded" => WARNING,
         _ => Style::new(),
     }
 }

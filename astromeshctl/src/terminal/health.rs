@@ -1,7 +1,7 @@
 //! The health of agents and models as cells of a table, and as lines.
 
 use crate::terminal::table::Column;
-use crate::terminal::text::{problem_line, style};
+use crate::terminal::text::{ERROR, PLAIN, WARNING, problem_line};
 use anstyle::Style;
 use astromesh_core::api::{HealthSummary, ServiceHealth, ServiceState, Traffic, grouped};
 use astromesh_core::report::health::text::{self, milliseconds, percent};
@@ -42,9 +42,9 @@ pub(crate) fn cells(service: Option<&ServiceHealth>) -> [String; 7] {
 /// Returns the style of the row of a service.
 pub(crate) fn row_style(state: ServiceState) -> Style {
     match state {
-        ServiceState::Down => style("dead"),
-        ServiceState::Degraded => style("suspect"),
-        ServiceState::Healthy | ServiceState::Unknown => style("alive"),
+        ServiceState::Down => ERROR,
+        ServiceState::Degraded => WARNING,
+        ServiceState::Healthy | ServiceState::Unknown => PLAIN,
     }
 }
 

@@ -4,7 +4,7 @@ use crate::terminal::terminal_width;
 use anstyle::{AnsiColor, Style};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::problems;
-use astromesh_core::api::{Problem, Severity, SystemStatus};
+use astromesh_core::api::{MemberState, Problem, Severity, SystemStatus};
 use astromesh_core::text::{excerpt, one_line};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -50,8 +50,8 @@ pub(crate) fn problem_line(problem: &Problem) -> String {
         text = wrap(&text, width.saturating_sub(2));
     }
     match problem.severity {
-        Severity::Error => styled(style("dead"), &format!("! {text}")),
-        Severity::Warning => styled(style("suspect"), &format!("! {text}")),
+        Severity::Error => styled(ERROR, &format!("! {text}")),
+        Severity::Warning => styled(WARNING, &format!("! {text}")),
         Severity::Resolved | Severity::Intended => {
             styled(Style::new().dimmed(), &format!("  {text}"))
         }
@@ -85,10 +85,7 @@ pub(crate) fn node_troubles<'a>(
             "run the command again when that is solved"
         };
         let line = format!("! {names}{more}: {}; {next}", excerpt(reason));
-        lines.push(styled(
-            style(if is_pending { "suspect" } else { "dead" }),
-            &line,
-        ));
+        lines.push(styled(if is_pending { WARNING } else { ERROR }, &line));
     }
     lines
 }
@@ -111,12 +108,21 @@ fn wrap(text: &str, width: usize) -> String {
     wrapped
 }
 
-/// Returns the style for a member with this status.
-pub(crate) fn style(status: &str) -> Style {
-    match status {
-        "alive" => Style::new(),
-        "dead" => AnsiColor::Red.on_default(),
-        _ => AnsiColor::Yellow.on_default(),
+/// The style of what has failed.
+pub(crate) const ERROR: Style = AnsiColor::Red.on_default();
+
+/// The style of what needs attention.
+pub(crate) const WARNING: Style = AnsiColor::Yellow.on_default();
+
+/// The style of what works.
+pub(crate) const PLAIN: Style = Style::new();
+
+/// Returns the style for a member in this state.
+pub(crate) fn style(state: &MemberState) -> Style {
+    match state {
+        MemberState::Alive => PLAIN,
+        MemberState::Dead => ERROR,
+        _ => WARNING,
     }
 }
 

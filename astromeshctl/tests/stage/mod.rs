@@ -222,7 +222,7 @@ pub fn member(name: &str) -> MemberStatus {
         node_id: format!("id-of-{name}"),
         name: name.to_owned(),
         url: format!("http://{name}:8000"),
-        status: "alive".to_owned(),
+        status: "alive".into(),
         since_seconds: 840.0,
         silent_seconds: 0.4,
         draining: false,
@@ -251,7 +251,7 @@ pub fn member(name: &str) -> MemberStatus {
 /// A member that is not alive. `reason` and `next` are the explanations of the daemon.
 pub fn not_alive(name: &str, status: &str, since: f64, reason: &str, next: &str) -> MemberStatus {
     MemberStatus {
-        status: status.to_owned(),
+        status: status.into(),
         since_seconds: since,
         reason: Some(reason.to_owned()),
         next: Some(next.to_owned()),
@@ -263,7 +263,7 @@ pub fn not_alive(name: &str, status: &str, since: f64, reason: &str, next: &str)
 pub fn ejected(name: &str, reason: &str) -> MemberStatus {
     MemberStatus {
         routing: RoutingStatus {
-            state: "ejected".to_owned(),
+            state: "ejected".into(),
             since_seconds: Some(12.0),
             reason: Some(reason.to_owned()),
             ejected_for: Vec::new(),
@@ -389,7 +389,7 @@ pub fn alone() -> SystemStatus {
     mesh.leader = None;
     mesh.seeds = vec![SeedStatus {
         url: "http://seed:8000".to_owned(),
-        status: "failing".to_owned(),
+        status: "failing".into(),
         reason: Some("connection refused".to_owned()),
         addresses: Vec::new(),
     }];

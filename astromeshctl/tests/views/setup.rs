@@ -77,7 +77,7 @@ async fn a_self_signed_provider_gets_a_hint() {
     let server = mesh.worker().daemon.address();
     let provider = format!("providers: [{{name: far, base_url: 'https://{server}/v1'}}]");
     let _spare = mesh.start_spare(&provider, |_| {}).await;
-    assert_named(&mesh, &["far is self-signed", "SSL_CERT_FILE"], FAILS).await;
+    assert_named(&mesh, &["far", "self-signed", "SSL_CERT_FILE"], FAILS).await;
 }
 
 #[test]

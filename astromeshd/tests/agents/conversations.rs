@@ -413,7 +413,7 @@ async fn turns_of_both_sides_of_a_partition_are_in_one_order() {
         let members = node.mesh().await.members;
         members
             .iter()
-            .filter(|member| member.status == "dead")
+            .filter(|member| member.status.as_str() == "dead")
             .count()
     };
     eventually("the sides are apart", async || {

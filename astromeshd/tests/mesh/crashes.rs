@@ -177,7 +177,7 @@ async fn a_resumed_leader_rejoins_and_does_not_lead_on_old_data() {
         async || {
             for node in &nodes {
                 let mesh = node.mesh().await;
-                if member(&mesh, &leader).is_none_or(|member| member.status != "dead") {
+                if member(&mesh, &leader).is_none_or(|member| member.status.as_str() != "dead") {
                     return false;
                 }
             }
@@ -288,7 +288,7 @@ async fn halves_are_apart(nodes: &[DaemonProcess]) -> bool {
                     } else {
                         "dead"
                     };
-                    member.status == expected
+                    member.status.as_str() == expected
                 });
             let leads = mesh
                 .leader
@@ -324,10 +324,14 @@ async fn a_node_that_is_killed_while_it_stops_is_not_dead() {
     let gateway = &nodes[0];
     eventually("the worker has left", async || {
         let mesh = gateway.mesh().await;
-        let is_dead = |status: &String| status == "dead";
-        assert!(!mesh.members.iter().any(|member| is_dead(&member.status)));
+        assert!(
+            !mesh
+                .members
+                .iter()
+                .any(|member| member.status.as_str() == "dead")
+        );
         let mut departed = mesh.departed.iter();
-        departed.any(|node| node.name == "worker-1" && node.status == "left")
+        departed.any(|node| node.name == "worker-1" && node.status.as_str() == "left")
     })
     .await;
 }

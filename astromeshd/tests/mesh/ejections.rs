@@ -39,7 +39,7 @@ async fn run_until(gateway: &Daemon, name: &str, state: &str) -> MemberStatus {
             run(gateway, "served", "hello").await;
         }
         let member = status_of(gateway, name).await;
-        ok_if(member.routing.state == state, member)
+        ok_if(member.routing.state.as_str() == state, member)
     })
     .await
 }
@@ -64,7 +64,7 @@ async fn the_status_shows_why_a_node_was_ejected() {
     wait_for_members(&[&gateway, &failing, &healthy]).await;
     assert_eq!(
         status_of(&gateway, "failing").await.routing.state,
-        "healthy"
+        "healthy".into()
     );
 
     let member = run_until(&gateway, "failing", "ejected").await;
@@ -77,7 +77,7 @@ async fn the_status_shows_why_a_node_was_ejected() {
     assert!(member.routing.failures >= 3);
     assert_eq!(
         status_of(&gateway, "healthy").await.routing.state,
-        "healthy"
+        "healthy".into()
     );
     let metrics = get(&gateway, "/metrics").await;
     let metrics = String::from_utf8(metrics.body).unwrap();
@@ -215,7 +215,7 @@ async fn an_agent_whose_only_node_is_dead_is_unavailable_and_not_unknown() {
     })
     .await;
     eventually("the node is dead", async || {
-        status_of(&gateway, "only").await.status == "dead"
+        status_of(&gateway, "only").await.status.as_str() == "dead"
     })
     .await;
     let answer = run(&gateway, "served", "hello").await;
@@ -224,7 +224,7 @@ async fn an_agent_whose_only_node_is_dead_is_unavailable_and_not_unknown() {
     assert!(detail.contains("(only: dead for "), "{detail}");
     assert!(answer.headers.contains_key("retry-after"));
     let agent: AgentStatus = get(&gateway, "/v1/agents/served").await.json().unwrap();
-    assert_eq!(agent.nodes[0].status, "dead");
+    assert_eq!(agent.nodes[0].status.as_str(), "dead");
     assert_eq!(run(&gateway, "unknown", "hello").await.status, 404);
     gateway.kill().await;
 }

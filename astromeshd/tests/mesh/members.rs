@@ -120,7 +120,7 @@ async fn a_node_that_left_gets_no_requests_and_can_rejoin() {
     assert_eq!(get(&one, "/healthz").await.status, 200);
     let ready = get(&one, "/readyz").await;
     assert_eq!(ready.status, 503);
-    assert_eq!(ready.json::<Readiness>().unwrap().status, "left");
+    assert_eq!(ready.json::<Readiness>().unwrap().status.as_str(), "left");
     assert_eq!(run(&one, "echo", "hello").await.status, 503);
     assert_eq!(get(&one, "/v1/mesh/state").await.status, 200);
     assert_eq!(
@@ -154,7 +154,7 @@ async fn a_stopped_worker_leaves_the_mesh_before_it_stops() {
         let departed = status.mesh.unwrap().departed;
         departed
             .iter()
-            .any(|node| node.name == "worker-1" && node.status == "left")
+            .any(|node| node.name == "worker-1" && node.status.as_str() == "left")
     })
     .await;
     for _ in 0..5 {
@@ -218,7 +218,7 @@ async fn the_system_status_lists_members_and_seeds() {
     assert!(mesh.joined && !mesh.left && !mesh.draining);
     assert_eq!(mesh.members.iter().filter(|member| member.here).count(), 1);
     assert_eq!(mesh.seeds[0].url, gateway.url().to_string());
-    assert_eq!(mesh.seeds[0].status, "joined");
+    assert_eq!(mesh.seeds[0].status.as_str(), "joined");
     drop(two);
 }
 

@@ -5,7 +5,7 @@ use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas
 use crate::support::{
     eventually, get, node_that_ran, open, post, post_with, run, start_node, steady_member,
 };
-use astromesh_core::api::{ChoiceReason, EXPLAIN_HEADER, SystemStatus};
+use astromesh_core::api::{AttemptOutcome, ChoiceReason, EXPLAIN_HEADER, SystemStatus};
 use astromesh_core::http::{Body, BoxError};
 use astromeshd::Daemon;
 use futures_util::{StreamExt, stream};
@@ -79,7 +79,9 @@ async fn ejection(gateway: &Daemon, name: &str) -> Option<String> {
     let status: SystemStatus = get(gateway, "/v1/system/status").await.json().unwrap();
     let mut members = status.mesh.unwrap().members.into_iter();
     let routing = members.find(|member| member.name == name).unwrap().routing;
-    routing.reason.filter(|_| routing.state == "ejected")
+    routing
+        .reason
+        .filter(|_| routing.state.as_str() == "ejected")
 }
 
 async fn run_until_ejected(gateway: &Daemon, name: &str) {
@@ -275,7 +277,10 @@ async fn a_retry_has_its_cause_in_the_explanation_and_the_metrics() {
     assert_eq!(answer.status, 200, "{}", answer.detail());
     let choices = answer.headers[EXPLAIN_HEADER].to_str().unwrap();
     let choices: Vec<ChoiceReason> = serde_json::from_str(&choices.replace("%20", " ")).unwrap();
-    let outcomes: Vec<_> = choices.iter().map(|it| it.outcome.as_deref()).collect();
+    let outcomes: Vec<_> = choices
+        .iter()
+        .map(|it| it.outcome.as_ref().map(AttemptOutcome::as_str))
+        .collect();
     assert_eq!(outcomes, [Some("not_sent"), Some("unavailable"), None]);
     let detail = choices[1].detail.as_deref().unwrap();
     let expected = "HTTP 503 Service Unavailable: agent \"echo-2\" at ";

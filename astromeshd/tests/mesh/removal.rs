@@ -72,7 +72,9 @@ impl Machine {
             let status = client.get::<SystemStatus>(&self.url, "/v1/system/status");
             let mesh = status.await.ok().and_then(|status| status.mesh);
             let members = mesh.map(|mesh| mesh.members).unwrap_or_default();
-            let alive = members.iter().filter(|member| member.status == "alive");
+            let alive = members
+                .iter()
+                .filter(|member| member.status.as_str() == "alive");
             let mut alive: Vec<&str> = alive.map(|member| &*member.name).collect();
             alive.sort_unstable();
             ok_if(alive == expected, alive.join(", "))

@@ -60,7 +60,7 @@ async fn a_node_is_not_ready_until_its_seed_name_resolves() {
     wait_until_joined(&ana).await;
     assert_eq!(readiness(&ana).await.0, 200);
     let seed = seed_of(&ana).await;
-    assert_eq!((&*seed.url, &*seed.status), (SEED, "itself"));
+    assert_eq!((&*seed.url, seed.status.as_str()), (SEED, "itself"));
 
     let bob = node_with_service_seed("bob", &dns).await;
     wait_for_members(&[&ana, &bob]).await;
@@ -68,7 +68,7 @@ async fn a_node_is_not_ready_until_its_seed_name_resolves() {
     let cid = node_with_service_seed("cid", &dns).await;
     wait_for_members(&[&ana, &bob, &cid]).await;
     let seed = seed_of(&cid).await;
-    assert_eq!((&*seed.url, &*seed.status), (SEED, "joined"));
+    assert_eq!((&*seed.url, seed.status.as_str()), (SEED, "joined"));
     let mut addresses = [ana.url().to_string(), bob.url().to_string()];
     addresses.sort();
     assert_eq!(seed.addresses, addresses);
@@ -117,7 +117,7 @@ async fn a_node_with_a_dead_seed_joins_once_dns_lists_a_live_one() {
     })
     .await;
     let seed = seed_of(&cid).await;
-    assert_eq!(seed.status, "failing");
+    assert_eq!(seed.status.as_str(), "failing");
     let expected = format!("http://{old_address}: ");
     assert!(seed.reason.unwrap().starts_with(&expected));
 
@@ -163,7 +163,7 @@ async fn each_address_of_a_name_is_a_seed() {
     let all: Vec<&Daemon> = nodes.iter().collect();
     wait_for_members(&all).await;
     let shown = seed_of(&nodes[2]).await;
-    assert_eq!((&*shown.url, &*shown.status), (&*seed, "joined"));
+    assert_eq!((&*shown.url, shown.status.as_str()), (&*seed, "joined"));
     assert_eq!(shown.addresses.len(), 4, "{:?}", shown.addresses);
 }
 
@@ -184,7 +184,7 @@ async fn a_link_local_address_from_dns_is_not_used_as_a_seed() {
     dns.set_service(SERVICE, &[metadata]);
     let ana = node_with_service_seed("ana", &dns).await;
     let seed = seed_of(&ana).await;
-    assert_eq!(seed.status, "failing");
+    assert_eq!(seed.status.as_str(), "failing");
     let expected = "cannot be resolved: it has no address that may be called";
     assert_eq!(seed.reason.as_deref(), Some(expected));
     assert_eq!(ana.view().unwrap().seeds, []);
@@ -209,7 +209,7 @@ async fn the_system_resolver_is_used_if_no_name_server_is_set() {
     let seed = format!("http://localhost:{}", first.address().port());
     let second = node("second", "127.0.0.1", 0, &seed, &[]).await;
     wait_for_members(&[&first, &second]).await;
-    assert_eq!(seed_of(&second).await.status, "joined");
+    assert_eq!(seed_of(&second).await.status.as_str(), "joined");
 }
 
 /// Debian lists the name of the machine in `/etc/hosts` as 127.0.1.1.

@@ -35,7 +35,10 @@ async fn wait_for_sleepers(client: &Client, daemon: &Daemon, count: usize) -> Me
         let mesh = mesh_of(client, daemon).await;
         let departed = mesh.departed.iter();
         ok_if(
-            departed.filter(|node| node.status == "asleep").count() == count,
+            departed
+                .filter(|node| node.status.as_str() == "asleep")
+                .count()
+                == count,
             mesh,
         )
     })

@@ -137,7 +137,12 @@ async fn each_node_and_each_view_names_the_agent_that_fails_and_why() {
             current.map(|problem| problem.text).collect::<Vec<_>>(),
             ["agent billing is down: requests fail on worker (HTTP 500: no <b>database)"]
         );
-        assert!(status.members.iter().all(|it| shown_status(it) == "alive"));
+        assert!(
+            status
+                .members
+                .iter()
+                .all(|it| shown_status(it).as_str() == "alive")
+        );
 
         let state = r#"astromesh_service_state{type="agent",name="billing",state="down"} 1"#;
         assert!(text(node, "/metrics").await.contains(state));

@@ -64,7 +64,7 @@ async fn a_drained_node_gets_no_requests_and_stays_listed_after_it_leaves() {
     one.stop().await;
     let mesh = until(&gateway, "node has left", |mesh| !mesh.departed.is_empty()).await;
     let departed = &mesh.departed[0];
-    assert_eq!((&*departed.name, &*departed.status), ("one", "left"));
+    assert_eq!((&*departed.name, departed.status.as_str()), ("one", "left"));
     assert_eq!(departed.reason.as_deref(), Some("kernel"));
     let state = get(&gateway, "/v1/mesh/state").await;
     assert!(!String::from_utf8(state.body).unwrap().contains(&id));

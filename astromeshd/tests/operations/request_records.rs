@@ -7,7 +7,9 @@ use crate::support::{
     STEADY, client, eventually, get, kill_and_wait, open, post, post_with, run, settle, start_node,
     steady_member,
 };
-use astromesh_core::api::{RequestList, RequestOutcome, RequestRecord, RequestTokens, ServiceKind};
+use astromesh_core::api::{
+    AttemptOutcome, RequestList, RequestOutcome, RequestRecord, RequestTokens, ServiceKind,
+};
 use astromesh_core::http::{Answer, Body, empty};
 use astromesh_core::report::request_steps::steps;
 use astromeshd::Daemon;
@@ -151,7 +153,10 @@ async fn any_node_shows_the_wait_the_first_token_and_the_tokens_of_a_request() {
     assert_eq!(request.tokens, tokens);
     let last = request.attempts.last().unwrap();
     assert_eq!(
-        (last.place().as_str(), last.outcome.as_deref()),
+        (
+            last.place().as_str(),
+            last.outcome.as_ref().map(AttemptOutcome::as_str)
+        ),
         ("gpu/p", Some("success"))
     );
     assert_eq!(ended(&gateway, "min_ms=4000").await.id, "second");
@@ -190,7 +195,10 @@ async fn a_record_has_the_kind_of_an_error_and_not_its_text() {
             "unavailable"
         };
         assert_eq!(
-            request.attempts[0].outcome.as_deref(),
+            request.attempts[0]
+                .outcome
+                .as_ref()
+                .map(AttemptOutcome::as_str),
             Some(expected),
             "{request:?}"
         );
@@ -231,11 +239,17 @@ async fn a_mid_stream_failover_is_an_attempt_and_a_lost_node_is_named() {
         panic!("{request:?}");
     };
     assert_eq!(
-        (first.node.as_str(), first.outcome.as_deref()),
+        (
+            first.node.as_str(),
+            first.outcome.as_ref().map(AttemptOutcome::as_str)
+        ),
         (lost, Some("broke_off"))
     );
     assert_eq!(
-        (second.node.as_str(), second.outcome.as_deref()),
+        (
+            second.node.as_str(),
+            second.outcome.as_ref().map(AttemptOutcome::as_str)
+        ),
         (workers[0].0, Some("success"))
     );
     assert!(second.after_tokens.is_some_and(|tokens| tokens > 0));

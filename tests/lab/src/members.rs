@@ -10,7 +10,7 @@ pub async fn all_alive(nodes: &[DaemonProcess]) -> bool {
         let Some(mesh) = node.try_mesh().await else {
             return false;
         };
-        let is_alive = |member: &MemberStatus| member.status == "alive";
+        let is_alive = |member: &MemberStatus| member.status.as_str() == "alive";
         if mesh.members.len() != nodes.len() || !mesh.members.iter().all(is_alive) {
             return false;
         }

@@ -3,7 +3,7 @@
 use crate::Agents;
 use crate::tools::tool_names;
 use astromesh_core::api::{
-    AgentList, AgentServer, AgentStatus, Carrier, HOPS_HEADER, UnavailableAgent,
+    AgentList, AgentServer, AgentStatus, Carrier, HOPS_HEADER, MemberState, UnavailableAgent,
 };
 use astromesh_core::http::response::{Response, error_response, json};
 use astromesh_router::Need;
@@ -157,7 +157,7 @@ impl Agents {
                     node_id: member.id().to_string(),
                     name: member.name().to_string(),
                     url: member.url().to_string(),
-                    status: member.status.to_string(),
+                    status: member.status.into(),
                     active_requests: server.map(|server| server.active_requests),
                 };
                 add(&mut agents, agent.as_str(), server, node);
@@ -204,7 +204,10 @@ impl Agents {
 
 /// Whether a node can run the agent now.
 fn can_run(agent: &AgentStatus) -> bool {
-    agent.nodes.iter().any(|node| node.status != "dead")
+    agent
+        .nodes
+        .iter()
+        .any(|node| node.status != MemberState::Dead)
 }
 
 /// Adds what a node without a mesh can run.
@@ -214,7 +217,7 @@ fn add_all(agents: &mut ByName, servers: &[AgentServer], name: &str, url: &Url) 
             node_id: String::new(),
             name: name.to_owned(),
             url: url.to_string(),
-            status: "alive".to_owned(),
+            status: MemberState::Alive,
             active_requests: Some(server.active_requests),
         };
         add(agents, &server.name, Some(server), node);

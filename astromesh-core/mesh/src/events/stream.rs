@@ -5,7 +5,7 @@
 //! state.
 
 use super::{EventLog, Latest, Next, unix_seconds};
-use astromesh_core::api::{MeshEvent, MeshStatus};
+use astromesh_core::api::{MemberState, MeshEvent, MeshStatus};
 use futures_util::stream::{self, Stream, StreamExt};
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
@@ -121,7 +121,7 @@ fn reset(id: u64, reason: &str, status: MeshStatus) -> MeshEvent {
 }
 
 fn summary(mesh: &MeshStatus) -> String {
-    let count = |status: &str| {
+    let count = |status: MemberState| {
         let members = mesh.members.iter();
         members.filter(|member| member.status == status).count()
     };
@@ -129,7 +129,11 @@ fn summary(mesh: &MeshStatus) -> String {
         Some(leader) => format!("the leader is {}", leader.name),
         None => "there is no leader".to_owned(),
     };
-    let (alive, suspect, dead) = (count("alive"), count("suspect"), count("dead"));
+    let (alive, suspect, dead) = (
+        count(MemberState::Alive),
+        count(MemberState::Suspect),
+        count(MemberState::Dead),
+    );
     format!("{alive} alive, {suspect} suspect, {dead} dead; {leader}")
 }
 

@@ -140,7 +140,10 @@ impl ProviderClient {
                 Ok(response)
             }
             Ok(Err(HttpError::NotSent(cause))) => {
-                let reason = format!("cannot be reached: {}", cause.reason());
+                let mut reason = format!("cannot be reached: {}", cause.reason());
+                if cause.has_unknown_authority() {
+                    reason += "; if it is self-signed or from your own authority, add it to those of the system, or name it in SSL_CERT_FILE";
+                }
                 Err(NoAnswer::new(NoAnswerKind::NotSent, reason))
             }
             Ok(Err(error)) => {

@@ -1,6 +1,7 @@
 //! Why a model server has not answered a request. This stays a value until it is known that the client gets it.
 
 use crate::endpoint::error_words::ErrorWords;
+use astromesh_core::api::AttemptOutcome;
 use astromesh_core::http::full;
 use astromesh_core::http::response::Response;
 use astromesh_core::model_api::size_refusal;
@@ -66,17 +67,17 @@ impl NoAnswer {
         }
     }
 
-    /// The outcome of the attempt, by the names that attempts at nodes have.
-    pub(crate) fn outcome_name(&self) -> &'static str {
+    /// The outcome of the attempt, for the record of the request.
+    pub(crate) fn outcome(&self) -> AttemptOutcome {
         match &self.kind {
-            NoAnswerKind::Error(reply) if reply.status.is_client_error() => "refused",
-            NoAnswerKind::Error(_) => "server_error",
-            NoAnswerKind::Incomplete(_) | NoAnswerKind::Aborted => "broke_off",
-            NoAnswerKind::Broken => "broken",
-            NoAnswerKind::Late => "timeout",
-            NoAnswerKind::NotSent => "not_sent",
-            NoAnswerKind::LacksApi | NoAnswerKind::TooManyRequests(_) => "rejected",
-            NoAnswerKind::Unavailable => "unavailable",
+            NoAnswerKind::Error(reply) if reply.status.is_client_error() => AttemptOutcome::Refused,
+            NoAnswerKind::Error(_) => AttemptOutcome::ServerError,
+            NoAnswerKind::Incomplete(_) | NoAnswerKind::Aborted => AttemptOutcome::BrokeOff,
+            NoAnswerKind::Broken => AttemptOutcome::Broken,
+            NoAnswerKind::Late => AttemptOutcome::Timeout,
+            NoAnswerKind::NotSent => AttemptOutcome::NotSent,
+            NoAnswerKind::LacksApi | NoAnswerKind::TooManyRequests(_) => AttemptOutcome::Rejected,
+            NoAnswerKind::Unavailable => AttemptOutcome::Unavailable,
         }
     }
 

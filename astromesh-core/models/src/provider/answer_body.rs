@@ -3,6 +3,7 @@
 use crate::endpoint::client::ProviderClient;
 use crate::provider::open_request::OpenRequest;
 use crate::stall::progress::ProgressReporter;
+use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::local_address::{CHECK_INTERVAL, LocalAddress};
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, empty};
@@ -39,7 +40,7 @@ pub(crate) struct AnswerBody {
     /// Rings when the present pause is no longer short, or earlier. Most answers arrive in one piece and need none.
     alarm: Option<Pin<Box<Sleep>>>,
     /// Ends with the reason when the server is given up during a long pause.
-    long_pause: Option<BoxFuture<'static, String>>,
+    long_pause: Option<BoxFuture<'static, BoxError>>,
     /// Ends with the reason when this node stops to run models.
     halted: BoxFuture<'static, String>,
 }
@@ -86,7 +87,7 @@ fn give_up(
     limit: Duration,
     local: LocalAddress,
     start: Instant,
-) -> BoxFuture<'static, String> {
+) -> BoxFuture<'static, BoxError> {
     let (provider, wanted) = (Arc::clone(&open.provider), Arc::clone(&open.wanted));
     let (rest, has_other_server) = (open.rest.clone(), Arc::clone(&open.has_other_server));
     Box::pin(async move {
@@ -102,22 +103,25 @@ fn give_up(
                 log::warn!("a response of {server} was cut off: {reason}");
                 reason
             }
-            reason = provider.health.wait_until_down(&wanted, start, can_move) => reason.to_owned(),
+            reason = provider.health.wait_until_down(&wanted, start, can_move) => reason.into(),
         }
     })
 }
 
 /// Waits until a pause has lasted too long, or this machine has lost the address that the connection uses. Returns which.
-async fn overdue(limit: Duration, local: &LocalAddress, start: Instant) -> String {
+async fn overdue(limit: Duration, local: &LocalAddress, start: Instant) -> BoxError {
     let mut left = limit.saturating_sub(start.elapsed());
     while !left.is_zero() {
         sleep(left.min(CHECK_INTERVAL)).await;
         if local.is_lost() {
-            return "this machine is in another network now".to_owned();
+            return "this machine is in another network now".into();
         }
         left = limit.saturating_sub(start.elapsed());
     }
-    format!("no data for {limit:?} (spec.limits.inference_idle_timeout)")
+    CutOff::Limit(format!(
+        "no data for {limit:?} (spec.limits.inference_idle_timeout)"
+    ))
+    .into()
 }
 
 /// Ready from `due` on, which never becomes earlier. The alarm is set again only after it has rung.
@@ -170,7 +174,7 @@ impl hyper::body::Body for AnswerBody {
                     .long_pause
                     .get_or_insert_with(|| give_up(open, this.limit, this.local.clone(), start));
                 let reason = ready!(pause.as_mut().poll(context));
-                Some(Err(reason.into()))
+                Some(Err(reason))
             }
         };
         (this.paused, this.long_pause) = (None, None);

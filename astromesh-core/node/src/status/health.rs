@@ -8,7 +8,7 @@ use crate::status::servers::{self, LIST_TIMEOUT};
 use crate::status::{services, warnings};
 use astromesh_core::api::{
     CLIENT_HEADER, Condition, HealthReport, MeshHealth, MeshStatus, NodeServers, NodeStatus,
-    PeerStatus, Readiness, RequestStatus, SeedStatus, SystemStatus, single_copies,
+    PeerStatus, Readiness, RequestStatus, SeedState, SeedStatus, SystemStatus, single_copies,
 };
 use astromesh_core::config::settings::{Service, StaticPeer};
 use astromesh_core::http::response::common_error;
@@ -190,14 +190,12 @@ fn living(view: &View) -> usize {
 
 /// Describes the state of each seed.
 fn joining(seeds: &[SeedStatus]) -> String {
-    let each = seeds
-        .iter()
-        .map(|seed| match (&seed.reason, seed.status.as_str()) {
-            (Some(why), _) => format!("seed {} fails: {why}", seed.url),
-            (None, "joined") => format!("seed {} answered", seed.url),
-            (None, "itself") => format!("seed {} is this node", seed.url),
-            (None, _) => format!("connecting to seed {}", seed.url),
-        });
+    let each = seeds.iter().map(|seed| match (&seed.reason, &seed.status) {
+        (Some(why), _) => format!("seed {} fails: {why}", seed.url),
+        (None, SeedState::Joined) => format!("seed {} answered", seed.url),
+        (None, SeedState::Itself) => format!("seed {} is this node", seed.url),
+        (None, _) => format!("connecting to seed {}", seed.url),
+    });
     match each.collect::<Vec<_>>() {
         none if none.is_empty() => "starting to join".to_owned(),
         each => format!("trying to join: {}", each.join("; ")),

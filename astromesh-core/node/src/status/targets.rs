@@ -3,7 +3,7 @@
 
 use crate::api::call::{Call, HandlerResult};
 use crate::status::services;
-use astromesh_core::api::{MeshStatus, TargetGroup, TargetLabels};
+use astromesh_core::api::{MemberState, MeshStatus, TargetGroup, TargetLabels};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::json;
 use hyper::StatusCode;
@@ -32,15 +32,19 @@ fn of_mesh(mesh: &MeshStatus) -> Vec<TargetGroup> {
                 .services
                 .contains(&Service::Observability.to_string());
         let Some(role) = &member.role else { continue };
-        match member.status.as_str() {
-            "alive" | "suspect" if has_metrics => {
+        match member.status {
+            MemberState::Alive | MemberState::Suspect if has_metrics => {
                 alive.push(group(&member.url, &member.name, role));
             }
-            "dead" => dead.push(group(&member.url, &member.name, role)),
+            MemberState::Dead => dead.push(group(&member.url, &member.name, role)),
             _ => {}
         }
     }
-    for node in mesh.departed.iter().filter(|node| node.status == "dead") {
+    for node in mesh
+        .departed
+        .iter()
+        .filter(|node| node.status == MemberState::Dead)
+    {
         dead.extend(
             node.role
                 .as_ref()

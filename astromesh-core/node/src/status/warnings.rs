@@ -17,22 +17,16 @@ pub(crate) fn all(app: &App) -> Vec<String> {
     all
 }
 
-/// Names the variables that may explain why a provider cannot be reached by HTTPS. Many machines have a proxy for other programs, so
+/// Names the variable that may explain why a provider cannot be reached by HTTPS. Many machines have a proxy for other programs, so
 /// that alone is no problem.
 fn https_advice(app: &App) -> Vec<String> {
     let mut variables = ["HTTPS_PROXY", "https_proxy"].into_iter();
     let proxy = variables.find(|name| app.settings.environment.get(name).is_some());
     let mut advice = Vec::new();
     for provider in app.models.providers().status() {
-        let (name, Some(trouble)) = (provider.name, provider.trouble) else {
-            continue;
-        };
-        // Only the text of the error of rustls is left.
-        if trouble.contains("UnknownIssuer") || trouble.contains("CaUsedAsEndEntity") {
-            advice.push(format!(
-                "the certificate of the provider {name} is self-signed, or from an unknown authority: add it to those of the system, or name it in SSL_CERT_FILE"
-            ));
-        } else if let Some(variable) = proxy
+        let name = provider.name;
+        if let Some(variable) = proxy
+            && provider.trouble.is_some()
             && provider.url.starts_with("https:")
         {
             advice.push(format!(

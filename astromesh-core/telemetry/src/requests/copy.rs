@@ -35,7 +35,7 @@ fn attempt(old: &mut RequestAttempt, new: &RequestAttempt) {
         server: reusing(&mut old.server, &new.server),
         node_choice: choice(&mut old.node_choice, new.node_choice.as_ref()),
         server_choice: choice(&mut old.server_choice, new.server_choice.as_ref()),
-        outcome: reusing(&mut old.outcome, &new.outcome),
+        outcome: new.outcome.clone(),
         ..*new
     };
 }

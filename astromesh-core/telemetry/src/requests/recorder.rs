@@ -2,8 +2,8 @@
 
 use crate::requests::copy;
 use astromesh_core::api::{
-    CandidateStatus, ChoiceReason, RecordedChoice, Refusal, RequestAttempt, RequestOutcome,
-    RequestRecord, RequestTokens, ServiceKind,
+    AttemptOutcome, CandidateStatus, ChoiceReason, RecordedChoice, Refusal, RequestAttempt,
+    RequestOutcome, RequestRecord, RequestTokens, ServiceKind,
 };
 use astromesh_core::clock;
 use hyper::StatusCode;
@@ -125,13 +125,11 @@ impl Recorder {
     }
 
     /// Its answer has broken off after so many tokens, so the next attempts are mid-stream failovers. `outcome` ends the last one.
-    pub fn begin_failover(&self, tokens: usize, outcome: &str) {
+    pub fn begin_failover(&self, tokens: usize, outcome: &AttemptOutcome) {
         let mut state = self.0.lock();
         state.after_tokens = Some(tokens as u64);
         if let Some(last) = state.attempts.last_mut() {
-            last.recorded
-                .outcome
-                .get_or_insert_with(|| outcome.to_owned());
+            last.recorded.outcome.get_or_insert_with(|| outcome.clone());
         }
     }
 
@@ -191,9 +189,9 @@ impl Recorder {
     }
 
     /// The model server of the present attempt has not answered. A further server, or the end of the whole attempt, follows.
-    pub fn end_server(&self, outcome: &str) {
+    pub fn end_server(&self, outcome: &AttemptOutcome) {
         if let Some(last) = self.0.lock().attempts.last_mut() {
-            last.recorded.outcome = Some(outcome.to_owned());
+            last.recorded.outcome = Some(outcome.clone());
         }
     }
 
@@ -332,14 +330,14 @@ impl AttemptRecorder {
     }
 
     /// Ends the attempt. `detail` says the outcome in words, for a client that wants an explanation.
-    pub fn end(&self, outcome: &str, detail: impl FnOnce() -> String) {
+    pub fn end(&self, outcome: &AttemptOutcome, detail: impl FnOnce() -> String) {
         if let Some(attempt) = self.recorder.0.lock().last_with(self.number) {
             attempt
                 .recorded
                 .outcome
-                .get_or_insert_with(|| outcome.to_owned());
+                .get_or_insert_with(|| outcome.clone());
             if let Some(explained) = &mut attempt.explained {
-                (explained.outcome, explained.detail) = (Some(outcome.to_owned()), Some(detail()));
+                (explained.outcome, explained.detail) = (Some(outcome.clone()), Some(detail()));
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult, Exit};
-use crate::terminal::text::{style, styled};
+use crate::terminal::text::{ERROR, styled};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::drain::{self, DrainKind};
 use astromesh_core::api::{Drained, ServiceHealth};
@@ -99,7 +99,7 @@ fn warning(node: &str, lost: &[ServiceHealth]) -> String {
     let names = some_of(&names.collect::<Vec<_>>());
     let whose = if lost.len() == 1 { "its" } else { "their" };
     let line = format!("! {node} has the last replica of {names}: {whose} requests fail now");
-    format!("\n{}", styled(style("dead"), &line))
+    format!("\n{}", styled(ERROR, &line))
 }
 
 fn to_json(drained: &Drained, lost: &[ServiceHealth]) -> String {

@@ -6,7 +6,7 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
 use astromesh_client::status::mesh_of;
-use astromesh_core::api::{MeshStatus, SeedStatus};
+use astromesh_core::api::{MemberState, MeshStatus, SeedState, SeedStatus};
 use astromesh_core::report::mesh_summary::count;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -69,7 +69,11 @@ async fn has_left(daemon: &DaemonClient) -> Result<bool, ClientError> {
 
 /// Why a node that sees no other has not joined. `None` if it was the only node of its mesh before it left.
 fn why_alone(mesh: &MeshStatus, had_left: bool) -> Option<&'static str> {
-    if mesh.seeds.iter().any(|seed| seed.status != "itself") {
+    if mesh
+        .seeds
+        .iter()
+        .any(|seed| seed.status != SeedState::Itself)
+    {
         Some("no other node answers; the node keeps trying")
     } else {
         (!had_left).then_some("it knows no other node")
@@ -82,7 +86,8 @@ async fn settled(daemon: &DaemonClient) -> Result<MeshStatus, ClientError> {
     loop {
         let seen = daemon.status().await?;
         let mesh = mesh_of(&seen, daemon)?;
-        let has_failed = |seed: &SeedStatus| matches!(&*seed.status, "failing" | "itself");
+        let has_failed =
+            |seed: &SeedStatus| matches!(seed.status, SeedState::Failing | SeedState::Itself);
         let has_ended = mesh.joined || mesh.seeds.iter().all(has_failed);
         if living(mesh) > 1 || has_ended || Instant::now() >= deadline {
             return Ok(mesh.clone());
@@ -95,6 +100,8 @@ async fn settled(daemon: &DaemonClient) -> Result<MeshStatus, ClientError> {
 fn living(mesh: &MeshStatus) -> usize {
     let members = mesh.members.iter();
     members
-        .filter(|member| member.here || matches!(&*member.status, "alive" | "suspect"))
+        .filter(|member| {
+            member.here || matches!(member.status, MemberState::Alive | MemberState::Suspect)
+        })
         .count()
 }

@@ -189,7 +189,7 @@ fn cells(member: &MemberStatus) -> Vec<String> {
     };
     vec![
         name(member),
-        one_line(shown_status(member)),
+        one_line(shown_status(member).as_str()),
         age(status_age(member)),
         without_scheme(&url).to_owned(),
         known(member.role.as_ref()),
@@ -206,7 +206,7 @@ fn cells(member: &MemberStatus) -> Vec<String> {
 fn all_cells(member: &MemberStatus) -> Vec<String> {
     vec![
         name(member),
-        one_line(shown_status(member)),
+        one_line(shown_status(member).as_str()),
         age(status_age(member)),
         one_line(&member.url),
         known(member.role.as_ref()),
@@ -236,7 +236,7 @@ fn departed_cell(node: &DepartedNode, column: &Column) -> String {
     match column.title {
         "  NAME" => format!("  {}", one_line(&node.name)),
         "NAME" => one_line(&node.name),
-        "STATUS" => one_line(&node.status),
+        "STATUS" => one_line(node.status.as_str()),
         "SINCE" => age(node.since_seconds),
         "ADDRESS" => without_scheme(&url).to_owned(),
         "URL" => url,

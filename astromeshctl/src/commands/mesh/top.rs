@@ -96,7 +96,7 @@ fn render(mesh: &MeshStatus, warnings: Vec<String>, (width, lines): (usize, usiz
     let row = |member: &&MemberStatus| TableRow {
         cells: vec![
             one_line(&member.name),
-            one_line(shown_status(member)),
+            one_line(shown_status(member).as_str()),
             in_flight(member).map_or_else(|| "-".to_owned(), |count| count.to_string()),
             member.queued_requests.to_string(),
             bars(&member.recent_requests, most, samples_in_one),

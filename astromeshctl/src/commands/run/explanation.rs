@@ -4,7 +4,7 @@ use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::table::{self, Column, TableRow};
 use anstream::adapter::strip_str;
 use anstyle::Style;
-use astromesh_core::api::{ChoiceReason, EXPLAIN_HEADER};
+use astromesh_core::api::{AttemptOutcome, ChoiceReason, EXPLAIN_HEADER};
 use astromesh_core::text::one_line;
 use http::HeaderMap;
 use percent_encoding::percent_decode;
@@ -56,9 +56,9 @@ fn choice(choice: &ChoiceReason) -> String {
     let (node, reason) = (one_line(&choice.node), one_line(&choice.reason));
     // What goes to stderr has no colours.
     let table = strip_str(&table::render(&COLUMNS, &rows)).to_string();
-    let ending = match (choice.outcome.as_deref(), &choice.detail) {
+    let ending = match (&choice.outcome, &choice.detail) {
         // The reason says that already.
-        (Some("declined"), _) | (_, None) => String::new(),
+        (Some(AttemptOutcome::Declined), _) | (_, None) => String::new(),
         (_, Some(detail)) => format!("\n{node} gave no answer: {}", one_line(detail)),
     };
     format!("{table}\n{node} was chosen: {reason}{ending}")

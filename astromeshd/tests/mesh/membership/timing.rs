@@ -212,7 +212,7 @@ async fn a_seed_that_starts_last_is_found() {
     for name in ["early", "earlier"] {
         let node = start_node(name, &early).await;
         eventually("the seed has failed", async || {
-            mesh_of(&node).await.seeds[0].status == "failing"
+            mesh_of(&node).await.seeds[0].status.as_str() == "failing"
         })
         .await;
         assert_eq!(get(&node, "/readyz").await.status, 503, "{name}");

@@ -531,7 +531,7 @@ impl<'a> Dispatch<'a> {
     /// Adds to the record how the attempt at the present server has ended.
     fn record_failure(&self, no_answer: &NoAnswer) {
         if let Some(recorder) = self.options.recorder {
-            recorder.end_server(no_answer.outcome_name());
+            recorder.end_server(&no_answer.outcome());
         }
     }
 

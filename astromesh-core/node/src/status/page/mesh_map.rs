@@ -48,7 +48,7 @@ impl<'a> MeshMap<'a> {
         let lists: BTreeMap<_, _> = lists.map(|list| (list.node.as_str(), list)).collect();
         let mut tiers: [Vec<&Node>; 3] = Default::default();
         for node in &snapshot.nodes {
-            let is_gone = node.status.name == "left" && !node.is_here;
+            let is_gone = node.has_left && !node.is_here;
             if !is_gone && filter.matches(node.texts()) {
                 tiers[tier_of(node, lists.get(node.name.as_str()).copied())].push(node);
             }

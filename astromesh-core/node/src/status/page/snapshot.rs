@@ -6,8 +6,8 @@ use super::state_label::{StateLabel, Tone};
 use crate::app::App;
 use crate::status::{health, servers};
 use astromesh_core::api::{
-    DepartedNode, MemberStatus, MeshHealth, NodeServers, Problem, ReplicaHealth, ServiceHealth,
-    SystemStatus,
+    DepartedNode, MemberState, MemberStatus, MeshHealth, NodeServers, Problem, ReplicaHealth,
+    ServiceHealth, SystemStatus,
 };
 use astromesh_core::report::mesh_summary::{self, age, by_number, has_machine_load, in_flight};
 use astromesh_models::{ECHO, Providers};
@@ -40,6 +40,7 @@ pub(super) struct Node {
     /// How long it has had its status.
     pub(super) age: String,
     pub(super) is_leader: bool,
+    pub(super) has_left: bool,
     pub(super) is_here: bool,
     /// The requests that it runs, or that it has forwarded if it runs none itself.
     pub(super) in_flight: Option<u32>,
@@ -100,7 +101,7 @@ impl Snapshot {
 }
 
 impl Node {
-    fn new(id: &str, name: &str, url: &str, status: &str) -> Self {
+    fn new(id: &str, name: &str, url: &str, status: &MemberState) -> Self {
         Self {
             id: id.to_owned(),
             name: name.to_owned(),
@@ -110,6 +111,7 @@ impl Node {
             version: String::new(),
             status: StateLabel::of_node(status),
             age: String::new(),
+            has_left: *status == MemberState::Left,
             is_leader: false,
             is_here: false,
             in_flight: None,
@@ -211,10 +213,11 @@ fn nodes(status: &SystemStatus, servers: &[NodeServers], app: &App) -> Vec<Node>
                 is_here: true,
                 in_flight: own.map(|list| list.in_flight_requests(status.requests.active)),
                 queued: own.map_or(0, NodeServers::queued_requests),
-                ..Node::new(id, &here.name, &here.url, "alive")
+                ..Node::new(id, &here.name, &here.url, &MemberState::Alive)
             };
             let peers = status.peers.iter();
-            let peers = peers.map(|peer| Node::new("", &peer.name, &peer.url, "static peer"));
+            let peers =
+                peers.map(|peer| Node::new("", &peer.name, &peer.url, &"static peer".into()));
             [this].into_iter().chain(peers).collect()
         }
     }

@@ -1,7 +1,7 @@
 //! The state of a node, a service or a replica as a word with a colour and a shape.
 
 use askama::Template;
-use astromesh_core::api::{Problem, ReplicaState, ServiceState, Severity};
+use astromesh_core::api::{MemberState, Problem, ReplicaState, ServiceState, Severity};
 use std::fmt;
 
 /// How a state looks, the worst first. The style sheet has a class for each.
@@ -68,14 +68,14 @@ impl fmt::Display for Tone {
 }
 
 impl StateLabel {
-    pub(super) fn of_node(status: &str) -> Self {
+    pub(super) fn of_node(status: &MemberState) -> Self {
         let tone = match status {
-            "alive" => Tone::Good,
-            "dead" => Tone::Bad,
-            "suspect" | "ejected" => Tone::Warning,
+            MemberState::Alive => Tone::Good,
+            MemberState::Dead => Tone::Bad,
+            MemberState::Suspect | MemberState::Ejected => Tone::Warning,
             _ => Tone::Neutral,
         };
-        let name = status.to_owned();
+        let name = status.to_string();
         Self { name, tone }
     }
 

@@ -4,7 +4,7 @@ use super::known;
 use crate::terminal::health::traffic;
 use crate::terminal::text::list;
 use astromesh_core::api::{
-    DepartedNode, MemberStatus, MeshHealth, NodeServers, ReplicaHealth, ServiceKind,
+    DepartedNode, MemberState, MemberStatus, MeshHealth, NodeServers, ReplicaHealth, ServiceKind,
 };
 use astromesh_core::report::mesh_summary::{
     age, count, has_load, has_machine_load, next_status, shown_status, status_age,
@@ -19,9 +19,9 @@ pub(super) fn of_member(
 ) -> String {
     let mut status = format!("{} for {}", shown_status(member), age(status_age(member)));
     let reason = match shown_status(member) {
-        "drained" => member.drain.as_ref().map(|drain| &drain.reason),
-        "ejected" => member.routing.reason.as_ref(),
-        "alive" | "draining" => None,
+        MemberState::Drained => member.drain.as_ref().map(|drain| &drain.reason),
+        MemberState::Ejected => member.routing.reason.as_ref(),
+        MemberState::Alive | MemberState::Draining => None,
         _ => member.reason.as_ref(),
     };
     let reason = reason.filter(|reason| !reason.is_empty());

@@ -1,6 +1,6 @@
 //! The options `--status` and `--role` of `mesh nodes`.
 
-use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus};
+use astromesh_core::api::{DepartedNode, MemberState, MemberStatus, MeshStatus};
 use astromesh_core::report::mesh_summary::shown_status;
 use serde_json::Value;
 
@@ -51,10 +51,10 @@ impl NodeFilter<'_> {
         self.has(&node.status, node.role.as_deref())
     }
 
-    fn has(&self, status: &str, role: Option<&str>) -> bool {
+    fn has(&self, status: &MemberState, role: Option<&str>) -> bool {
         let passes =
             |choices: Option<&Choices>, value: &str| choices.is_none_or(|it| it.0.contains(&value));
-        passes(self.statuses, status) && passes(self.roles, role.unwrap_or_default())
+        passes(self.statuses, status.as_str()) && passes(self.roles, role.unwrap_or_default())
     }
 
     /// Removes the other nodes from the status `json`, which `mesh` was parsed from. Keys of later releases stay.

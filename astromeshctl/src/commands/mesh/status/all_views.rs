@@ -1,7 +1,7 @@
 //! The output of `mesh status --all`: how each member sees the mesh.
 
 use crate::terminal::table::{self, Column, TableRow};
-use crate::terminal::text::{style, styled};
+use crate::terminal::text::{PLAIN, WARNING, styled};
 use astromesh_client::member_views::{MemberView, difference, disagreement, leader};
 use astromesh_client::status::count_alive;
 use astromesh_core::api::MeshStatus;
@@ -18,7 +18,7 @@ const COLUMNS: [Column; 4] = [
 pub(super) fn render(mesh: &MeshStatus, views: &[MemberView]) -> String {
     let rows: Vec<TableRow> = views.iter().map(|view| row(mesh, view)).collect();
     let verdict = match disagreement(mesh, views) {
-        Some(disagreement) => styled(style("suspect"), &format!("! {disagreement}")),
+        Some(disagreement) => styled(WARNING, &format!("! {disagreement}")),
         None => "All members see the same mesh".to_owned(),
     };
     format!("{}\n\n{verdict}", table::render(&COLUMNS, &rows))
@@ -39,11 +39,7 @@ fn row(mesh: &MeshStatus, view: &MemberView) -> TableRow {
         Ok(seen) => (count_alive(seen).to_string(), leader(seen)),
         Err(_) => ("-".to_owned(), "-".to_owned()),
     };
-    let status = if difference.is_some() {
-        "suspect"
-    } else {
-        "alive"
-    };
+    let style = if difference.is_some() { WARNING } else { PLAIN };
     TableRow {
         cells: vec![
             one_line(&view.name),
@@ -51,6 +47,6 @@ fn row(mesh: &MeshStatus, view: &MemberView) -> TableRow {
             one_line(&leader),
             one_line(&difference.unwrap_or_default()),
         ],
-        style: style(status),
+        style,
     }
 }

@@ -36,10 +36,14 @@ async fn sees_itself_alone(mesh: &HostMesh, side: &[usize]) {
     let ids: Vec<_> = side.iter().map(|host| &mesh.daemons[host - 1].id).collect();
     for host in side {
         let members = mesh.daemons[host - 1].mesh().await.members;
-        let alive = members.iter().filter(|member| member.status == "alive");
+        let alive = members
+            .iter()
+            .filter(|member| member.status.as_str() == "alive");
         let sees_side = alive.clone().count() == ids.len()
             && alive.clone().all(|member| ids.contains(&&member.node_id))
-            && members.iter().all(|member| member.status != "suspect");
+            && members
+                .iter()
+                .all(|member| member.status.as_str() != "suspect");
         assert!(
             sees_side,
             "host {host} does not see exactly {side:?} as alive"

@@ -95,7 +95,7 @@ async fn wait_for_workers(gateway: &DaemonProcess, workers: usize) {
         let agents = list.map(|list| list.agents).unwrap_or_default();
         let alive = agents.iter().map(|agent| {
             let nodes = agent.nodes.iter();
-            nodes.filter(|node| node.status == "alive").count()
+            nodes.filter(|node| node.status.as_str() == "alive").count()
         });
         agents.len() == AGENTS.len() && alive.min() >= Some(workers)
     })
