@@ -1,6 +1,6 @@
 //! How a request has ended.
 
-use crate::give_up::LostNode;
+use crate::forwarding::give_up::LostNode;
 use astromesh_core::http::response::Response;
 use hyper::header::HeaderValue;
 use maia::NodeId;

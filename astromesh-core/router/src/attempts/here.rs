@@ -1,14 +1,14 @@
 //! An attempt on this node.
 
-use crate::attempt_end::AttemptEnd;
-use crate::attempt_record::AttemptRecord;
 use crate::attempts::Attempts;
-use crate::forward::{InFlight, guarded};
-use crate::headers;
-use crate::outcome::Outcome;
-use crate::rejection::NotRun;
+use crate::attempts::attempt_end::AttemptEnd;
+use crate::attempts::attempt_record::AttemptRecord;
+use crate::attempts::outcome::Outcome;
+use crate::attempts::rejection::NotRun;
+use crate::forwarding::forward::{InFlight, guarded};
+use crate::forwarding::headers;
+use crate::queueing::slots::{HeldSlot, SlotRequest};
 use crate::routed::{LOCAL, Routed};
-use crate::slots::{HeldSlot, SlotRequest};
 use crate::target::Target;
 use astromesh_core::http::response::Response;
 use astromesh_mesh::QUEUES_CLOSED;

@@ -1,16 +1,16 @@
 //! An attempt at another node.
 
-use crate::attempt_end::{AttemptEnd, UnreachableNode};
-use crate::attempt_record::{AttemptRecord, record_connect_error};
+use crate::attempts::attempt_end::{AttemptEnd, UnreachableNode};
+use crate::attempts::attempt_record::{AttemptRecord, record_connect_error};
+use crate::attempts::outcome::Outcome;
+use crate::attempts::rejection::{Rejection, ran_nothing};
 use crate::attempts::{Attempts, RemoteChoice};
-use crate::forward::{Forwarded, InFlight, forward};
-use crate::give_up::LostNode;
-use crate::headers::{self, NodeReport};
-use crate::open_connection::{Attempt, PATIENCE, SESSION_PATIENCE, find};
-use crate::outcome::Outcome;
-use crate::rejection::{Rejection, ran_nothing};
+use crate::forwarding::forward::{Forwarded, InFlight, forward};
+use crate::forwarding::give_up::LostNode;
+use crate::forwarding::headers::{self, NodeReport};
+use crate::forwarding::open_connection::{Attempt, PATIENCE, SESSION_PATIENCE, find};
+use crate::queueing::slots::{SlotRequest, is_declined};
 use crate::routed::Routed;
-use crate::slots::{SlotRequest, is_declined};
 use crate::target::Target;
 use astromesh_core::api::BROKEN_HEADER;
 use astromesh_core::http::response::{Response, header_text};

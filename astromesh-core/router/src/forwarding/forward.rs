@@ -1,7 +1,8 @@
 //! One attempt at another node, and the requests in flight.
 
-use crate::give_up::{AskedNode, Liveness, StreamWatch};
-use crate::{Router, headers};
+use crate::Router;
+use crate::forwarding::give_up::{AskedNode, Liveness, StreamWatch};
+use crate::forwarding::headers;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::{Response, is_stream};

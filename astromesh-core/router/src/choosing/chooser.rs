@@ -1,15 +1,15 @@
 //! Chooses where the next attempt of a request goes. After a node has declined it, the request waits here for a slot.
 
 use crate::Router;
-use crate::affinity::continues;
-use crate::attempt_end::{AttemptEnd, UnreachableNode};
+use crate::attempts::attempt_end::{AttemptEnd, UnreachableNode};
+use crate::attempts::failures::Failures;
+use crate::attempts::outcome::Outcome;
 use crate::attempts::{Attempts, Choice, RemoteChoice};
-use crate::explanation::Wait;
-use crate::failures::Failures;
-use crate::late_binding::{Grant, ReservedSlot, Waited};
-use crate::outcome::Outcome;
+use crate::choosing::affinity::continues;
+use crate::choosing::explanation::Wait;
+use crate::queueing::late_binding::{Grant, ReservedSlot, Waited};
+use crate::queueing::slots::SlotRequest;
 use crate::routed::Routed;
-use crate::slots::SlotRequest;
 use crate::target::{Job, Target};
 use astromesh_mesh::QUEUES_CLOSED;
 use hyper::StatusCode;

@@ -1,7 +1,7 @@
 //! Reports the load of this node to the mesh.
 
 use crate::Router;
-use crate::machine_load::MachineLoad;
+use crate::health::machine_load::MachineLoad;
 use maia::{Command, Load};
 use std::sync::Arc;
 use std::time::Duration;

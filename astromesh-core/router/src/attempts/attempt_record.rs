@@ -1,10 +1,11 @@
 //! Records the [`Outcome`] of each attempt exactly once: for the health of its replica, in the record of its request, in its span, and in the
 //! metrics.
 
-use crate::outcome::Outcome;
-use crate::retry_log::id_text;
-use crate::send_ahead::WindowSlot;
-use crate::{Router, headers};
+use crate::Router;
+use crate::attempts::outcome::Outcome;
+use crate::attempts::retry_log::id_text;
+use crate::forwarding::headers;
+use crate::queueing::send_ahead::WindowSlot;
 use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, REQUEST_ID_HEADER};
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::Response;

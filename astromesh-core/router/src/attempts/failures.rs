@@ -1,8 +1,8 @@
 //! What has gone wrong in the attempts at a request, and the response that the client gets if no node runs it.
 
-use crate::attempt_end::AttemptEnd;
 use crate::attempts::Attempts;
-use crate::rejection::Rejection;
+use crate::attempts::attempt_end::AttemptEnd;
+use crate::attempts::rejection::Rejection;
 use crate::routed::Routed;
 use crate::target::{ErrorResponses, Target};
 use astromesh_core::api::SERVER_ERROR_HEADER;

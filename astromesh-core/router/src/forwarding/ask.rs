@@ -1,7 +1,8 @@
 //! Calls from this node to another one. Each verifies the member first and names it as the recipient, so that a node which has
 //! taken over the address rejects the call.
 
-use crate::{Router, headers};
+use crate::Router;
+use crate::forwarding::headers;
 use astromesh_core::api::HOPS_HEADER;
 use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, MeasuresRoundTrip, NodeLink, full, read_bounded};

@@ -1,7 +1,7 @@
 //! Says why a node was chosen: to the record of the request, to the log, and to a client that asks for it.
 
-use crate::affinity::continues;
 use crate::attempts::Attempts;
+use crate::choosing::affinity::continues;
 use crate::target::{Reason, Target};
 use astromesh_core::api::{
     AttemptOutcome, CandidateCost, CandidateStatus, ChoiceReason, RecordedChoice,

@@ -5,12 +5,12 @@
 //! until its node is dead, or has another address.
 
 use crate::Router;
-use crate::attempt_record::{AttemptRecord, record_connect_error};
-use crate::forward::InFlight;
-use crate::health_check::DEAD_AFTER;
-use crate::outcome::Outcome;
-use crate::overload::LagMonitor;
-use crate::slots::SlotRequest;
+use crate::attempts::attempt_record::{AttemptRecord, record_connect_error};
+use crate::attempts::outcome::Outcome;
+use crate::forwarding::forward::InFlight;
+use crate::health::health_check::DEAD_AFTER;
+use crate::queueing::overload::LagMonitor;
+use crate::queueing::slots::SlotRequest;
 use astromesh_core::http::{ConnectError, PooledConnection};
 use astromesh_telemetry::traces::TraceHeaders;
 use maia::selector::{Candidate, Candidates};

@@ -2,11 +2,11 @@
 //! [`Selection::wait_as`]. This file sends the reservations, and limits for how long requests wait.
 
 use crate::Router;
-use crate::ask::json_post;
 use crate::attempts::Attempts;
-use crate::rejection::Rejection;
-use crate::send_ahead::WindowSlot;
-use crate::slots::{RELEASE_PATH, RESERVE_PATH};
+use crate::attempts::rejection::Rejection;
+use crate::forwarding::ask::json_post;
+use crate::queueing::send_ahead::WindowSlot;
+use crate::queueing::slots::{RELEASE_PATH, RESERVE_PATH};
 use crate::target::{FindQueues, Target};
 use astromesh_core::api::{QueuedRequests, ServiceKind, SlotGrant, SlotReservation, SlotTarget};
 use astromesh_core::config::settings::{HttpLimits, Service};
@@ -59,7 +59,7 @@ pub(crate) struct GatewayQueue {
 #[derive(Debug)]
 pub(crate) enum Grant {
     Reserved(ReservedSlot),
-    /// It is [sent ahead](crate::send_ahead).
+    /// It is [sent ahead](crate::queueing::send_ahead).
     Ahead(WindowSlot),
 }
 
