@@ -1,5 +1,7 @@
 //! Whether this node accepts requests, and how it stops accepting them without losing one.
 
+pub(crate) mod drain;
+
 use astromesh_core::clock;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};

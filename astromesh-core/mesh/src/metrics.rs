@@ -1,6 +1,6 @@
 //! The metrics of the mesh that are read when a request for them arrives.
 
-use crate::departures::is_expected;
+use crate::members::departures::is_expected;
 use crate::{Membership, status};
 use astromesh_telemetry::metrics::Reading;
 use maia::view::{Member, Status};

@@ -4,9 +4,9 @@
 //! membership table of the daemon. The driver needs no `Selector`: the router takes one from the target of each request, because agents
 //! and models choose nodes by different rules.
 
-use crate::advertised_url::Advertised;
-use crate::former_members::FormerMembers;
-use crate::local_node::LocalNode;
+use crate::addresses::advertised_url::Advertised;
+use crate::members::former_members::FormerMembers;
+use crate::members::local_node::LocalNode;
 use astromesh_core::clock;
 use astromesh_core::config::settings::{FailureDetectorKind, MeshSettings};
 use astromesh_core::random;

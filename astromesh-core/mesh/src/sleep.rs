@@ -1,8 +1,13 @@
 //! Machines that sleep. Their nodes say it before, in their metadata, so the others expect their silence.
 
-use crate::announced::{ASLEEP, CARDS, asleep_since, is_alive, is_asleep, is_drained, machine_of};
+pub mod known_machines;
+pub mod wake_on_lan;
+
 use crate::events::{EventLog, unix_seconds};
-use crate::{LOG, Membership, wake_on_lan};
+use crate::members::announced::{
+    ASLEEP, CARDS, asleep_since, is_alive, is_asleep, is_drained, machine_of,
+};
+use crate::{LOG, Membership};
 use astromesh_core::api::{DepartedNode, MemberState, NodeServers};
 use maia::view::View;
 use maia::{Command, Event, Metadata, NodeId};

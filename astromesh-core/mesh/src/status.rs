@@ -1,9 +1,9 @@
 //! The mesh for operators: members, leader, seeds and problems, as this node sees them.
 
 use crate::Membership;
-use crate::announced::drain_status;
-use crate::departures::is_expected;
-use crate::identity::{ROLE, Times};
+use crate::members::announced::drain_status;
+use crate::members::departures::is_expected;
+use crate::members::identity::{ROLE, Times};
 use astromesh_core::api::{
     LeaderStatus, MemberStatus, MeshStatus, MeshTimes, QuorumProblem, RoutingStatus, Withheld,
 };

@@ -12,7 +12,7 @@ use astromesh_core::http::response::{json, mesh_off};
 use astromesh_core::http::{CallError, Client};
 use astromesh_core::text::excerpt;
 use astromesh_mesh::Membership;
-use astromesh_mesh::known_machines::{is_alive, machine_of};
+use astromesh_mesh::sleep::known_machines::{is_alive, machine_of};
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use maia::key::{Key, Keys};

@@ -7,7 +7,7 @@ use crate::app::App;
 use astromesh_core::api::{BeginAnswer, BeginRequest};
 use astromesh_core::config::settings::{Flags, MeshSettings};
 use astromesh_core::http::response::json;
-use astromesh_mesh::own_mesh::{self, Membership, Start};
+use astromesh_mesh::joining::own_mesh::{self, Membership, Start};
 use astromesh_mesh::{OwnFolder, is_own};
 use hyper::StatusCode;
 

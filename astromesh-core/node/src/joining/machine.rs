@@ -3,7 +3,7 @@
 use crate::app::App;
 use astromesh_batches::REPLICA_ID;
 use astromesh_core::identity::client_name::MachineClient;
-use astromesh_mesh::known_machines::is_alive;
+use astromesh_mesh::sleep::known_machines::is_alive;
 use astromesh_mesh::{Membership, OwnFolder};
 use maia::view::{Member, View};
 use std::sync::Arc;

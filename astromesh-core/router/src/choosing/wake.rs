@@ -2,7 +2,7 @@
 
 use crate::{AskedNodes, Router, json_post};
 use astromesh_core::api::WakeRequest;
-use astromesh_mesh::wake_on_lan;
+use astromesh_mesh::sleep::wake_on_lan;
 use serde::de::IgnoredAny;
 use std::sync::Arc;
 use std::time::Duration;

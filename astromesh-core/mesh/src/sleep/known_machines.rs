@@ -1,10 +1,10 @@
 //! The machines that this node has met, and what it must know to wake them.
 
-pub use crate::announced::{is_alive, machine_of};
+pub use crate::members::announced::{is_alive, machine_of};
 
-use crate::announced::{CARDS, asleep_since, drain_status};
-use crate::departures::is_forgotten;
 use crate::events::unix_seconds;
+use crate::members::announced::{CARDS, asleep_since, drain_status};
+use crate::members::departures::is_forgotten;
 use astromesh_core::api::NodeServers;
 use astromesh_core::text::text_file;
 use maia::NodeId;
@@ -39,7 +39,7 @@ pub struct KnownMachine {
     pub name: String,
     first_seen: u64,
     last_seen: u64,
-    /// The addresses of its network cards, as [`wake_on_lan`](crate::wake_on_lan) writes them. Empty if it has not said them.
+    /// The addresses of its network cards, as [`wake_on_lan`](crate::sleep::wake_on_lan) writes them. Empty if it has not said them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cards: String,
     /// Absent if it is awake, or off without having said so.

@@ -1,11 +1,11 @@
 //! The nodes that left or died within the last day. They disappear from the member list after a minute, and are listed here so that
 //! somebody who comes later sees that one is missing.
 
-use crate::announced::{drain_status, is_asleep};
-use crate::drain;
 use crate::events::EventLog;
-use crate::identity::ROLE;
-use crate::namesakes::{Namesakes, alive_members, has_returned};
+use crate::lifecycle::drain;
+use crate::members::announced::{drain_status, is_asleep};
+use crate::members::identity::ROLE;
+use crate::members::namesakes::{Namesakes, alive_members, has_returned};
 use crate::sleep;
 use astromesh_core::api::{DepartedNode, Forgotten, MemberState};
 use astromesh_core::clock;

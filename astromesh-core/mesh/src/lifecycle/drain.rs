@@ -1,7 +1,7 @@
 //! Drained nodes: they accept no requests for a while, and tell the others why in their metadata.
 
-use crate::announced::{ASLEEP, DRAIN_REASON, DRAINED, drain_status};
 use crate::events::{EventLog, unix_seconds};
+use crate::members::announced::{ASLEEP, DRAIN_REASON, DRAINED, drain_status};
 use crate::{LOG, Membership};
 use maia::view::{Member, View};
 use maia::{Command, Invalid, Metadata};

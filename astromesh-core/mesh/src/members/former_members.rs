@@ -3,7 +3,7 @@
 //! A member that is only off stays in the list, and one that has left for good or was forgotten does not. The list is in the folder of the
 //! node. A member that returns at another address loses its old one. If the operator has set a `seeds_file`, the addresses are also in that file, and it decides at the next start.
 
-use crate::namesakes::has_returned;
+use crate::members::namesakes::has_returned;
 use crate::{LOG, Membership, OwnFolder};
 use astromesh_core::config::settings::{MeshSettings, Settings};
 use astromesh_core::text::text_file;

@@ -1,7 +1,7 @@
 //! Asks the node that has shown a code for the key of its mesh, and says what is in the way.
 
-use crate::invitation_code::{Code, USUAL_PORT};
-use crate::temporary_key::KeyExchange;
+use crate::joining::invitation_code::{Code, USUAL_PORT};
+use crate::joining::temporary_key::KeyExchange;
 use astromesh_core::api::{HealthReport, JoinAnswer, JoinRequest, Spake2Answer, Spake2Request};
 use astromesh_core::http::{CallError, Client, ConnectError};
 use astromesh_core::text::one_line;

@@ -3,7 +3,7 @@
 //! The leader of a mesh may be a program that embeds the library, because members with a task of their own are preferred.
 
 use crate::Membership;
-use crate::identity::ROLE;
+use crate::members::identity::ROLE;
 use maia::NodeId;
 use maia::view::{Member, Status, View};
 

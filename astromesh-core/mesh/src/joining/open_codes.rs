@@ -1,7 +1,7 @@
 //! The codes that this node has shown and accepts now.
 
-use crate::invitation_code::Code;
-use crate::temporary_key::KeyExchange;
+use crate::joining::invitation_code::Code;
+use crate::joining::temporary_key::KeyExchange;
 use astromesh_core::api::{Spake2Answer, Spake2Request};
 use maia::Url;
 use maia::key::Key;

@@ -2,9 +2,9 @@
 //! folder of this node, and used at each start from then on.
 
 use crate::OwnFolder;
-use crate::invitation_code::Code;
 pub use crate::is_own;
-use crate::join_request;
+use crate::joining::invitation_code::Code;
+use crate::joining::join_request;
 use astromesh_core::config::settings::{Environment, Flags, MeshKey, Origin, Settings};
 use astromesh_core::text::one_line;
 use astromesh_core::text::text_file;

@@ -4,7 +4,7 @@
 //! Each address of a name is a seed of its own, because the nodes behind it may not know each other yet. If a name cannot be
 //! resolved, its last known addresses stay in use.
 
-use crate::dns::NameServers;
+use crate::addresses::dns::NameServers;
 use arc_swap::ArcSwap;
 use astromesh_core::api::{SeedState, SeedStatus};
 use astromesh_core::config::settings::{MeshSettings, Seed};

@@ -7,8 +7,8 @@
 //! encrypted address, with other letters each time. So nobody without the key can tell it from the name of some printer, or learn that
 //! the same machine has come back. It has no date, because clocks may be wrong.
 
-use crate::departures::is_expected;
-use crate::own_networks::own_networks;
+use crate::addresses::own_networks::own_networks;
+use crate::members::departures::is_expected;
 use crate::{LOG, Membership};
 use astromesh_core::api::MemberState;
 use data_encoding::BASE32_NOPAD_NOCASE as BASE32;
