@@ -1,58 +1,22 @@
 //! Keeps across a restart what may be missing: the dead members, and the names of the agents and
 //! models of each member and of each own provider. A file that cannot be read counts as empty.
 
+pub(crate) mod file;
 mod format;
 
 use crate::app::App;
 use astromesh_core::clock;
-use astromesh_core::config::settings::Settings;
 use astromesh_core::text::text_file;
-use astromesh_mesh::OwnFolder;
 use astromesh_models::LastNames;
+use file::State;
 use format::{MeshIdentity, Stored, StoredMember, StoredProvider, start_of_day};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-const FILE: &str = "last_seen.json";
-
 /// How often the node looks for changes.
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// The file in the folder of the node.
-pub(crate) struct LastSeen {
-    /// `None` if the node has no folder.
-    path: Option<PathBuf>,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    written: Stored,
-    /// The version of the members' lists in `written`, and the day. Thousands of names are
-    /// compared only if one of the two has changed.
-    source: Option<(u64, u64)>,
-    is_failing: bool,
-}
-
-impl LastSeen {
-    pub(crate) fn open(settings: &Settings) -> Self {
-        let path = OwnFolder::node_file(settings, FILE);
-        let text = path.as_deref().and_then(|path| text_file::read(path).ok());
-        let written = text.and_then(|text| serde_json::from_str(&text).ok());
-        let state = State {
-            written: written.unwrap_or_default(),
-            ..State::default()
-        };
-        Self {
-            path,
-            state: Mutex::new(state),
-        }
-    }
-}
 
 /// Gives the parts of a node what the file has. Call this before the first request.
 pub(crate) async fn restore(app: &App) {

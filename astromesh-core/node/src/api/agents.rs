@@ -2,7 +2,7 @@
 
 use crate::api::batches;
 use crate::api::call::{Call, HandlerResult};
-use crate::api::request_count::NotCounted;
+use crate::api::recorded_request::NotCounted;
 use crate::app::App;
 use astromesh_agents::{RunReply, agent_name};
 use astromesh_core::api::{CLIENT_HEADER, ROUTED_TO_HEADER, ServiceKind, is_same_model};

@@ -11,6 +11,10 @@ use log::Level;
 use std::net::IpAddr;
 use tokio::time::Instant;
 
+/// Marks a response that only tells its client where to ask next. It is neither counted nor recorded.
+#[derive(Clone, Copy)]
+pub(crate) struct NotCounted;
+
 /// Writes the line of a request into the log, within its span.
 type LogLine = Box<dyn FnOnce(&Recorder) + Send + Sync>;
 

@@ -1,7 +1,7 @@
 //! Counts each request once, from its arrival to its end. It counts with 499 if its client has left before the response, as in nginx, and
 //! with 502 if its answer has failed after the status 200.
 
-use crate::api::recorded_request::RecordedRequest;
+use crate::api::recorded_request::{NotCounted, RecordedRequest};
 use crate::api::routes::Route;
 use crate::app::App;
 use astromesh_core::api::{ROUTED_TO_HEADER, RequestOutcome};
@@ -22,10 +22,6 @@ use tokio::time::Instant;
 
 /// How much of the body of an error is kept for its message.
 const MAX_ERROR_BYTES: usize = 4_096;
-
-/// Marks a response that only tells its client where to ask next. It is neither counted nor recorded.
-#[derive(Clone, Copy)]
-pub(crate) struct NotCounted;
 
 /// A request that is counted when this is dropped.
 pub(crate) struct RequestCount {
