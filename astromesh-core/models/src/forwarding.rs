@@ -191,6 +191,7 @@ impl ModelCall {
         let mut worst_name = limit.or(best).unwrap_or(NameMatch::Unlisted);
         let mut is_of_other_node = false;
         if origin.is_node()
+            && models.context.mesh.is_some()
             && worst_name == NameMatch::Unlisted
             && own.is_none_or(|own| own == NameMatch::Unlisted)
         {
