@@ -297,7 +297,7 @@ impl Route {
         ];
         let path = uri.path();
         let right = if let Some(shorter) = path.strip_suffix('/')
-            && Self::find(shorter).is_some_and(Self::is_traced)
+            && Self::find(shorter).is_some_and(|route| matches!(route.kind, Kind::Run))
         {
             shorter.to_owned()
         } else if let Some(route) = Self::find(path) {
