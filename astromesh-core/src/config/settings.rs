@@ -68,6 +68,8 @@ use providers::ProviderSection;
 use serde::{Deserialize, Deserializer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::fs::File;
+use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
@@ -714,14 +716,22 @@ fn read_seeds_file(path: &Path) -> Option<Vec<Seed>> {
     if !path.is_file() {
         return Some(Vec::new());
     }
-    let text = text_file::read(path).ok()?;
+    // A power failure can leave zeros in place of the text, or only its beginning.
+    let Ok(text) = text_file::read(path) else {
+        return begins_with_zeros(path).then(Vec::new);
+    };
     let seeds: Vec<Seed> = text
         .lines()
         .filter_map(|line| Seed::new(line).ok())
         .collect();
-    // A power failure can leave a file full of zeros.
-    let is_blank = text.trim_matches('\0').trim().is_empty();
-    (is_blank || !seeds.is_empty()).then_some(seeds)
+    let is_list = !seeds.is_empty() || "http://".starts_with(text.trim());
+    (is_list || begins_with_zeros(path)).then_some(seeds)
+}
+
+fn begins_with_zeros(path: &Path) -> bool {
+    let mut first = [0; 2];
+    let read = File::open(path).and_then(|mut file| file.read_exact(&mut first));
+    read.is_ok() && first == [0, 0]
 }
 
 fn mesh(

@@ -104,3 +104,15 @@ async fn a_seeds_file_that_holds_a_key_is_not_replaced() {
     assert_eq!(fs::read_to_string(file).unwrap(), key);
     assert!(warnings.contains("seeds_file is ignored"), "{warnings}");
 }
+
+#[test]
+fn a_seeds_file_that_a_power_failure_has_damaged_is_still_used() {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("members");
+    let spec = format!("mesh: {{enabled: true, seeds_file: '{}'}}", file.display());
+    for bytes in [&[0; 64][..], b"\0\0\xff\xfehttp:/", b"htt"] {
+        fs::write(&file, bytes).unwrap();
+        let mesh = settings_in(&folder, "one", &spec).mesh.unwrap();
+        assert_eq!(mesh.seeds_file.as_ref(), Some(&file), "{bytes:?}");
+    }
+}
