@@ -1,6 +1,7 @@
 //! A request with a usual mistake is served, or gets an error that names the mistake.
 
 use crate::support::{get, post, post_with, start_node};
+use astromesh_core::api::CLIENT_HEADER;
 use hyper::HeaderMap;
 
 #[tokio::test(start_paused = true)]
@@ -46,5 +47,21 @@ async fn the_error_for_an_unreadable_body_names_its_header() {
         let answer = post_with(&node.url(), path, "--x", headers).await;
         let text = String::from_utf8(answer.body).unwrap();
         assert!(answer.status == status && text.contains(word), "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_static_peer_that_is_off_does_not_make_a_model_count_as_its_agent() {
+    let closed = lab::free_address();
+    let spec = format!(
+        "peers: [{{name: off, url: 'http://{closed}'}}]\nproviders: [{{name: p, base_url: 'http://{closed}/v1', models: [m]}}]"
+    );
+    let node = start_node("one", &spec).await;
+    // After a 404, `astromeshctl run` asks the model.
+    for (name, status) in [("m", 404), ("coder", 503)] {
+        let headers = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/1".parse().unwrap())]);
+        let path = format!("/v1/agents/{name}/run");
+        let answer = post_with(&node.url(), &path, r#"{"query":"hi"}"#, headers).await;
+        assert_eq!(answer.status, status, "{name}");
     }
 }

@@ -24,7 +24,7 @@ pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
     let program = request.headers().get(CLIENT_HEADER);
     let tries_model_next =
         program.is_some_and(|name| name.as_bytes().starts_with(b"astromeshctl/"));
-    let reply = if tries_model_next && is_own_model_while_alone(app, agent.as_str()) {
+    let reply = if tries_model_next && is_only_a_model(app, agent.as_str()) {
         RunReply::Response(app.agents.not_found(agent.as_str()))
     } else {
         app.agents
@@ -49,20 +49,20 @@ pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
     Ok(response)
 }
 
-/// Whether this node has not found its mesh, serves a model `name`, and has never known such an
-/// agent. It answers 503 for any agent, which must not keep a laptop on a trip from its own models.
-fn is_own_model_while_alone(app: &App, name: &str) -> bool {
-    if app.view().is_none_or(|view| view.joined) || name == ECHO {
+/// Whether this node is in no mesh, knows a model `name`, and has never known such an agent. Until it has found its mesh, and while
+/// a static peer is off, it answers 503 for any agent. That must not keep `astromeshctl run` from the models.
+fn is_only_a_model(app: &App, name: &str) -> bool {
+    if app.view().is_some_and(|view| view.joined) || name == ECHO {
         return false;
     }
     let others = app.router.inventory.others();
+    let peers = || others.lists().map(|(_, list, _)| list);
     let hosted = app.agents.hosted.registry().servers();
-    let mut agents = others
-        .removed()
-        .flat_map(|list| &list.agents)
-        .chain(&hosted);
-    let servers = app.models.providers_here().servers();
-    let mut models = servers.iter().flat_map(|server| &server.models);
+    let lists = others.removed().chain(peers());
+    let mut agents = lists.flat_map(|list| &list.agents).chain(&hosted);
+    let own = app.models.providers_here().servers();
+    let servers = own.iter().chain(peers().flat_map(|list| &list.models));
+    let mut models = servers.flat_map(|server| &server.models);
     !agents.any(|agent| agent.name == name) && models.any(|model| is_same_model(&model.id, name))
 }
 
