@@ -59,7 +59,7 @@ impl ClientAddr {
     }
 
     /// Records the token of the present request. If it is no longer accepted, the connection closes before the response ends,
-    /// and the `recorder` is told why.
+    /// and the `recorder` gets the reason.
     pub fn set_token(&self, token: ClientToken, recorder: Option<Recorder>) {
         self.activity.set_token(token, recorder);
     }

@@ -110,7 +110,7 @@ pub fn steps(request: &RequestRecord) -> Vec<Step> {
         } else {
             attempt.place()
         };
-        // The time before this attempt belongs to those that have failed.
+        // The time before this attempt belongs to the failed attempts.
         let start_ms = if failed.is_empty() {
             0
         } else {

@@ -71,7 +71,7 @@ fn without_own_mention<'a>(body: &Value, message: &'a str) -> &'a str {
     let Some((user, rest)) = mention.and_then(|rest| rest.split_once('>')) else {
         return message;
     };
-    // An event names one installation of the app, which may be that of a person.
+    // The installation in an event may belong to a person instead of the bot.
     let installation = &body["authorizations"][0];
     let is_own = if installation["is_bot"] == true {
         user.split('|').next() == installation["user_id"].as_str()

@@ -42,7 +42,7 @@ pub(super) async fn replace_status(response: Response) -> Response {
         let error = RunError::bad_gateway("the run has failed, and its error broke off");
         return with_run_headers(error.acted_if(true).into_response(), head.headers);
     };
-    // The header alone may be that of a model, in a run that has done nothing.
+    // The header may come from the model, so only the body says whether the run has acted.
     let is_harmless =
         json_tree::outline_lossy(&body).is_ok_and(|error| error["may_have_acted"] != true);
     if !is_harmless {

@@ -97,7 +97,7 @@ impl RunReader {
         let is_of_node = json["detail"].is_string() && !headers.contains_key(AGENT_SERVER_HEADER);
         let mut error = parse_error(status, &json, &body);
         if !is_of_node {
-            // A node says this in the body, because its header may be that of a model.
+            // A node says this in the body, because its header may come from the model.
             error.may_have_acted |= is_retry_forbidden(&headers);
             let colon = if error.detail.is_empty() { "" } else { ": " };
             error.detail = format!(

@@ -63,7 +63,7 @@ pub struct DeadMember {
 }
 
 impl Departures {
-    /// Returns the dead nodes, also those that the member list still has. `now` is the time of the protocol.
+    /// Returns all dead nodes, whether or not they are still in the member list. `now` is the time of the protocol.
     pub(crate) fn dead_members(&self, now: maia::Instant) -> Vec<DeadMember> {
         let mut state = self.0.lock();
         state.expire();

@@ -66,9 +66,9 @@ enum Field {
     Name(&'static str),
     /// A list of strings, or null.
     Names(&'static str),
-    /// An object, of which the numbers and booleans are published, also those of its inner objects, and these fields.
+    /// An object. Its numbers and booleans at any depth are published, and so are these fields.
     Flags(&'static str, &'static [Field]),
-    /// A command line, of which these options are published if a number follows them.
+    /// A command line. These options are published if a number follows them.
     Options(&'static str, &'static [&'static str]),
     /// An object, of which these fields are published.
     Object(&'static str, &'static [Field]),

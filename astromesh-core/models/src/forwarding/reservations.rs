@@ -62,7 +62,7 @@ pub(super) fn describe(request: &ModelRequest, worst: NameMatch) -> WantedModel 
 }
 
 /// Rounds the length of a prompt up, by at most a quarter or 4 KiB. The requests of one class share
-/// their reservations, each of which needs a connection. There are 28 classes up to 1 MiB.
+/// reservations, because each one needs a connection. There are 28 classes up to 1 MiB.
 pub(super) fn size_class(prompt_bytes: usize) -> usize {
     let step = Prompt::MIN_BYTES.max(prompt_bytes.next_power_of_two() / 8);
     prompt_bytes.next_multiple_of(step)

@@ -54,7 +54,7 @@ impl RedisStore {
         Ok(deletion)
     }
 
-    /// All sessions of this mesh, also those of which only a set of clients remains.
+    /// All sessions of this mesh, including evicted ones whose set of clients still exists.
     async fn session_names(&self) -> RedisResult<Vec<String>> {
         let prefixes = [self.key(""), self.client_set_key("")];
         let mut names = BTreeSet::new();

@@ -1,6 +1,6 @@
 //! The sessions that an agent has at one MCP server, one for each conversation.
 //!
-//! A session can be a whole browser, so few idle ones are kept. One that a run uses is never closed.
+//! A session can be a whole browser, so few idle ones are kept. A session in use is never closed.
 
 use crate::run::session_key::SessionKey;
 use crate::tools::mcp::client::{McpServer, OwnSession};
