@@ -1,7 +1,11 @@
 //! The object `usage` in a response, under the names of all APIs.
 
 use crate::api::Usage;
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use std::borrow::Cow;
+use std::fmt;
 
 /// The tokens that a server reports for one request.
 ///
@@ -28,29 +32,36 @@ pub struct TokenCounts {
 impl TokenCounts {
     /// Reads an object with token counts. Fields that are no counts are ignored, and other JSON has no counts.
     pub fn read(usage: &Value) -> Self {
+        Self::deserialize(usage).unwrap_or_default()
+    }
+
+    /// The counts of an object that has only this field.
+    pub fn of_field(name: &str, value: &Value) -> Self {
         let mut counts = Self::default();
-        for (name, value) in usage.as_object().into_iter().flatten() {
-            let (count, value) = match name.as_str() {
-                "prompt_tokens" | "prompt_eval_count" => (&mut counts.prompt, value),
-                "input_tokens" => (&mut counts.input, value),
-                "cache_creation_input_tokens" => (&mut counts.cache_creation, value),
-                "cache_read_input_tokens" => (&mut counts.cache_read, value),
-                "prompt_tokens_details" | "input_tokens_details" => {
-                    (&mut counts.cached, &value["cached_tokens"])
-                }
-                // The names of Ollama, of the `timings` of llama.cpp, and of DeepSeek.
-                "prompt_eval_cached_count" | "cache_n" | "prompt_cache_hit_tokens" => {
-                    (&mut counts.cached, value)
-                }
-                "completion_tokens" | "output_tokens" | "eval_count" => (&mut counts.output, value),
-                "total_tokens" => (&mut counts.total, value),
-                "prompt_n" => (&mut counts.timed_input, value),
-                "predicted_n" => (&mut counts.timed_output, value),
-                _ => continue,
-            };
-            *count = number(value).max(*count);
-        }
+        counts.add_field(name, value);
         counts
+    }
+
+    fn add_field(&mut self, name: &str, value: &Value) {
+        let (count, value) = match name {
+            "prompt_tokens" | "prompt_eval_count" => (&mut self.prompt, value),
+            "input_tokens" => (&mut self.input, value),
+            "cache_creation_input_tokens" => (&mut self.cache_creation, value),
+            "cache_read_input_tokens" => (&mut self.cache_read, value),
+            "prompt_tokens_details" | "input_tokens_details" => {
+                (&mut self.cached, &value["cached_tokens"])
+            }
+            // The names of Ollama, of the `timings` of llama.cpp, and of DeepSeek.
+            "prompt_eval_cached_count" | "cache_n" | "prompt_cache_hit_tokens" => {
+                (&mut self.cached, value)
+            }
+            "completion_tokens" | "output_tokens" | "eval_count" => (&mut self.output, value),
+            "total_tokens" => (&mut self.total, value),
+            "prompt_n" => (&mut self.timed_input, value),
+            "predicted_n" => (&mut self.timed_output, value),
+            _ => return,
+        };
+        *count = number(value).max(*count);
     }
 
     /// Whether the server has reported nothing.
@@ -111,6 +122,36 @@ impl TokenCounts {
     /// All tokens of the answer.
     pub fn output(&self) -> Option<u64> {
         self.output.or(self.timed_output)
+    }
+}
+
+/// Reads an object field by field. Each node on the way of an answer does that, so it builds no map.
+impl<'de> Deserialize<'de> for TokenCounts {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(CountsVisitor)
+    }
+}
+
+struct CountsVisitor;
+
+/// The name of a field. It is copied only if it has escapes.
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl<'de> Visitor<'de> for CountsVisitor {
+    type Value = TokenCounts;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with token counts")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<TokenCounts, A::Error> {
+        let mut counts = TokenCounts::default();
+        while let Some((FieldName(name), value)) = fields.next_entry::<_, Value>()? {
+            counts.add_field(&name, &value);
+        }
+        Ok(counts)
     }
 }
 

@@ -4,7 +4,8 @@ use astromesh_core::model_api::row::Tokens;
 use astromesh_core::model_api::token_counts::TokenCounts;
 use memchr::memmem::Finder;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::sync::LazyLock;
 
 /// The fields with token counts. Ollama has no object around its three, and llama.cpp has three more among its timings. It names
@@ -63,11 +64,11 @@ struct PromptTimings {
 
 /// What follows a key.
 enum Field {
-    /// Its value, and the number of bytes up to the end of that.
-    Whole(Value, usize),
+    /// A value, which ends after so many bytes.
+    Whole(usize),
     /// The rest of the value has not arrived.
     Incomplete,
-    /// No value: the key was a text.
+    /// No such value: the key was a text, or has another meaning.
     Invalid,
 }
 
@@ -122,11 +123,12 @@ impl ReportedTokens {
             }
             let start = place + key.len();
             let rest = &text[start..text.len().min(start + MAX_VALUE_BYTES)];
-            read_bytes = match field(rest) {
-                Field::Whole(value, bytes) => {
-                    self.record(key.trim_matches('"'), &value);
-                    start + bytes
-                }
+            let field = match key.trim_matches('"') {
+                "usage" => read_field(rest, |counts| self.record("usage", counts)),
+                name => read_field(rest, |value| self.record_field(name, &value)),
+            };
+            read_bytes = match field {
+                Field::Whole(bytes) => start + bytes,
                 Field::Incomplete if rest.len() < MAX_VALUE_BYTES => return place,
                 Field::Incomplete => start + rest.len(),
                 Field::Invalid => start,
@@ -135,12 +137,10 @@ impl ReportedTokens {
         read_bytes.max(text.len().saturating_sub(LONGEST_KEY.len()))
     }
 
-    fn record(&mut self, name: &str, value: &Value) {
+    /// Records a field outside of `usage`.
+    fn record_field(&mut self, name: &str, value: &Value) {
         let name = name.strip_prefix("timings/").unwrap_or(name);
-        let counts = match name {
-            "usage" => TokenCounts::read(value),
-            _ => TokenCounts::read(&json!({ name: value })),
-        };
+        let counts = TokenCounts::of_field(name, value);
         if let Some(prompts) = &mut self.prompts {
             match (name, value) {
                 ("stop", Value::Bool(is_last)) => prompts.is_partial = !is_last,
@@ -150,6 +150,10 @@ impl ReportedTokens {
                 _ => {}
             }
         }
+        self.record(name, counts);
+    }
+
+    fn record(&mut self, name: &str, counts: TokenCounts) {
         // The timings of llama.cpp follow its report, and only add to it.
         if counts.is_empty() || name.ends_with("_n") {
             return self.counts.update(counts);
@@ -171,18 +175,24 @@ fn key_around(text: &[u8], place: usize) -> Option<(usize, &'static str)> {
     Some((start, KEYS.into_iter().find(is_there)?))
 }
 
-/// Reads the colon and the value after a key.
-fn field(text: &[u8]) -> Field {
+/// Reads the colon and the value after a key, and passes a whole value other than `null` to `record`.
+fn read_field<T: DeserializeOwned>(text: &[u8], record: impl FnOnce(T)) -> Field {
     let rest = match text.trim_ascii_start() {
         [] => return Field::Incomplete,
         [b':', rest @ ..] => rest,
         _ => return Field::Invalid,
     };
-    let mut values = serde_json::Deserializer::from_slice(rest).into_iter::<Value>();
+    let mut values = serde_json::Deserializer::from_slice(rest).into_iter::<Option<T>>();
     match values.next() {
         // A number at the very end may have more digits.
-        Some(Ok(value)) if !value.is_number() || values.byte_offset() < rest.len() => {
-            Field::Whole(value, text.len() - rest.len() + values.byte_offset())
+        Some(Ok(value))
+            if values.byte_offset() < rest.len()
+                || !rest.last().is_some_and(u8::is_ascii_digit) =>
+        {
+            if let Some(value) = value {
+                record(value);
+            }
+            Field::Whole(text.len() - rest.len() + values.byte_offset())
         }
         Some(Err(error)) if !error.is_eof() => Field::Invalid,
         _ => Field::Incomplete,
