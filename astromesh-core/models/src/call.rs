@@ -69,6 +69,8 @@ pub struct ModelCall {
     pub(crate) models: Arc<Models>,
     /// Who sends it.
     pub sender: Sender,
+    /// For whom it is, as its header says.
+    pub client: ClientName,
     /// Its header.
     pub head: Parts,
     /// What it asks.
@@ -159,8 +161,9 @@ impl Models {
             true => UploadTimeout::Node,
             false => UploadTimeout::Client(self.context.settings.limits.body_timeout),
         };
+        let client = ClientName::of_request(&head.headers);
         let uploader = Uploader {
-            client: ClientName::of_request(&head.headers),
+            client: client.clone(),
             max_wait: MEMORY_TIMEOUT,
         };
         let body = self
@@ -208,6 +211,7 @@ impl Models {
         Ok(ModelCall {
             models: Arc::clone(self),
             sender,
+            client,
             head,
             request,
             keep_alive,

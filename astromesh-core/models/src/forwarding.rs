@@ -16,7 +16,7 @@ use crate::names::NameMatch;
 use crate::request::Wanted;
 use crate::routing::nodes::NodeFits;
 use crate::service::LIST_TIMEOUT;
-use crate::{ApiFormat, ModelRequest, Models, Providers};
+use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::{
     BROKEN_HEADER, CONTINUES_HEADER, DIGEST_HEADER, FALLBACK_HEADER, HOPS_HEADER, MATCH_HEADER,
     PROVIDER_HEADER, SERVER_ERROR_HEADER,
@@ -24,13 +24,13 @@ use astromesh_core::api::{
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::full;
 use astromesh_core::http::response::header_text;
-use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::http::unforwarded_fields::remove_fields;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{
     FailedRuns, Job, Need, Routed, Session, can_take_over, is_server_error, log_decision,
 };
 use hyper::Request;
-use hyper::header::{HeaderMap, HeaderValue, TE};
+use hyper::header::{HeaderMap, HeaderName, HeaderValue, TE};
 use maia::NodeId;
 use maia::view::Capability;
 use parking_lot::Mutex;
@@ -82,15 +82,13 @@ impl ModelCall {
         let worst_name = target.worst_name.as_header();
         head.headers.insert(MATCH_HEADER, worst_name);
         let service = Service::Inference.label();
-        let client = ClientName::of_request(&head.headers);
         let job = Job {
-            description: target.description(),
             kind: request.kind(),
             text_answer: request.text_answer(),
             wants_tokens: request.is_stream && self.recorder().is_some(),
             capability: Capability::Service(&service),
             service: Service::Inference,
-            session: match request.speaker(&client) {
+            session: match request.speaker(&self.client) {
                 Some(speaker) => target.speaker(speaker),
                 None => models.session(request),
             },
@@ -103,7 +101,7 @@ impl ModelCall {
             queue_timeout: target
                 .providers()
                 .client
-                .queue_timeout(&client, Duration::ZERO),
+                .queue_timeout(&self.client, Duration::ZERO),
             may_forward: models.may_forward(origin),
             is_rest: request.continues.is_some(),
         };
@@ -178,15 +176,20 @@ impl ModelCall {
         let (models, origin) = (&self.models, self.sender.origin);
         let (mut request, mut wanted) = (Cow::Borrowed(request), request.wanted());
         let providers = models.providers_for(self.sender.is_local);
+        let own_name = |wanted: &Wanted| providers.fit(wanted).map(|fit| fit.best.name);
+        let mut own = own_name(&wanted);
         let mut fits = match &models.context.mesh {
-            Some(_) if models.may_forward(origin) => models.node_fits(&providers, &wanted).await,
+            Some(_) if models.may_forward(origin) => models.node_fits(own, &wanted).await,
             _ => NodeFits::default(),
         };
+        if own.is_none_or(|own| own == NameMatch::Unlisted) {
+            // A provider's list may have arrived while the other nodes were asked.
+            own = own_name(&wanted);
+        }
         let limit = match origin.is_node() {
             true => NameMatch::from_header(&self.head.headers),
             false => None,
         };
-        let own = providers.fit(&wanted).map(|fit| fit.best.name);
         let best = own.into_iter().chain(fits.best_name).min();
         let mut worst_name = limit.or(best).unwrap_or(NameMatch::Unlisted);
         let mut is_of_other_node = false;
@@ -220,6 +223,7 @@ impl ModelCall {
         }
         Ok(ModelTarget {
             models,
+            client: &self.client,
             is_local: self.sender.is_local,
             request,
             wanted,
@@ -248,11 +252,10 @@ impl Models {
         })
     }
 
-    /// How well the other nodes fit a request. If nobody is known to have the model, they are asked first.
-    async fn node_fits(&self, providers: &Providers, wanted: &Wanted) -> NodeFits {
+    /// How well the other nodes fit a request. If nobody is known to have the model, they are asked first. `own` is how this node lists it.
+    async fn node_fits(&self, own: Option<NameMatch>, wanted: &Wanted) -> NodeFits {
         let inventory = &self.router.inventory;
         let fits = self.nodes.fits(&inventory.others(), wanted);
-        let own = providers.fit(wanted).map(|fit| fit.best.name);
         let mut names = own.into_iter().chain(fits.best_present_name);
         if names.any(|name| name != NameMatch::Unlisted) {
             inventory.need();
@@ -274,15 +277,14 @@ impl Models {
 
 /// Tells the next node what is wanted beside the request. Clients cannot set these headers.
 fn write_node_headers(request: &ModelRequest, runs: FailedRuns, headers: &mut HeaderMap) {
-    for name in [
+    static NAMES: [HeaderName; 5] = [
         CONTINUES_HEADER,
         BROKEN_HEADER,
         FALLBACK_HEADER,
         SERVER_ERROR_HEADER,
         DIGEST_HEADER,
-    ] {
-        headers.remove(name);
-    }
+    ];
+    remove_fields(headers, |name| NAMES.iter().any(|own| own.as_str() == name));
     if let Some(tokens) = request.continues {
         headers.insert(CONTINUES_HEADER, HeaderValue::from(tokens));
     }

@@ -73,7 +73,7 @@ use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
@@ -229,7 +229,11 @@ impl Service {
 
     /// The name in a node's record.
     pub fn label(self) -> Label {
-        Label::new(&self.to_string()).expect("a valid label")
+        // Each request needs one to find its nodes.
+        static LABELS: LazyLock<[Label; Service::ALL.len()]> = LazyLock::new(|| {
+            Service::ALL.map(|service| Label::new(&service.to_string()).expect("a valid label"))
+        });
+        LABELS[self as usize].clone()
     }
 }
 

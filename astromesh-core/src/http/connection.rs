@@ -594,6 +594,7 @@ fn body_length(headers: &mut HeaderMap) -> Result<BodyRest, HttpError> {
         });
     }
     let mut rest = BodyRest::UntilClosed;
+    let mut numbers = 0;
     for value in headers.get_all(CONTENT_LENGTH) {
         for text in value.to_str().unwrap_or_default().split(',') {
             let text = text.trim();
@@ -606,10 +607,13 @@ fn body_length(headers: &mut HeaderMap) -> Result<BodyRest, HttpError> {
             let length = length.filter(|length| rest == BodyRest::UntilClosed || rest == *length);
             let reason = "its Content-Length is not one number";
             rest = length.ok_or_else(|| HttpError::invalid(reason))?;
+            numbers += 1;
         }
     }
     // A client would not understand a list of equal numbers. (RFC 9110, section 8.6.)
-    if let BodyRest::Length(length) = rest {
+    if let BodyRest::Length(length) = rest
+        && numbers > 1
+    {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
     }
     Ok(rest)

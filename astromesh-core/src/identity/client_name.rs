@@ -70,7 +70,7 @@ impl ClientName {
 
     /// The programs on the machine of the node `name`. If another machine had this name first, `tag` tells them apart.
     pub fn of_machine(name: &Name, tag: Option<&MachineTag>) -> Self {
-        let plain = Self(format!("{MACHINE}{name}").into());
+        let plain = Self([MACHINE, name.as_str()].concat().into());
         tag.map(|tag| plain.with_tag(tag)).unwrap_or(plain)
     }
 
@@ -113,7 +113,10 @@ impl ClientName {
     pub fn of_request(headers: &HeaderMap) -> Self {
         let name = headers.get(NAME).and_then(|name| name.to_str().ok());
         match name {
-            Some(name) => Self(percent_decode_str(name).decode_utf8_lossy().into()),
+            Some(name) if name.contains('%') => {
+                Self(percent_decode_str(name).decode_utf8_lossy().into())
+            }
+            Some(name) => Self(name.into()),
             None => Self("(unknown)".into()),
         }
     }

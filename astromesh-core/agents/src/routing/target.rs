@@ -78,10 +78,8 @@ impl<'a> AgentRun<'a> {
         let router = &self.agents.router;
         let hosted = self.agents.hosted.agent(self.agent);
         let own_limit = hosted.as_ref().and_then(|agent| agent.limit.as_ref());
-        let description = format!("agent {:?}", self.agent.as_str());
         let job = Job {
-            kind: description.clone(),
-            description,
+            kind: self.description(),
             text_answer: None,
             wants_tokens: false,
             capability: Capability::Agent(self.agent),
@@ -210,6 +208,10 @@ fn resumes(servers: &NodeServers, agent: &Label) -> bool {
 }
 
 impl Target for AgentRun<'_> {
+    fn description(&self) -> String {
+        format!("agent {:?}", self.agent.as_str())
+    }
+
     fn slot_target(&self) -> SlotTarget {
         SlotTarget::Agent(self.agent.to_string())
     }

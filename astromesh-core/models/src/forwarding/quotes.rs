@@ -34,7 +34,7 @@ impl ModelTarget<'_> {
                     .nodes
                     .quotes
                     .models
-                    .get(self.wanted.model.clone())
+                    .get(&self.wanted.model)
                     .is_uneven
                     .load(Ordering::Relaxed)
                 || self.providers().other_load(&self.wanted, self.worst_name) > 0
@@ -57,12 +57,7 @@ impl ModelTarget<'_> {
             return None;
         }
         let last = self.last_node(&nodes);
-        let memory = self
-            .models
-            .nodes
-            .quotes
-            .models
-            .get(self.wanted.model.clone());
+        let memory = self.models.nodes.quotes.models.get(&self.wanted.model);
         let (first, others) = if memory.has_slow_node.load(Ordering::Relaxed) {
             (nodes.clone(), Vec::new())
         } else {
@@ -190,15 +185,13 @@ impl ModelTarget<'_> {
     fn last_node<'a>(&self, nodes: &[Candidate<'a>]) -> Option<LastNode<'a>> {
         let names = &self.models.nodes.quotes.names;
         for node in nodes {
-            names
-                .get(node.id().clone())
-                .get_or_init(|| node.name().clone());
+            names.get(node.id()).get_or_init(|| node.name().clone());
         }
         let last = self
             .request
             .conversation
             .last_server(&self.models.conversations)?;
-        let name = names.get(last.clone());
+        let name = names.get(&last);
         let same = nodes.iter().find(|node| *node.id() == last);
         let node = same.or_else(|| nodes.iter().find(|node| Some(node.name()) == name.get()))?;
         Some(LastNode {

@@ -10,9 +10,8 @@ use astromesh_core::api::{
 };
 use astromesh_core::http::Body;
 use astromesh_core::http::response::Response;
-use astromesh_core::identity::client_name::ClientName;
 use astromesh_router::{
-    Admission, FailedRuns, FindQueues, LocalRunner, NotRun, Rejection, queue_time,
+    Admission, FailedRuns, FindQueues, LocalRunner, NotRun, Rejection, Target, queue_time,
 };
 use astromesh_telemetry::metrics::ObservedRequest;
 use astromesh_telemetry::requests::Recorder;
@@ -45,8 +44,7 @@ impl LocalRunner for ModelTarget<'_> {
             model => model,
         };
         let operation = self.request.operation();
-        let client = ClientName::of_request(request.headers());
-        let mut model_use = models.usage.begin(client, model);
+        let mut model_use = models.usage.begin(self.client.clone(), model);
         let name = || format!("{operation} {model}");
         let traces = models.context.traces.as_ref();
         let mut span = Span::start(traces, SpanKind::Client, request.headers_mut(), name);

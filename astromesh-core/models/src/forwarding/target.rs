@@ -7,6 +7,7 @@ use crate::routing::nodes::NodeFits;
 use crate::{ApiFormat, ModelRequest, Models, Providers};
 use astromesh_core::api::{SlotTarget, WantedModel};
 use astromesh_core::http::response::{Response, forbid_retry};
+use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::text::excerpt;
 use astromesh_router::{ErrorResponses, Target};
 use astromesh_telemetry::requests::Recorder;
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 /// A request to a model as the router's target.
 pub(super) struct ModelTarget<'a> {
     pub(super) models: &'a Arc<Models>,
+    pub(super) client: &'a ClientName,
     /// Whether the client is a program on this machine.
     pub(super) is_local: bool,
     pub(super) request: Cow<'a, ModelRequest>,
@@ -45,11 +47,6 @@ pub(super) struct ModelTarget<'a> {
 }
 
 impl ModelTarget<'_> {
-    /// Names it in messages.
-    pub(super) fn description(&self) -> String {
-        format!("model {:?}", excerpt(&self.request.model))
-    }
-
     /// The servers of this node that the client may use. A reload may replace them while the request waits.
     pub(super) fn providers(&self) -> Arc<Providers> {
         self.models.providers_for(self.is_local)
@@ -57,6 +54,10 @@ impl ModelTarget<'_> {
 }
 
 impl Target for ModelTarget<'_> {
+    fn description(&self) -> String {
+        format!("model {:?}", excerpt(&self.request.model))
+    }
+
     fn slot_target(&self) -> SlotTarget {
         let mut model = reservations::describe(&self.request, self.worst_name);
         let is_shared_here = self

@@ -16,11 +16,14 @@ pub struct Form {
 impl Form {
     /// The form in a body with these headers, if it is one.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
+        if !Self::is_announced(headers) {
+            return None;
+        }
         let content_type = headers.get(CONTENT_TYPE)?;
         let parts = content_type.to_str().ok()?.split(';').map(str::trim);
         let boundary = parts.filter_map(|part| part.split_once('='));
         let mut boundary = boundary.filter(|(name, _)| name.eq_ignore_ascii_case("boundary"));
-        let (_, boundary) = boundary.next().filter(|_| Self::is_announced(headers))?;
+        let (_, boundary) = boundary.next()?;
         Some(Self {
             content_type: content_type.clone(),
             delimiter: format!("--{}", boundary.trim_matches('"')),

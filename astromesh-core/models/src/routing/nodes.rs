@@ -129,6 +129,6 @@ impl ModelNodes {
 
     /// How earlier requests to a node ended.
     pub(crate) fn history(&self, id: &NodeId) -> Arc<HealthRecord> {
-        self.histories.get(id.clone())
+        self.histories.get(id)
     }
 }

@@ -6,7 +6,6 @@ use astromesh_core::api::ModelList;
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::Response;
-use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::text::excerpt;
 use astromesh_models::{ApiFormat, ListRequest, ModelCall, ModelsRequest, Sender};
@@ -91,7 +90,7 @@ async fn begin_in_background(app: &App, call: &ModelCall) -> HandlerResult {
     };
     let checked = call.check_model().await;
     checked.map_err(|refusal| app.models.reject(refusal))?;
-    let owner = ClientName::of_request(&call.head.headers);
+    let owner = call.client.clone();
     let (is_local, body) = (call.sender.is_local, &call.request.body);
     Ok(batches.begin_response(owner, is_local, body).await)
 }

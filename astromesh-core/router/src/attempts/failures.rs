@@ -121,7 +121,10 @@ impl Failures {
                 Routed::rejected(attempts.target.not_found(), "not_found")
             }
             _ => {
-                let mut detail = format!("No available node provides {}", attempts.job.description);
+                let mut detail = format!(
+                    "No available node provides {}",
+                    attempts.target.description()
+                );
                 if !self.unreachable.is_empty() {
                     detail = format!("{detail} ({})", self.unreachable.join("; "));
                 }

@@ -19,10 +19,12 @@ use maia::wire::{MESH_HEADER, NODE_ID_HEADER, RECIPIENT_HEADER};
 use std::time::Duration;
 use uuid::Uuid;
 
-pub(crate) const NODE_ID: HeaderName = HeaderName::from_static(NODE_ID_HEADER);
-/// The names of the sender's mesh, and the id of the node that a request is for.
+/// The id of the node that sends a request or a response.
+pub const NODE_ID: HeaderName = HeaderName::from_static(NODE_ID_HEADER);
+/// The names of the sender's mesh.
 pub(crate) const MESH: HeaderName = HeaderName::from_static(MESH_HEADER);
-pub(crate) const RECIPIENT: HeaderName = HeaderName::from_static(RECIPIENT_HEADER);
+/// The id of the node that a request is for.
+pub const RECIPIENT: HeaderName = HeaderName::from_static(RECIPIENT_HEADER);
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
@@ -122,20 +124,28 @@ pub fn queue_time(headers: &HeaderMap) -> Duration {
 
 /// Gives a request its id before it is routed, so that all log lines and attempts have the same one.
 pub fn assign_request_id(headers: &mut HeaderMap) {
-    let id = request_id(headers);
-    headers.insert(REQUEST_ID_HEADER, id);
+    if given_request_id(headers).is_none() {
+        headers.insert(REQUEST_ID_HEADER, new_request_id());
+    }
 }
 
 /// Returns the id that the client gave the request, or a new one.
 pub(crate) fn request_id(headers: &HeaderMap) -> HeaderValue {
+    given_request_id(headers)
+        .cloned()
+        .unwrap_or_else(new_request_id)
+}
+
+fn given_request_id(headers: &HeaderMap) -> Option<&HeaderValue> {
     const MAX_BYTES: usize = 128;
-    let given = headers
+    headers
         .get(REQUEST_ID_HEADER)
-        .filter(|id| (1..=MAX_BYTES).contains(&id.len()) && id.to_str().is_ok());
-    given.cloned().unwrap_or_else(|| {
-        let id = Uuid::new_v4().to_string();
-        HeaderValue::from_maybe_shared(Bytes::from(id)).expect("a UUID is visible ASCII")
-    })
+        .filter(|id| (1..=MAX_BYTES).contains(&id.len()) && id.to_str().is_ok())
+}
+
+fn new_request_id() -> HeaderValue {
+    let id = Uuid::new_v4().to_string();
+    HeaderValue::from_maybe_shared(Bytes::from(id)).expect("a UUID is visible ASCII")
 }
 
 /// Returns a time in milliseconds, with three digits after the point.

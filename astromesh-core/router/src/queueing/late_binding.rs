@@ -262,7 +262,8 @@ impl Router {
     pub(crate) fn no_slot<T: Target>(&self, attempts: &Attempts<'_, T>) -> Box<Rejection> {
         let detail = format!(
             "no node has a free slot for {}, and the request cannot wait any longer at {} (limits.queued_requests): try again later",
-            attempts.job.description, self.context.node.name
+            attempts.target.description(),
+            self.context.node.name
         );
         attempts.overloaded("queued_requests", detail, RETRY_AFTER)
     }

@@ -170,13 +170,6 @@ impl Providers {
         if quotes.len() < 2 || !quotes.iter().any(|it| it.has_known_slots) {
             return None;
         }
-        Some(
-            Cost::of(
-                request,
-                &quotes,
-                &self.servers.prompts.get(request.model.clone()),
-            )?
-            .rule,
-        )
+        Some(Cost::of(request, &quotes, &self.servers.prompts.get(&request.model))?.rule)
     }
 }
