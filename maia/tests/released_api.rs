@@ -22,13 +22,14 @@ use maia::election::{Bully, LeaderCandidate};
 use maia::key::{ClientToken, Key, KeyId, Keys, Scope};
 use maia::selector::{
     BoundedAffinity, Candidate, Candidates, Health, LatencyBaseline, LeastConnections, LoadTracker,
-    MemberLoad, Outcome, QueueKey, RequestGuard, RequestInfo, RoutingTable, Selector, Trust,
+    MemberLoad, Outcome, QueueKey, RequestGuard, RequestInfo, RequestSize, RoutingTable, Selector,
+    SizeLimit, Trust,
 };
 use maia::tokio::{
     ClientName, Connection, Connector, Events, Exchanged, HttpTransport, Jobs, LimitedService,
     Mesh, SystemClock, Tls,
 };
-use maia::view::{Capability, Counters, Member, SeedView, View};
+use maia::view::{Capability, Counters, Member, SeedFailure, SeedView, View};
 use maia::wire::{Endpoint, Peer};
 use maia::{
     Command, Config, Driver, Event, Handle, Host, Identity, Instant, Invalid, Limits, Load,
@@ -88,8 +89,8 @@ require! {
     [Shared + Copy] Candidate<'static>, SystemClock;
     [Shared + Copy + Default] RequestInfo<'static>;
     [Shared + Copy + Default + Selector] BoundedAffinity, LeastConnections;
-    [Shared + Copy + Eq] Bully, ClientName, Endpoint, Exchanged, LeaderCandidate<'static>, Outcome, Peer, QueueKey<'static>, Reason;
-    [Shared + Copy + Eq + Default] Counters, Health;
+    [Shared + Copy + Eq] Bully, ClientName, Endpoint, Exchanged, LeaderCandidate<'static>, Outcome, Peer, QueueKey<'static>, Reason, SeedFailure;
+    [Shared + Copy + Eq + Default] Counters, Health, RequestSize, SizeLimit;
     [Shared + Copy + Ord + Default] Instant, UnixTime;
     [Shared + Copy + Ord + Default + Serialize + DeserializeOwned] Load, Status;
     [Shared + Copy + Ord + Hash] Capability<'static>, KeyId, Scope, Status, Trust;

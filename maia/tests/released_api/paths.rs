@@ -15,8 +15,8 @@ use maia::selector::llm::{
 use maia::selector::parts::{
     Candidates, Changes, ConcurrencyLimit, Failures, HeldSlots, LatencyBaseline, LimitOffer,
     LoadTracker, MAX_GRANT, MAX_SLOTS, Outcome, Permit, QueueFull, QueueKey, ReplicaRequest,
-    ReplicaStatus, Replicas, RequestGuard, Reservation, RoutingTable, Running, Selection,
-    WaitingList,
+    ReplicaStatus, Replicas, RequestGuard, RequestSize, Reservation, RoutingTable, Running,
+    Selection, SizeLimit, WaitingList,
 };
 use maia::types::{
     BuildError, Events, FormerMember, Host, Invalid, Label, Limits, Load, MemberEvent, MeshNames,

@@ -10,11 +10,11 @@ use maia::selector::{
 };
 use maia::tokio::{Exchanged, HttpTransport, Lagged, Mesh, SystemClock, Tls};
 use maia::types::MetadataError;
-use maia::view::{Member, View};
+use maia::view::{Member, SeedFailure, View};
 use maia::wire::{Endpoint, Peer};
 use maia::{
-    AdmitAll, BuildError, Config, Driver, DriverBuilder, Event, Handle, Identity, Instant, Invalid,
-    NodeId, Reason, Rng, UnixTime, Url,
+    AdmitAll, BuildError, Command, Config, Driver, DriverBuilder, Event, Handle, Identity, Instant,
+    Invalid, NodeId, Reason, Rng, UnixTime, Url,
 };
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -68,6 +68,15 @@ const _: fn(&Tls, MachineId) -> Tls = Tls::to_machine;
 const _: fn(IpAddr) -> bool = maia::is_cable_address;
 
 // The protocol.
+const _: fn(Url) -> Command = Command::ForgetAddress;
+const _: fn(&View) -> bool = View::is_rejected;
+const _: fn(&View, &Url) -> Option<SeedFailure> = View::seed_failure;
+const _: [SeedFailure; 4] = [
+    SeedFailure::Silent,
+    SeedFailure::NotAdmitted,
+    SeedFailure::ForbiddenAddress,
+    SeedFailure::Rejected,
+];
 const _: fn(&View) -> Option<Lease> = View::lease;
 const _: fn(&Lease) -> u64 = Lease::term;
 const _: fn(&Lease, Instant, UnixTime) -> bool = Lease::is_valid_at;

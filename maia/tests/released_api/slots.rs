@@ -7,7 +7,8 @@ use maia::selector::{
     Candidate, Candidates, Changes, ConcurrencyLimit, Conversation, CostEstimate, HeldSlots,
     LeastConnections, LimitOffer, LoadTracker, LowestCost, MAX_GRANT, MAX_SLOTS, MemberLoad,
     Permit, PrefixAges, Prompt, PromptCache, QueueFull, QueueKey, Quote, ReplicaRequest,
-    RequestInfo, Reservation, RoutingTable, SLOTS_KEY, Selection, Selector, WaitingList,
+    RequestInfo, RequestSize, Reservation, RoutingTable, SLOTS_KEY, Selection, Selector, SizeLimit,
+    WaitingList,
 };
 use maia::tokio::{LimitedBody, LimitedService, Mesh, SystemClock};
 use maia::view::Member;
@@ -54,6 +55,23 @@ const _: fn(&Mesh, u32, usize, Client) -> LimitedService<Client> = Mesh::limit;
 const _: fn(&LimitedService<Client>) -> &Limit = LimitedService::concurrency_limit;
 const _: fn(QueueFull) -> Duration = |full| full.retry_after;
 const _: fn(&Candidate<'_>) -> Option<u32> = |candidate| candidate.slots;
+
+// The sizes of requests.
+const _: [fn(u64) -> SizeLimit; 3] = [|_| SizeLimit::None, SizeLimit::Soft, SizeLimit::Hard];
+const _: RequestSize = RequestSize {
+    units: 0_u32,
+    respects_soft_limit: false,
+};
+const _: fn(&ConcurrencyLimit, SizeLimit) = ConcurrencyLimit::set_size_limit;
+const _: fn(&ConcurrencyLimit, RequestSize) -> bool = ConcurrencyLimit::has_room_for;
+const _: fn(&Limit, &str, RequestSize) -> Option<Permit> = ConcurrencyLimit::try_acquire_sized;
+const _: fn(&mut Permit, RequestSize) -> bool = Permit::try_resize;
+const _: fn(LimitOffer) -> RequestSize = |offer| offer.size;
+const _: fn(&mut LowestCost, NodeId) = LowestCost::set_lacks_room;
+const _: fn(&LowestCost, &NodeId) -> bool = LowestCost::lacks_room;
+const _: fn(&LowestCost, &Candidate<'_>, &[Candidate<'_>]) -> Option<Duration> =
+    LowestCost::room_delay;
+const _: fn(CostEstimate) -> bool = |estimate| estimate.lacks_room;
 
 // Late binding.
 const _: fn(SystemClock) -> WaitingList<u64> = WaitingList::new;
