@@ -56,7 +56,9 @@ impl Member {
             ..Config::default()
         };
         let me = identity(name, address).expect("a valid name");
-        let mesh = Mesh::join(config, me).await.expect("a valid configuration");
+        let policy = |member: &maia::Member| member.metadata().get("banned").is_none();
+        let mesh = Mesh::builder(config, me).merge_policy(policy).join().await;
+        let mesh = mesh.expect("a valid configuration");
         let serving = tokio::spawn(mesh.serve(listener));
         let jobs = add_jobs(&mesh, name, &folders.0.join(name), log).await;
         Self {
@@ -368,4 +370,20 @@ async fn full_metadata_is_an_error_that_says_so() {
         .jobs("more", folders.0.join("more"), async |job| job);
     let error = more.await.expect_err("it has no room either");
     assert!(error.to_string().starts_with(expected), "{error}");
+}
+
+#[tokio::test]
+async fn the_job_of_a_banned_member_goes_to_another_one() {
+    let (folders, log) = (Folders::new("banned"), Log::default());
+    let ana = Member::start("ana", &folders, None, &log).await;
+    let bob = Member::start("bob", &folders, Some(ana.mesh.me().url()), &log).await;
+    all_know_each_other(&[&ana, &bob]).await;
+    ana.drain().await;
+    let id = ana.add("1 0 ana").await;
+    eventually("bob runs it", || !log.lock().expect("no panic").is_empty()).await;
+
+    let banned = bob.mesh.set_metadata("banned", "yes").await;
+    banned.expect("the pair fits");
+    ana.mesh.node().tell(Command::Undrain);
+    assert_eq!(ana.result(&id).await, "1 done");
 }
