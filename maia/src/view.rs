@@ -283,7 +283,8 @@ impl View {
     }
 
     /// Whether the [`MergePolicy`](crate::MergePolicy) of each member rejects this node. Without members, a
-    /// rejection by a seed counts. The node then names no leader, and gets no lease.
+    /// rejection by a seed counts, unless the node has already joined or leads. A rejected node
+    /// names no leader, and gets no lease.
     pub fn is_rejected(&self) -> bool {
         self.me().is_some_and(|me| me.rejects_this_node)
     }

@@ -81,6 +81,12 @@ impl Node {
             // Otherwise two nodes that reject each other would both stop.
             return;
         }
+        let is_established = self.join.has_joined() || self.leadership.leader().is_some();
+        if by.is_none() && is_established && !self.rejections.is_unanimous {
+            // A seed that was never a member may belong to another stage, so it stops only a node
+            // that starts.
+            return;
+        }
         let reason = detail
             .split_once(": ")
             .map_or(detail, |(_field, reason)| reason);

@@ -1,6 +1,7 @@
 //! What a node does that the policies of others reject.
 
 use super::{is_rejected, rejections, secs};
+use maia::Config;
 use maia::sim::Sim;
 use maia::view::SeedFailure;
 
@@ -122,6 +123,30 @@ fn two_nodes_that_reject_each_other_are_two_meshes() {
     let mut mesh = start(&["ana", "bob"]);
     mesh.deny("ana", "bob");
     mesh.deny("bob", "ana");
+    mesh.run_for(secs(60));
+    assert_eq!(leaders(&mesh), ["ana", "bob"]);
+}
+
+#[test]
+fn a_lone_leader_goes_on_when_a_stranger_at_its_seed_rejects_it() {
+    let mut mesh = Sim::empty(1, Config::default());
+    mesh.reserve("bob");
+    mesh.start("eve", &["bob"]);
+    mesh.run_for(secs(60));
+    mesh.deny("bob", "eve");
+    mesh.deny("eve", "bob");
+    mesh.start("bob", &["eve"]);
+    assert_only_eve_leads(&mut mesh);
+}
+
+#[test]
+fn the_last_member_leads_although_a_stranger_at_its_seed_rejects_it() {
+    let mut mesh = start(&["ana"]);
+    mesh.deny("ana", "bob");
+    mesh.start("eve", &[]);
+    mesh.start("bob", &["ana", "eve"]);
+    mesh.run_for(secs(60));
+    mesh.crash("eve");
     mesh.run_for(secs(60));
     assert_eq!(leaders(&mesh), ["ana", "bob"]);
 }
