@@ -381,7 +381,11 @@ impl<S: Selector> Selection<S> {
                     .selector
                     .spill_delay(request, chosen, member)?
                     .max(self.head_start),
-                None => self.selector.spill_delay(request, member, member)?,
+                None => {
+                    // Only a refusal counts, because no chosen member is left to wait for.
+                    self.selector.spill_delay(request, member, member)?;
+                    Duration::ZERO
+                }
             };
             match member.turn() {
                 Turn::Waiting if member.keeps_missing() => None,

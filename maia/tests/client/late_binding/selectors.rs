@@ -56,3 +56,41 @@ async fn a_waiting_request_goes_to_no_refused_member_even_if_its_own_drains() {
         assert_eq!(workers.next().await.member, "ana");
     }
 }
+
+/// Chooses ana, and waits an hour for its slot.
+struct PrefersAna;
+
+impl Selector for PrefersAna {
+    fn select<'a>(
+        &self,
+        _: &RequestInfo<'_>,
+        all: &[Candidate<'a>],
+        _: &mut Rng,
+    ) -> Option<Candidate<'a>> {
+        all.iter()
+            .copied()
+            .min_by_key(|member| member.name().as_str() != "ana")
+    }
+
+    fn spill_delay(
+        &self,
+        _: &RequestInfo<'_>,
+        _: &Candidate<'_>,
+        _: &Candidate<'_>,
+    ) -> Option<Duration> {
+        Some(Duration::from_secs(3_600))
+    }
+}
+
+#[tokio::test]
+async fn a_request_does_not_wait_out_its_delay_for_a_member_that_drains() {
+    let mut workers = Workers::start(100).await;
+    let client = workers.client().selector(PrefersAna);
+    let _long = client.send(post("long")).await.expect("a response");
+    let _running = workers.next().await;
+    tokio::spawn(client.send(post("short")));
+    let (ana, limit, _) = &workers.workers[0];
+    eventually("it waits at the sender", || limit.reservations() == 1).await;
+    ana.node().tell(Command::Drain);
+    assert_eq!(workers.next().await.member, "bob");
+}
