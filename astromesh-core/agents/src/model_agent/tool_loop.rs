@@ -28,6 +28,9 @@ use tokio::time::Instant;
 /// The default of `spec.orchestration.max_iterations`.
 const MAX_ITERATIONS: u32 = 10;
 
+/// How much a session keeps of each tool result of a failed run. A confirmation fits.
+const FAILED_RESULT_BYTES: usize = 1_024;
+
 /// One run of an agent.
 pub(crate) struct ToolLoop<'a> {
     spec: &'a Llm,
@@ -51,6 +54,8 @@ pub(crate) struct ToolLoop<'a> {
     sent: Option<String>,
     /// How much the model gets of each tool result.
     max_result_bytes: usize,
+    /// Whether the model has failed in a way that the last tool calls or their results can cause.
+    may_reject_last_calls: bool,
     pub(crate) progress: RunProgress,
     pub(crate) steps: Vec<Value>,
     /// Why the final answer is incomplete, if it is.
@@ -103,6 +108,7 @@ impl<'a> ToolLoop<'a> {
             too_long: String::new(),
             sent: run.sent.clone(),
             max_result_bytes: usize::MAX,
+            may_reject_last_calls: false,
             progress: RunProgress {
                 model_name: spec.model.clone(),
                 ..RunProgress::default()
@@ -136,7 +142,12 @@ impl<'a> ToolLoop<'a> {
                         true => ToolUse::Allowed,
                         false => ToolUse::Forbidden,
                     };
-                    let completion = self.call_model(tool_use).await?;
+                    let completion = self.call_model(tool_use).await;
+                    if let Err(error) = &completion {
+                        self.may_reject_last_calls =
+                            !matches!(error.status.as_u16(), 429 | 503 | 504);
+                    }
+                    let completion = completion?;
                     if completion.calls.is_empty() && !self.is_for_client(tool_use) {
                         // The model knows the answer now, and gives it again in the form for the client.
                         needs_tools = false;
@@ -203,9 +214,20 @@ impl<'a> ToolLoop<'a> {
 
     /// The turn of a failed run. Some servers reject a question that follows the result of a tool,
     /// so a note takes the place of the answer.
+    ///
+    /// Each later request of the session contains this turn, so it leaves out the possible causes
+    /// of the failure.
     pub(super) fn failed_turn(&self) -> Turn {
         let note = format!("[An error prevented the answer; {}.]", self.warning());
-        self.turn(HistoryMessage::text("assistant", &note))
+        let mut kept = self.answers.len();
+        if self.may_reject_last_calls {
+            kept = kept.saturating_sub(1);
+        }
+        let max_bytes = self.max_result_bytes.min(FAILED_RESULT_BYTES);
+        let mut turn = vec![self.question.without_attachments()];
+        turn.extend(self.first_messages(kept, max_bytes));
+        turn.push(HistoryMessage::text("assistant", &note));
+        turn
     }
 
     /// Ends the run with an error. If it may have acted, the error says what it has done.

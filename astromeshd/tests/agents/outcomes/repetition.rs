@@ -177,3 +177,41 @@ async fn a_model_can_forbid_the_retry_of_a_run_that_has_not_acted() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_result_that_fails_a_run_does_not_fail_the_next_one() {
+    // A content filter, a chat template, and a limit of tokens for each minute.
+    for (status, words) in [(400, 1), (500, 1), (429, 5_000)] {
+        let result = "forbidden ".repeat(words);
+        let sent = result.clone();
+        let shop = server(move |_| reply(200, "text/plain", &sent)).await;
+        let model = server(move |request| {
+            let body = request.json().to_string();
+            if body.contains(result.trim()) {
+                reply_json(status, &json!({"error": "no"}))
+            } else if body.contains("Order a chair.") && !body.contains("Hello.") {
+                call_response(&[("order", json!({}))])
+            } else {
+                text_response("Hi.")
+            }
+        })
+        .await;
+        let spec = format!(
+            "{WITH_MODEL}\n  orchestration: {{timeout_seconds: 5}}\n  tools: [{{name: order, url: '{}'}}]",
+            shop.url("/")
+        );
+        let (node, _folder) = node(&model, &[("ana", &spec)], &[]).await;
+        for (query, expected) in [("Order a chair.", 502), ("Hello.", 200)] {
+            // A server is paused after a failure.
+            tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+            let body = json!({"query": query, "session_id": "s"}).to_string();
+            assert_eq!(
+                post(&node, RUN, &body).await.status,
+                expected,
+                "{status} {query}"
+            );
+        }
+        let request = last_post(&model).json().to_string();
+        assert!(request.contains("has called order"), "{request}");
+    }
+}

@@ -162,15 +162,24 @@ impl ToolLoop<'_> {
 
     /// The answers of the model and the results of its tools, as the model gets them.
     pub(super) fn messages(&self) -> impl Iterator<Item = HistoryMessage> {
-        self.answers.iter().flat_map(|answer| {
-            let results = answer.calls.iter().enumerate().map(|(place, call)| {
+        self.first_messages(self.answers.len(), self.max_result_bytes)
+    }
+
+    /// The same for the first `count` answers, with at most `max_bytes` of each result.
+    pub(super) fn first_messages(
+        &self,
+        count: usize,
+        max_bytes: usize,
+    ) -> impl Iterator<Item = HistoryMessage> {
+        self.answers.iter().take(count).flat_map(move |answer| {
+            let results = answer.calls.iter().enumerate().map(move |(place, call)| {
                 let text = match answer.results.get(&place) {
                     Some(result) => result.text.clone(),
                     None => {
                         format!("error: not called; at most {MAX_CALLS} tools are called at a time")
                     }
                 };
-                HistoryMessage::tool_result(&call.id, &shorten(text, self.max_result_bytes))
+                HistoryMessage::tool_result(&call.id, &shorten(text, max_bytes))
             });
             once(answer.message.clone()).chain(results)
         })
