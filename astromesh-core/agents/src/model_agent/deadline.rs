@@ -5,8 +5,9 @@ use hyper::StatusCode;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Providers limit requests and tokens for each minute. A limit that lasts longer is a quota.
-const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(60);
+/// The client must get the error to learn that the run has acted. Clients and proxies often wait
+/// 30 or 60 s, and a graceful shutdown waits 55 s.
+const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(25);
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -64,11 +65,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_rate_limit_is_waited_out_for_a_minute_within_the_timeout() {
+    async fn a_short_rate_limit_is_waited_out_within_the_timeout() {
         for (status, retry_after, timeout, expected) in [
-            (429, "", 120, &[1, 2, 4, 8, 16, 29][..]),
+            (429, "", 120, &[1, 2, 4, 8, 10][..]),
             (429, "0", 10, &[1, 2, 4]),
-            (429, "25", 120, &[25, 26]),
+            (429, "10", 120, &[10, 11]),
             (429, "25", 20, &[]),
             (429, "1e18", 120, &[]),
             (502, "1", 120, &[]),

@@ -215,3 +215,19 @@ async fn a_result_that_fails_a_run_does_not_fail_the_next_one() {
         assert!(request.contains("has called order"), "{request}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lasting_rate_limit_is_reported_before_a_proxy_or_a_shutdown_ends_the_run() {
+    let shop = shop().await;
+    let model = MockServer::new(|_, before| match before {
+        0 => call_response(&[("order", json!({}))]),
+        _ => rate_limit(),
+    })
+    .await;
+    let spec = agent(&shop, "").replace("timeout_seconds: 5", "timeout_seconds: 120");
+    let (node, _folder) = node(&model, &[("ana", &spec)], &[]).await;
+    let began = tokio::time::Instant::now();
+    let body = r#"{"query":"Order a chair."}"#;
+    assert_eq!(post(&node, RUN, body).await.status, 502);
+    assert!(began.elapsed().as_secs() < 30);
+}
