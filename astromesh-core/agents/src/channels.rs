@@ -96,6 +96,12 @@ impl Channels {
         Arc::strong_count(&self.permits) == 1
     }
 
+    /// Whether more than half of the deliveries are reserved.
+    pub(crate) fn is_busy(&self) -> bool {
+        let reserved = Arc::strong_count(&self.permits) - 1;
+        reserved > self.permits.available_permits()
+    }
+
     /// Remembers an event of a chat service. Returns whether it is neither answered nor in progress.
     pub(crate) fn is_new(&self, channel: &Label, id: &str) -> bool {
         let event = self.events.entry((channel.clone(), id.to_owned()));

@@ -81,16 +81,6 @@ async fn messages_wait_for_their_own_conversation_unless_many_do() {
 async fn a_message_runs_after_a_bounded_wait_and_at_a_stop() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
     let (node, _model, _folder) = start(1_000, &callback).await;
-    let second = async {
-        sleep(Duration::from_secs(1)).await;
-        let began = Instant::now();
-        write(&node, "direct", "a", "0").await;
-        assert_eq!(began.elapsed().as_secs(), 30);
-    };
-    tokio::select! {
-        () = write(&node, "direct", "a", "hang") => panic!("it does not end"),
-        () = second => {}
-    }
     write(&node, "chat", "a", "hang").await;
     write(&node, "chat", "a", "1").await;
     sleep(Duration::from_secs(121)).await;
@@ -99,4 +89,33 @@ async fn a_message_runs_after_a_bounded_wait_and_at_a_stop() {
     assert_eq!(answers(&callback), ["1"]);
     node.stop().await;
     assert_eq!(answers(&callback)[..2], ["1", "2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_without_a_callback_runs_at_once() {
+    let callback = server(|_| reply(200, "text/plain", "")).await;
+    let (node, _model, _folder) = start(1_000, &callback).await;
+    let second = async {
+        sleep(Duration::from_secs(1)).await;
+        let began = Instant::now();
+        write(&node, "direct", "a", "0").await;
+        assert_eq!(began.elapsed().as_secs(), 0);
+    };
+    tokio::select! {
+        () = write(&node, "direct", "a", "hang") => panic!("it does not end"),
+        () = second => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_messages_leave_deliveries_for_other_conversations() {
+    let callback = server(|_| reply(200, "text/plain", "")).await;
+    let (node, _model, _folder) = start(1_000, &callback).await;
+    for session in 0..8 {
+        for query in "hang 1 2 3 4 5 6 7".split(' ') {
+            write(&node, "chat", &session.to_string(), query).await;
+        }
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(send(&node, "chat", r#"{"query":"hi"}"#).await.status, 202);
 }

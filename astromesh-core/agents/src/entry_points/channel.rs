@@ -37,9 +37,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// How long a message waits for earlier ones of its conversation: the default timeout of a run.
 const ORDER_WAIT: Duration = Duration::from_secs(120);
 
-/// The same if its sender waits for the answer. Proxies often close a connection after 60 s.
-const ORDER_WAIT_WITHOUT_CALLBACK: Duration = Duration::from_secs(30);
-
 /// How long the next message waits for the delivery of an answer, so that these keep their order.
 const DELIVERY_WAIT: Duration = Duration::from_secs(2);
 
@@ -113,14 +110,11 @@ impl Agents {
     ) -> Result<Response, Response> {
         let question = channel.question(&message);
         let (query, session) = question.map_err(|reason| invalid(&reason))?;
-        let ticket = self.enqueue(channel, session.as_deref());
-        let run = channel.request(head, &message, query, session);
+        let run = channel.request(head, &message, query, session.clone());
         // The tree takes many times the memory of its text, and the run may wait for long.
         drop(message);
         if channel.callback.is_none() {
-            if let Some(ticket) = &ticket {
-                ticket.wait(ORDER_WAIT_WITHOUT_CALLBACK).await;
-            }
+            // It waits for no other message: it would be lost if its sender gave up meanwhile.
             let (client, agent) = (Some(&client.header_value), &channel.settings.agent);
             let (reader, response) = self.begin_run(client, agent, run).await;
             return Ok(reader.read(response).await.into_response());
@@ -130,6 +124,7 @@ impl Agents {
             message_id: message_id.clone(),
         };
         let reserved = self.reserve_delivery()?;
+        let ticket = self.enqueue(channel, session.as_deref());
         self.run_later(channel, run, message_id, None, reserved, ticket);
         Ok(json(StatusCode::ACCEPTED, &accepted))
     }
@@ -166,6 +161,10 @@ impl Agents {
 
     /// Puts a message behind the earlier ones of its session. `None` if it runs at once.
     fn enqueue(&self, channel: &OpenChannel, session: Option<&str>) -> Option<Ticket> {
+        // A waiting message holds a delivery, and new messages are rejected if none is free.
+        if self.channels.is_busy() {
+            return None;
+        }
         let ticket = self.channels.order.enqueue(&channel.name, session?);
         // In this order, a stop either is seen here or finds the message in its queue.
         if self.context.lifecycle.phase() != Phase::Running {
