@@ -117,6 +117,9 @@ impl Agents {
             // It waits for no other message: it would be lost if its sender gave up meanwhile.
             let (client, agent) = (Some(&client.header_value), &channel.settings.agent);
             let (reader, response) = self.begin_run(client, agent, run).await;
+            if is_text_or_file(&response) {
+                return Ok(response);
+            }
             return Ok(reader.read(response).await.into_response());
         }
         let message_id = Uuid::new_v4().to_string();
@@ -232,6 +235,15 @@ impl Agents {
             drop(reserved);
         });
     }
+}
+
+/// Whether the whole body is the answer, so that it can be forwarded while it arrives.
+fn is_text_or_file(response: &Response) -> bool {
+    let Some(kind) = response.headers().get(CONTENT_TYPE) else {
+        return false;
+    };
+    let kind = kind.to_str().unwrap_or_default().to_ascii_lowercase();
+    response.status().is_success() && !kind.contains("json") && !kind.contains("event-stream")
 }
 
 /// Waits for a delivery. A callback that is down does not hold up the next message.

@@ -436,3 +436,15 @@ async fn a_run_whose_node_dies_may_have_acted() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_channel_without_a_callback_forwards_a_text_while_it_arrives() {
+    let mesh = Mesh::start(Kind::Server, |_| {
+        in_parts("text/plain", "Lis", 100, Some("bon"))
+    })
+    .await;
+    let answer = send(&mesh.gateway, "now", r#"{"query":"hi"}"#).await;
+    // The length is unknown when the response begins.
+    assert!(!answer.headers.contains_key("content-length"));
+    assert_eq!(answer.body, b"Lisbon");
+}
