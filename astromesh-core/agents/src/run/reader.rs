@@ -19,11 +19,14 @@ use hyper::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
 use std::mem::take;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long a stream may stay open after its last event. A server may still store its history, and
 /// frameworks cancel a handler whose connection closes.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How much of that time the client waits after `[DONE]`.
+const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
 /// The memory for the steps of a stream. Further steps are left out.
 const MAX_STEP_BYTES: usize = 1_024 * 1_024;
@@ -39,6 +42,16 @@ pub(crate) struct RunReader {
     /// The same for its steps.
     steps: Vec<Value>,
     step_bytes: usize,
+    /// The outcome if the stream ends now.
+    last: Option<EndEvent>,
+}
+
+/// An event with an answer or an error. A later event may replace it.
+struct EndEvent {
+    end: RunEnd,
+    json: Bytes,
+    /// When it counts although the stream has not ended. `None` if it may only report progress.
+    deadline: Option<Instant>,
 }
 
 /// What a stream has before its end.
@@ -55,6 +68,7 @@ impl RunReader {
             text: Some(String::new()),
             steps: Vec::new(),
             step_bytes: 0,
+            last: None,
         }
     }
 
@@ -133,8 +147,14 @@ impl RunReader {
         let mut parser = Parser::default();
         let mut is_open = true;
         while is_open {
-            let data = match body.frame().await {
+            let deadline = self.last.as_ref().and_then(|last| last.deadline);
+            let frame = match deadline {
+                Some(deadline) => timeout_at(deadline, body.frame()).await.unwrap_or(None),
+                None => body.frame().await,
+            };
+            let data = match frame {
                 Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+                Some(Err(_)) if deadline.is_some() => break,
                 Some(Err(error)) => {
                     return Err(format!("the stream broke off: {}", chain(&*error)));
                 }
@@ -149,35 +169,37 @@ impl RunReader {
                 report(Progress::KeepAlive(data));
             }
             for event in events {
-                let Some(end) = self.read_event(event.data, report)? else {
+                if event.data != "[DONE]" {
+                    self.read_event(event.data, report)?;
                     continue;
-                };
-                if is_open {
-                    drop(timeout(CLOSE_TIMEOUT, read_bounded(body, MAX_RUN_RESPONSE_BYTES)).await);
                 }
-                return Ok(end);
+                if is_open {
+                    close(body).await;
+                }
+                if self.last.is_none() {
+                    let text = self.text.take().ok_or("the answer is too long")?;
+                    if text.is_empty() {
+                        return Err("the stream ended without an answer".to_owned());
+                    }
+                    self.read_event(json!({ "answer": text }).to_string(), report)?;
+                }
+                return self.take_end();
             }
         }
-        Err("the stream broke off before its last event".to_owned())
+        self.take_end()
     }
 
     fn read_event(
         &mut self,
-        mut data: String,
+        data: String,
         report: &mut (dyn FnMut(Progress<'_>) + Send),
-    ) -> Result<Option<(RunEnd, Bytes)>, String> {
-        if data == "[DONE]" {
-            let text = self.text.take().ok_or("the answer is too long")?;
-            if text.is_empty() {
-                return Err("the stream ended without an answer".to_owned());
-            }
-            data = json!({ "answer": text }).to_string();
-        }
+    ) -> Result<(), String> {
         let mut json = json_tree::outline_lossy(data.as_bytes()).unwrap_or_default();
         if let Some(delta) = json["delta"].as_str()
             && !delta.is_empty()
         {
             report(Progress::Text(delta));
+            self.last.take_if(|last| last.deadline.is_none());
             if let Some(text) = &mut self.text {
                 text.push_str(delta);
             }
@@ -188,21 +210,74 @@ impl RunReader {
             self.step_bytes += data.len() + json_tree::overhead(data.as_bytes());
             self.steps.push(json["step"].take());
         }
-        let Some(mut end) = find_end(&json, data.as_bytes()) else {
-            return Ok(None);
+        let Some(end) = find_end(&json, data.as_bytes()) else {
+            return Ok(());
+        };
+        let earlier = match self.last.as_ref().map(|last| &last.end) {
+            Some(RunEnd::Answered(run)) => run.answer.as_str(),
+            _ => "",
+        };
+        let may_be_progress = match &end {
+            RunEnd::Answered(run) => run.answer.is_empty(),
+            _ => !is_clear_error(&json),
+        };
+        let has_deadline = self
+            .last
+            .as_ref()
+            .is_some_and(|last| last.deadline.is_some());
+        if may_be_progress && (has_deadline || !earlier.is_empty()) {
+            return Ok(());
+        }
+        let mut is_final = !may_be_progress;
+        if let RunEnd::Answered(run) = &end {
+            let has_failed = self
+                .last
+                .as_ref()
+                .is_some_and(|last| matches!(last.end, RunEnd::Failed(_)));
+            if has_failed && run.answer.is_empty() {
+                return Ok(());
+            }
+            if !run.answer.starts_with(earlier) {
+                return Err(
+                    "its events have different answers; send parts of the text as delta".to_owned(),
+                );
+            }
+            // An answer that grows is complete only at the end of its stream.
+            is_final &= earlier.is_empty();
+        }
+        self.last = Some(EndEvent {
+            end,
+            json: data.into(),
+            deadline: is_final.then(|| Instant::now() + CLOSE_TIMEOUT),
+        });
+        Ok(())
+    }
+
+    /// Returns the end of a stream that has no more events, with the steps of that stream.
+    fn take_end(&mut self) -> Result<(RunEnd, Bytes), String> {
+        let Some(EndEvent { mut end, json, .. }) = self.last.take() else {
+            return Err("the stream broke off before its last event".to_owned());
         };
         if let RunEnd::Answered(RunAnswer { steps, .. }) | RunEnd::Failed(RunError { steps, .. }) =
             &mut end
             && steps.is_empty()
             && !self.steps.is_empty()
-            && let Ok(object) = JsonObject::parse(data.as_bytes())
+            && let Ok(object) = JsonObject::parse(&json)
         {
             let edited = object.edit(&[Edit::fill("steps", &json!(self.steps).to_string())]);
             *steps = take(&mut self.steps);
-            return Ok(Some((end, edited.into())));
+            return Ok((end, edited.into()));
         }
-        Ok(Some((end, data.into())))
+        Ok((end, json))
     }
+}
+
+/// Lets a server end its stream after the last event.
+async fn close(body: Body) {
+    let rest = tokio::spawn(async move {
+        drop(timeout(CLOSE_TIMEOUT, read_bounded(body, MAX_RUN_RESPONSE_BYTES)).await);
+    });
+    drop(timeout(CLOSE_WAIT, rest).await);
 }
 
 /// Reads the body of a success: JSON, JSON Lines or plain text.
@@ -211,20 +286,13 @@ fn read_whole(status: StatusCode, headers: HeaderMap, body: Bytes) -> RunOutcome
         Some(kind) => kind.as_bytes().starts_with(b"text/plain"),
         None => !matches!(body.trim_ascii_start(), [] | [b'{', ..]),
     };
-    let is_one_object = JsonObject::parse(&body).is_ok();
-    // 0x1e separates the values of `application/json-seq`.
-    let values = body.rsplit(|byte| !is_one_object && matches!(byte, b'\n' | 0x1e));
-    for value in values.filter(|value| value.trim_ascii_start().starts_with(b"{")) {
-        match find_end(&json_tree::outline_lossy(value).unwrap_or_default(), value) {
-            // A text may quote an error.
-            Some(RunEnd::Failed(_)) if is_text => {}
-            Some(end @ RunEnd::Answered(_)) => {
-                let outcome = RunOutcome::from_json(end, headers, body.slice_ref(value));
-                return RunOutcome { status, ..outcome };
-            }
-            Some(end) => return RunOutcome::from_json(end, headers, body.slice_ref(value)),
-            None => {}
+    match find_end_line(&body, is_text) {
+        Some((end @ RunEnd::Answered(_), line)) => {
+            let outcome = RunOutcome::from_json(end, headers, line);
+            return RunOutcome { status, ..outcome };
         }
+        Some((end, line)) => return RunOutcome::from_json(end, headers, line),
+        None => {}
     }
     let end = if is_text {
         let answer = String::from_utf8_lossy(&body).into_owned();
@@ -243,6 +311,62 @@ fn read_whole(status: StatusCode, headers: HeaderMap, body: Bytes) -> RunOutcome
     }
 }
 
+/// The answer or the error in one JSON object or in JSON Lines, with its line.
+fn find_end_line(body: &Bytes, is_text: bool) -> Option<(RunEnd, Bytes)> {
+    let is_one_object = JsonObject::parse(body).is_ok();
+    // 0x1e separates the values of `application/json-seq`.
+    let is_json = matches!(body.trim_ascii_start(), [b'{' | 0x1e, ..]);
+    let lines = body.rsplit(|byte| !is_one_object && matches!(byte, b'\n' | 0x1e));
+    let mut last_error = None;
+    for (from_end, line) in lines
+        .filter(|line| !line.trim_ascii().is_empty())
+        .enumerate()
+    {
+        // A text may quote an answer or an error.
+        if !is_json && from_end > 0 {
+            break;
+        }
+        if !line.trim_ascii_start().starts_with(b"{") {
+            continue;
+        }
+        let outline = json_tree::outline_lossy(line).unwrap_or_default();
+        match find_end(&outline, line) {
+            Some(RunEnd::Failed(_)) if is_text || !is_json => {}
+            Some(end @ RunEnd::Failed(_)) if !is_clear_error(&outline) => {
+                if from_end == 0 {
+                    last_error = Some((end, body.slice_ref(line)));
+                }
+            }
+            Some(end) => return Some((end, body.slice_ref(line))),
+            None => {}
+        }
+    }
+    last_error
+}
+
+/// Whether an error cannot be a report of progress, which often has a `detail` beside other fields.
+fn is_clear_error(outline: &Value) -> bool {
+    is_named_error(outline) || has_error(outline) || outline["may_have_acted"] == true
+}
+
+/// Beside other fields, an empty text means no error, as servers in Go write it.
+fn has_error(outline: &Value) -> bool {
+    let error = &outline["error"];
+    error.is_object()
+        || error
+            .as_str()
+            .is_some_and(|text| !text.is_empty() || is_named_error(outline))
+}
+
+/// Whether the message is the only field, or another field such as `type` says "error".
+fn is_named_error(outline: &Value) -> bool {
+    let has_one_field = outline.as_object().is_some_and(|fields| fields.len() == 1);
+    has_one_field
+        || ["type", "event", "status"]
+            .iter()
+            .any(|name| outline[*name] == "error")
+}
+
 /// The answer or the error in a JSON `text`, which has this outline.
 fn find_end(outline: &Value, text: &[u8]) -> Option<RunEnd> {
     // A text with a number such as 1e999 has no outline.
@@ -250,8 +374,7 @@ fn find_end(outline: &Value, text: &[u8]) -> Option<RunEnd> {
     if may_be_answer && let Some(answer) = RunAnswer::find(text) {
         return Some(RunEnd::Answered(answer));
     }
-    let error = &outline["error"];
-    if outline["detail"].is_string() || error.is_string() || error.is_object() {
+    if outline["detail"].is_string() || has_error(outline) {
         return Some(RunEnd::Failed(parse_error(
             StatusCode::BAD_GATEWAY,
             outline,
@@ -278,7 +401,8 @@ fn parse_error(status: StatusCode, outline: &Value, text: &[u8]) -> RunError {
 mod tests {
     use super::*;
     use astromesh_core::http::response::event_stream;
-    use futures_util::stream;
+    use futures_util::{StreamExt, stream};
+    use tokio::time::sleep;
 
     #[tokio::test]
     async fn a_body_is_read_by_what_it_is() {
@@ -329,5 +453,85 @@ mod tests {
             };
             assert_eq!(found, expected, "{body}");
         }
+    }
+
+    /// Reads a response whose server takes two seconds for each line.
+    async fn read_lines(kind: &'static str, lines: &[&str]) -> String {
+        let mut parts = Vec::new();
+        for line in lines {
+            if kind == "text/event-stream" {
+                parts.push(Bytes::from(format!("data: {line}\n\n")));
+            } else {
+                parts.push(Bytes::from(format!("{line}\n")));
+            }
+        }
+        let mut response = event_stream(stream::iter(parts).then(|part| async move {
+            sleep(Duration::from_secs(2)).await;
+            part
+        }));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, kind.parse().expect("a type"));
+        match RunReader::new("ana", false).read(response).await.end {
+            RunEnd::Answered(answer) => answer.answer,
+            RunEnd::OtherContent => "other".to_owned(),
+            RunEnd::Failed(_) => "failed".to_owned(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_end_of_a_body_decides_the_outcome() {
+        const ANSWER: &str = r#"{"answer":"a"}"#;
+        const PROGRESS: &str = r#"{"status":"fine","detail":"Searching"}"#;
+        const ERROR: &str = r#"{"error":"no"}"#;
+        for (lines, expected) in [
+            ([PROGRESS, ANSWER], "a"),
+            ([ANSWER, PROGRESS], "a"),
+            ([r#"{"delta":"a","error":""}"#, ANSWER], "a"),
+            ([r#"{"answer":""}"#, ANSWER], "a"),
+            ([ANSWER, r#"{"answer":"ab"}"#], "ab"),
+            ([ANSWER, ERROR], "failed"),
+            ([ANSWER, r#"{"detail":"no"}"#], "failed"),
+            ([ERROR, "[DONE]"], "failed"),
+        ] {
+            for kind in ["text/event-stream", "application/jsonl"] {
+                assert_eq!(read_lines(kind, &lines).await, expected, "{kind} {lines:?}");
+            }
+        }
+        for (kind, lines, expected) in [
+            (
+                "text/event-stream",
+                [ANSWER, r#"{"answer":"b"}"#, "[DONE]"],
+                "failed",
+            ),
+            (
+                "text/event-stream",
+                [PROGRESS, r#"{"delta":"a"}"#, "[DONE]"],
+                "a",
+            ),
+            ("application/jsonl", [PROGRESS, "{}", "{}"], "other"),
+            ("text/markdown", ["See", ERROR, "here"], "other"),
+            (
+                "text/plain",
+                ["See", ANSWER, "here"],
+                "See\n{\"answer\":\"a\"}\nhere\n",
+            ),
+        ] {
+            assert_eq!(read_lines(kind, &lines).await, expected, "{kind} {lines:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_can_store_its_history_after_the_last_event() {
+        let (store, stored) = tokio::sync::oneshot::channel();
+        let events = Bytes::from("data: {\"answer\":\"a\"}\n\ndata: [DONE]\n\n");
+        let rest = stream::once(async move {
+            sleep(Duration::from_secs(3)).await;
+            store.send(()).expect("the test waits");
+            Bytes::new()
+        });
+        let response = event_stream(stream::iter([events]).chain(rest));
+        RunReader::new("ana", false).read(response).await;
+        stored.await.expect("the handler is not cancelled");
     }
 }
