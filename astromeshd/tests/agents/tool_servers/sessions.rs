@@ -4,7 +4,7 @@ use super::{agent, ask, model, result};
 use crate::agents::protocol::node;
 use crate::support::{client, eventually, post_with};
 use hyper::{HeaderMap, Method};
-use lab::servers::scripted::{MockServer, reply};
+use lab::servers::scripted::{MockServer, reply, reply_json};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -21,6 +21,11 @@ struct Shop {
 impl Shop {
     /// `unknown` is its status for a session that it does not have.
     async fn start(unknown: u16) -> Self {
+        Self::with_limit(unknown, usize::MAX, "").await
+    }
+
+    /// With `limit` open sessions, it rejects a further one with the message `refusal`.
+    async fn with_limit(unknown: u16, limit: usize, refusal: &'static str) -> Self {
         let carts = Arc::new(Mutex::new(BTreeMap::new()));
         let state = Arc::clone(&carts);
         let server = MockServer::new(move |request, before| {
@@ -28,6 +33,9 @@ impl Shop {
             let Some(id) = request.headers.get("mcp-session-id") else {
                 if request.json()["method"] != "initialize" {
                     return reply(400, "text/plain", "no session");
+                }
+                if carts.len() >= limit {
+                    return reply_json(400, &json!({"error": {"message": refusal}}));
                 }
                 carts.insert(before, String::new());
                 let mut response = result(request, "")?;
@@ -181,4 +189,17 @@ async fn a_server_without_sessions_gets_only_the_calls() {
     sleep(Duration::from_secs(60)).await;
     node.stop().await;
     assert_eq!(shop.requests().len(), before + 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_is_initialized_only_once_serves_all_conversations() {
+    let model = model().await;
+    let shop = Shop::with_limit(400, 1, "Invalid Request: Server already initialized").await;
+    let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+    for _ in 0..2 {
+        assert_eq!(ask(&node, "a", "1").await, "1");
+        assert_eq!(ask(&node, "b", "2").await, "12");
+        // The server restarts.
+        shop.carts.lock().unwrap().clear();
+    }
 }

@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json as value};
 use std::fmt;
 use std::mem::replace;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{Mutex, RwLock, Semaphore};
 
 /// The most tools that are read from one server. An agent uses fewer, and names the others.
@@ -31,6 +31,9 @@ const SESSION_HEADER: HeaderName = HeaderName::from_static("mcp-session-id");
 /// The most messages without a result that are on their way to a server. More are not sent.
 const MAX_NOTICES: usize = 64;
 
+/// How the TypeScript SDK rejects a second session if the whole server has one transport.
+const ONLY_ONE_SESSION: &str = "Server already initialized";
+
 /// An MCP server.
 #[derive(Debug)]
 pub(crate) struct McpServer {
@@ -40,6 +43,8 @@ pub(crate) struct McpServer {
     notices: Arc<Semaphore>,
     /// The shared session. It is locked while a new one begins.
     session: RwLock<Arc<McpSession>>,
+    /// Whether the server has said that the shared session is its only one.
+    has_one_session: AtomicBool,
 }
 
 /// The session of one conversation, which its first call opens.
@@ -127,15 +132,19 @@ enum McpError {
     Rejected(String),
     /// The server rejected the request, probably because it does not know the session any more.
     SessionEnded(String),
+    /// The server refused to open a session for a conversation.
+    NoSession(String),
     Failed(String),
 }
 
 impl fmt::Display for McpError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const ADVICE: &str = "if it limits its sessions, lower idle_sessions or set shared_session in the agent file";
         match self {
             Self::Rejected(reason) | Self::SessionEnded(reason) => {
                 write!(f, "rejected the request: {reason}")
             }
+            Self::NoSession(reason) => write!(f, "opened no session: {reason}; {ADVICE}"),
             Self::Failed(reason) => f.write_str(reason),
         }
     }
@@ -148,6 +157,7 @@ impl McpServer {
             next_id: AtomicU64::new(1),
             notices: Arc::new(Semaphore::new(MAX_NOTICES)),
             session: RwLock::new(Arc::new(McpSession::latest())),
+            has_one_session: AtomicBool::new(false),
         }
     }
 
@@ -168,9 +178,18 @@ impl McpServer {
         let call = Some((tool, context));
         let failed = |error: McpError| CallError::Server(self.describe(error));
         let mut session = self.session().await;
-        let own = own.filter(|_| session.id().is_some());
-        if let Some(own) = own {
-            session = self.open_own(own, None).await.map_err(failed)?;
+        let has_sessions = session.id().is_some() && !self.has_one_session.load(Ordering::Relaxed);
+        let mut own = own.filter(|_| has_sessions);
+        if let Some(wanted) = own {
+            match self.open_own(wanted, None).await {
+                Ok(opened) => session = opened,
+                // Any other refusal may pass, and must not show one client the state of another.
+                Err(McpError::NoSession(reason)) if reason.contains(ONLY_ONE_SESSION) => {
+                    self.record_one_session();
+                    own = None;
+                }
+                Err(error) => return Err(failed(error)),
+            }
         }
         let mut result = self.send(&session, "tools/call", &params, call).await;
         match (&result, own) {
@@ -191,13 +210,19 @@ impl McpServer {
         result_text(&result).map_err(CallError::Tool)
     }
 
+    fn record_one_session(&self) {
+        const WARNING: &str = "accepts only one session, so all conversations share its state; if that is intended, set shared_session in the agent file";
+        if !self.has_one_session.swap(true, Ordering::Relaxed) {
+            log::warn!("{}", self.describe(WARNING));
+        }
+    }
+
     /// Returns the session of a conversation. Opens one if it has none, or only the `ended` one.
     async fn open_own(
         &self,
         own: &OwnSession,
         ended: Option<&Arc<McpSession>>,
     ) -> Result<Arc<McpSession>, McpError> {
-        const ADVICE: &str = "if it limits its sessions, lower idle_sessions or set shared_session in the agent file";
         let mut open = own.open.lock().await;
         if let Some(session) = &*open
             && !ended.is_some_and(|ended| Arc::ptr_eq(ended, session))
@@ -205,11 +230,7 @@ impl McpServer {
             return Ok(Arc::clone(session));
         }
         let session = match self.initialize().await {
-            Err(McpError::Rejected(reason)) => {
-                return Err(McpError::Failed(format!(
-                    "opened no session: {reason}; {ADVICE}"
-                )));
-            }
+            Err(McpError::Rejected(reason)) => return Err(McpError::NoSession(reason)),
             session => Arc::new(session?),
         };
         own.openings.fetch_add(1, Ordering::Relaxed);
@@ -331,6 +352,8 @@ impl McpServer {
         let mut session = self.session.write().await;
         if Arc::ptr_eq(&session, ended) {
             *session = Arc::new(self.initialize().await?);
+            // The server may have been updated.
+            self.has_one_session.store(false, Ordering::Relaxed);
             self.close_replaced(ended, &session);
         }
         Ok(Arc::clone(&session))
