@@ -489,10 +489,17 @@ impl LeasedServer {
     ) -> Result<String, String> {
         let server = &self.entry.server;
         let own = self.lease.as_ref().map(|lease| &*lease.session);
-        let result = match server.call(own, tool, arguments, context).await {
+        let mut result = server.call(own, tool, arguments, context).await;
+        if matches!(result, Err(CallError::NoSession(_)))
+            && let Some(pool) = &self.entry.sessions
+            && pool.close_one_idle().await
+        {
+            result = server.call(own, tool, arguments, context).await;
+        }
+        let result = match result {
             Ok(text) => Ok(text),
             Err(CallError::Tool(text)) => Err(text),
-            Err(CallError::Server(text)) => {
+            Err(CallError::Server(text) | CallError::NoSession(text)) => {
                 self.entry.list.request_check();
                 Err(text)
             }

@@ -203,3 +203,15 @@ async fn a_server_that_is_initialized_only_once_serves_all_conversations() {
         shop.carts.lock().unwrap().clear();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_sessions_do_not_keep_new_conversations_out_of_a_full_server() {
+    let model = model().await;
+    let shop = Shop::with_limit(404, 3, "Too many open sessions").await;
+    let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+    for (name, cart) in [("a", "a"), ("a", "aa"), ("b", "b"), ("c", "c"), ("d", "d")] {
+        assert_eq!(ask(&node, name, name).await, cart);
+    }
+    shop.expect(&["aa", "d"]).await;
+    assert_eq!(ask(&node, "b", "1").await, "1 (lost)");
+}

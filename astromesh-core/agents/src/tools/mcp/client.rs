@@ -75,6 +75,8 @@ pub(crate) enum CallError {
     Tool(String),
     /// The server has sent no result.
     Server(String),
+    /// The server has refused a session, so the tool has not run.
+    NoSession(String),
 }
 
 /// A tool of a server.
@@ -176,7 +178,10 @@ impl McpServer {
     ) -> Result<String, CallError> {
         let params = value!({"name": tool.name, "arguments": arguments});
         let call = Some((tool, context));
-        let failed = |error: McpError| CallError::Server(self.describe(error));
+        let failed = |error: McpError| match error {
+            McpError::NoSession(_) => CallError::NoSession(self.describe(error)),
+            _ => CallError::Server(self.describe(error)),
+        };
         let mut session = self.session().await;
         let has_sessions = session.id().is_some() && !self.has_one_session.load(Ordering::Relaxed);
         let mut own = own.filter(|_| has_sessions);
@@ -255,6 +260,18 @@ impl McpServer {
         if let Some(session) = session {
             self.close(&session).await;
         }
+    }
+
+    /// Ends the session of a conversation only if the server confirms that. Returns whether it has.
+    pub(super) async fn try_close_own(&self, own: &OwnSession) -> bool {
+        let mut open = own.open.lock().await;
+        if let Some(session) = &*open
+            && !self.close(session).await
+        {
+            return false;
+        }
+        *open = None;
+        true
     }
 
     /// The server may still have a session in which it has rejected a request.

@@ -102,6 +102,27 @@ impl SessionPool {
         .await;
     }
 
+    /// Closes one idle session to make room at a full server. Returns whether it has.
+    pub(crate) async fn close_one_idle(&self) -> bool {
+        let Some((owner, entry)) = self.remove_one_idle() else {
+            return false;
+        };
+        if self.server.try_close_own(&entry.session).await {
+            return true;
+        }
+        // A server that refuses every request is not full, and may still have the state.
+        self.entries.lock().entry(owner).or_insert(entry);
+        false
+    }
+
+    fn remove_one_idle(&self) -> Option<(Conversation, PoolEntry)> {
+        let mut entries = self.entries.lock();
+        let idle = entries.iter().filter(|(_, entry)| entry.active_runs == 0);
+        let (owner, _) = idle.min_by_key(|(_, entry)| (entry.has_priority(), entry.last_use))?;
+        let owner = owner.clone();
+        entries.remove_entry(&owner)
+    }
+
     fn release(&self, conversation: &Conversation) {
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(conversation) else {

@@ -133,21 +133,26 @@ impl McpServer {
             Ok(_) => return Err(failed("answered without a result".to_owned())),
             Err(reason) => return Err(failed(reason)),
         };
-        // The specification wants 404, but servers that follow the examples of the TypeScript SDK answer 400.
-        let is_unknown = matches!(status, StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND);
+        let is_unknown = is_unknown_session(status);
         Err(match is_unknown && session.0.contains_key(SESSION_HEADER) {
             true => McpError::SessionEnded(reason),
             false => McpError::Rejected(reason),
         })
     }
 
-    /// Tells the server that a session is over. The server may refuse that.
-    pub(super) fn close(&self, session: &McpSession) -> impl Future<Output = ()> + use<> {
+    /// Tells the server that a session is over. Returns whether it is: the server may refuse that.
+    pub(super) fn close(&self, session: &McpSession) -> impl Future<Output = bool> + use<> {
         let endpoint = Arc::clone(&self.endpoint);
         let headers = self.headers(session);
         async move {
-            if headers.contains_key(SESSION_HEADER) {
-                drop(timeout(CLOSE_TIMEOUT, endpoint.delete(headers)).await);
+            if !headers.contains_key(SESSION_HEADER) {
+                return true;
+            }
+            match timeout(CLOSE_TIMEOUT, endpoint.delete(headers)).await {
+                Ok(Ok(response)) => {
+                    response.status().is_success() || is_unknown_session(response.status())
+                }
+                _ => false,
             }
         }
     }
@@ -239,4 +244,9 @@ impl McpServer {
             drop(place);
         });
     }
+}
+
+/// The specification wants 404, but servers that follow the examples of the TypeScript SDK answer 400.
+fn is_unknown_session(status: StatusCode) -> bool {
+    matches!(status, StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND)
 }
