@@ -245,6 +245,9 @@ impl ConfiguredTools {
                     continue;
                 }
             };
+            if let Some(reason) = entry.list.page_error() {
+                missing.push((entry.name.clone(), reason));
+            }
             let mut left_out = Vec::new();
             for tool in list {
                 let full_name = format!("{}.{}", entry.name, tool.name);

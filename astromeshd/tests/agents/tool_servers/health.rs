@@ -3,8 +3,10 @@
 use super::{agent, ask, model, result};
 use crate::agents::protocol::{last_post, node};
 use crate::support::agent_nodes::gateway;
-use crate::support::{STEADY, eventually, folder_with_agent, get, settings_with, wait_for_members};
-use astromesh_core::api::{MeshHealth, ServiceHealth, ServiceState};
+use crate::support::{
+    STEADY, eventually, folder_with_agent, get, run, settings_with, wait_for_members,
+};
+use astromesh_core::api::{MeshHealth, RunAnswer, ServiceHealth, ServiceState};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, reply, reply_json};
 use serde_json::json;
@@ -131,4 +133,30 @@ async fn an_odd_tool_or_cursor_does_not_cost_the_other_tools() {
         let names: Vec<_> = tools.map(|tool| &tool["function"]["name"]).collect();
         assert_eq!(names, ["shop_a", "shop_b"], "{cursor}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partial_first_list_is_reported_and_soon_completed() {
+    let model = model().await;
+    let is_up = Arc::new(AtomicBool::new(false));
+    let has_second_page = Arc::clone(&is_up);
+    let shop = MockServer::new(move |request, _| {
+        let message = request.json();
+        if message["method"] == "tools/list" && message["params"]["cursor"].is_null() {
+            let page = json!({"tools": [{"name": "look"}], "nextCursor": "2"});
+            reply_json(200, &json!({"id": message["id"], "result": page}))
+        } else if has_second_page.load(Ordering::SeqCst) {
+            result(request, "added")
+        } else {
+            reply(503, "text/plain", "")
+        }
+    })
+    .await;
+    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    let answer: RunAnswer = run(&node, "ana", "hello").await.json().unwrap();
+    let steps = json!(answer.steps).to_string();
+    assert!(steps.contains("status 503"), "{steps}");
+    is_up.store(true, Ordering::SeqCst);
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(ask(&node, "a", "1").await, "added");
 }

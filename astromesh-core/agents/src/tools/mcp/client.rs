@@ -64,8 +64,8 @@ impl OwnSession {
 /// The tools that a server has listed.
 pub(super) struct Listing {
     pub(super) tools: Vec<Arc<McpTool>>,
-    /// Whether all pages could be read.
-    pub(super) is_complete: bool,
+    /// Why some pages are missing.
+    pub(super) page_error: Option<String>,
 }
 
 /// Why a call has failed, as text for the model.
@@ -303,7 +303,7 @@ impl McpServer {
     async fn list_tools(&self, session: &McpSession) -> Result<Listing, McpError> {
         let mut listing = Listing {
             tools: Vec::new(),
-            is_complete: true,
+            page_error: None,
         };
         let mut cursor = self.read_page(session, &value!({}), &mut listing).await?;
         let mut seen = Vec::new();
@@ -318,11 +318,8 @@ impl McpServer {
                 Err(_) if cursor == "" => break,
                 Err(error) if listing.tools.is_empty() => return Err(error),
                 Err(error) => {
-                    log::warn!(
-                        "a list of tools is incomplete: {}",
-                        excerpt(&self.describe(error))
-                    );
-                    listing.is_complete = false;
+                    let reason = self.describe(error);
+                    listing.page_error = Some(format!("a list of tools is incomplete: {reason}"));
                     break;
                 }
             }

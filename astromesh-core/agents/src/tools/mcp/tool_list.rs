@@ -35,6 +35,8 @@ pub(crate) struct ToolList {
 struct ListState {
     /// The last good list.
     tools: Option<Vec<Arc<McpTool>>>,
+    /// Why `tools` lacks some pages, as long as no listing has been complete.
+    page_error: Option<String>,
     /// Until then, no run begins a listing.
     fresh_until: Option<Instant>,
     /// When the listing in flight began.
@@ -83,6 +85,11 @@ impl ToolList {
             (None, Some(error)) => Err(error.clone()),
             (None, None) => Err(self.describe_timeout(FIRST_WAIT)),
         }
+    }
+
+    /// Why runs get only some of the tools.
+    pub(crate) fn page_error(&self) -> Option<String> {
+        self.state.borrow().page_error.clone()
     }
 
     /// Whether the last listing has failed.
@@ -146,7 +153,7 @@ impl ToolList {
                 Err(_) if state.tools.is_some() => {}
                 Err(_) => self.record_failure(state, self.describe_timeout(LIST_TIMEOUT), trigger),
             }
-            if state.is_failing {
+            if state.is_failing || state.page_error.is_some() {
                 // A server that fails at once may only restart, and costs a run no time.
                 state.fresh_until = Some(Instant::now() + LIST_TTL.min(3 * began.elapsed()));
             } else if trigger == Trigger::Run {
@@ -160,10 +167,17 @@ impl ToolList {
 
     fn record_success(&self, state: &mut ListState, listing: Listing) {
         let mut tools = listing.tools;
-        if !listing.is_complete {
+        let had_all_pages = state.tools.is_some() && state.page_error.is_none();
+        if let Some(error) = &listing.page_error {
+            if state.page_error.is_none() {
+                log::warn!("agent {}: {}", self.agent, excerpt(error));
+            }
             let mut earlier = state.tools.take().unwrap_or_default();
             earlier.retain(|old| tools.iter().all(|new| new.name != old.name));
             tools.extend(earlier);
+        }
+        if !had_all_pages {
+            state.page_error = listing.page_error;
         }
         tools.truncate(MAX_TOOLS);
         state.tools = Some(tools);
