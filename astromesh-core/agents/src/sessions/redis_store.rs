@@ -4,7 +4,8 @@
 //! transaction. So two nodes that run turns of a session at the same time keep both.
 //!
 //! A session has one key, because a server evicts keys one by one. The names of its clients are the
-//! consumer groups of the stream, which a deletion can list without reading the turns.
+//! consumer groups of the stream, which a deletion can list without reading the turns. If the user
+//! of the server may not create groups, the names are in a set beside the stream.
 
 mod deletion;
 
@@ -65,6 +66,15 @@ pub(crate) struct RedisStore {
     probe_bytes: AtomicUsize,
     max_turns: usize,
     /// A session expires after this time without a turn.
+    expiry_ms: i64,
+}
+
+/// An entry that a client adds to a session.
+struct NewEntry<'a> {
+    session: &'a str,
+    client: &'a str,
+    fields: Vec<(&'static str, String)>,
+    trimmed: &'a [TurnId],
     expiry_ms: i64,
 }
 
@@ -161,31 +171,32 @@ impl RedisStore {
         if bytes == 0 {
             return Ok(());
         }
-        let commands = add_entry(
-            &self.key(PROBE),
-            PROBE,
-            &[(TURN, " ".repeat(bytes))],
-            &[],
-            0,
-        );
-        self.send(&commands, true).await
+        let entry = NewEntry {
+            session: PROBE,
+            client: PROBE,
+            fields: vec![(TURN, " ".repeat(bytes))],
+            trimmed: &[],
+            expiry_ms: 0,
+        };
+        self.add_entry(&entry, true).await
     }
 
     async fn add_turn(&self, turn: &NewTurn<'_>) -> RedisResult<()> {
-        let key = self.key(&name(turn.key));
+        let session = name(turn.key);
+        let key = self.key(&session);
         let messages = serde_json::to_string(&turn.messages).expect("messages always make JSON");
         let mut fields = vec![(TURN, messages.clone())];
         if let Some(attempt) = turn.attempt {
             fields.push((ATTEMPT, serde_json::json!(attempt).to_string()));
         }
-        let commands = add_entry(
-            &key,
-            turn.client.as_str(),
-            &fields,
-            turn.trimmed,
-            self.expiry_ms,
-        );
-        let result = match self.send(&commands, false).await {
+        let entry = NewEntry {
+            session: &session,
+            client: turn.client.as_str(),
+            fields,
+            trimmed: turn.trimmed,
+            expiry_ms: self.expiry_ms,
+        };
+        let result = match self.add_entry(&entry, false).await {
             // The server may have added the turn before the connection closed.
             Err(error) if error.is_connection_dropped() && !is_not_ready(&error) => {
                 if self
@@ -194,7 +205,7 @@ impl RedisStore {
                 {
                     return Ok(());
                 }
-                self.send(&commands, false).await
+                self.add_entry(&entry, false).await
             }
             // After a timeout, the server may still add it.
             result => result,
@@ -207,6 +218,20 @@ impl RedisStore {
         };
         self.probe_bytes.store(probe_bytes, Ordering::Relaxed);
         result
+    }
+
+    async fn add_entry(&self, entry: &NewEntry<'_>, is_idempotent: bool) -> RedisResult<()> {
+        let key = self.key(entry.session);
+        let commands = transaction(&key, entry, None);
+        match self.send(&commands, is_idempotent).await {
+            // The server has discarded the whole transaction.
+            Err(error) if is_forbidden(&error, "xgroup") => {
+                let set = self.client_set_key(entry.session);
+                let commands = transaction(&key, entry, Some(set.as_str()));
+                self.send(&commands, is_idempotent).await
+            }
+            result => result,
+        }
     }
 
     /// Whether a turn was added after `last`. An equal turn of another run at the same time counts, too.
@@ -224,7 +249,7 @@ impl RedisStore {
         format!("astromesh/{}/{session}", self.settings.mesh)
     }
 
-    /// The key of the set in which releases up to 0.1.6 name the clients of a session.
+    /// The key of the set with the clients of a session, for releases up to 0.1.6 and users without `XGROUP`.
     fn client_set_key(&self, session: &str) -> String {
         format!("astromesh-clients/{}/{session}", self.settings.mesh)
     }
@@ -321,28 +346,36 @@ impl RedisStore {
     }
 }
 
-/// The transaction that adds an entry of a client to a session.
-fn add_entry(
-    key: &str,
-    client: &str,
-    fields: &[(&str, String)],
-    trimmed: &[TurnId],
-    expiry_ms: i64,
-) -> Pipeline {
+/// The transaction that adds an entry. It names the client in `client_set`, or else by a group.
+fn transaction(key: &str, entry: &NewEntry<'_>, client_set: Option<&str>) -> Pipeline {
     let mut commands = pipe();
     // `Pipeline::atomic` loses the cause if the server refuses only the `EXEC`.
     commands.cmd("MULTI").ignore();
-    commands.xadd(key, "*", fields).ignore();
-    if !trimmed.is_empty() {
-        let trimmed: Vec<String> = trimmed.iter().map(entry_id).collect();
+    commands.xadd(key, "*", entry.fields.as_slice()).ignore();
+    if !entry.trimmed.is_empty() {
+        let trimmed: Vec<String> = entry.trimmed.iter().map(entry_id).collect();
         commands.xdel(key, &trimmed).ignore();
     }
-    // It is an error to create a group that exists.
-    commands.xgroup_destroy(key, client).ignore();
-    commands.xgroup_create(key, client, "$").ignore();
-    commands.pexpire(key, expiry_ms).ignore();
+    if let Some(set) = client_set {
+        commands.sadd(set, entry.client).ignore();
+        commands.pexpire(set, entry.expiry_ms).ignore();
+    } else {
+        // It is an error to create a group that exists.
+        commands.xgroup_destroy(key, entry.client).ignore();
+        commands.xgroup_create(key, entry.client, "$").ignore();
+    }
+    commands.pexpire(key, entry.expiry_ms).ignore();
     commands.cmd("EXEC");
     commands
+}
+
+/// Whether the first error is that the user may not run `command`, which is in lower case.
+fn is_forbidden(error: &RedisError, command: &str) -> bool {
+    let errors = error.clone().into_server_errors();
+    let Some([(_, first), ..]) = errors.as_deref() else {
+        return false;
+    };
+    first.code() == "NOPERM" && first.details().unwrap_or_default().contains(command)
 }
 
 fn parse_entry(entry: &StreamId) -> Option<StoredTurn> {

@@ -292,3 +292,25 @@ async fn the_sessions_of_a_client_are_deleted() {
     let turns = other_mesh.read(&key("a/b"), TurnId::default()).await;
     assert_eq!(turns.map(|turns| turns.len()), Ok(1));
 }
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn a_user_without_consumer_groups_stores_and_deletes_sessions() {
+    const USER: &str = "ACL SETUSER app on >hush ~astromesh* +xadd +xdel +xrevrange +multi +exec +pexpire +sadd +sismember +scan +del";
+    let server = RedisServer::start();
+    let admin = store(&server.url, "m");
+    command::<()>(&admin, USER).await;
+    let limited = store(&server.url.replace("//", "//app@"), "m");
+    add(&limited, "1", &[]).await;
+    add(&limited, "2", &[]).await;
+    limited.probe_bytes.store(1, Ordering::Relaxed);
+    assert_eq!(read(&limited).await.1, ["1", "2"]);
+    let eve = DataToDelete::Client(client());
+    let deletion = limited.delete(&eve).await.expect("it is allowed");
+    assert_eq!(deletion.sessions, 1);
+    assert_eq!(command::<u64>(&admin, "DBSIZE").await, 0);
+    // Only a consumer group names the client of this session.
+    add(&admin, "3", &[]).await;
+    let error = limited.delete(&eve).await.expect_err("a session remains");
+    assert!(error.contains("xinfo"), "{error}");
+}
