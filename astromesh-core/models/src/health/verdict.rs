@@ -230,10 +230,13 @@ impl Verdict {
             }
             (503 | 529, _) => {
                 let (cause, lasts) = until(Cause::Overloaded);
-                let next = if is_from_proxy(reply) {
+                let next = if !is_from_proxy(reply) {
+                    Next
+                } else if names_broken_connection(reply) {
                     failed_run
                 } else {
-                    Next
+                    // Most often the proxy is full or has no server, but that is not certain.
+                    after_run(Next)
                 };
                 (next, pause(&same, cause, lasts), Failed)
             }
@@ -271,6 +274,12 @@ fn is_from_proxy(reply: &ServerReply) -> bool {
     reply.status == StatusCode::SERVICE_UNAVAILABLE
         && reply.retry_after.is_none()
         && json_tree::outline(&reply.body).is_err()
+}
+
+/// Whether a 503 has Envoy's words for a server that broke off. nginx and HAProxy report that with 502.
+fn names_broken_connection(reply: &ServerReply) -> bool {
+    let text = String::from_utf8_lossy(&reply.body);
+    text.contains("connection termination") || text.contains("remote reset")
 }
 
 impl ErrorSubject {

@@ -119,6 +119,8 @@ rows! {
         => ["5: 503"; 3];
     a_503_with_retry_after: before_answer(answer_with(503, "retry-after: 30\r\n", "later")), ["later"; 2]
         => ["5: 503"; 3];
+    a_503_of_a_full_proxy: before_answer(answer(503, "Service Unavailable")), ["Service Unavailable"; 2]
+        => ["5: 503", "5: 503", "1: 502 final"];
     a_model_that_cannot_be_loaded: error(500, "model requires more system memory"), ["system memory"; 2]
         => ["5: 500", "5: 500", "1: 502 final"];
 }
