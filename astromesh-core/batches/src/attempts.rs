@@ -19,6 +19,7 @@ use astromesh_models::{StreamError, WholeAnswer};
 use hyper::body::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{HeaderMap, Request};
+use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::time::Duration;
@@ -123,11 +124,11 @@ impl Attempts<'_> {
         let may_run_twice = !fields.has_acting_tools();
         let api = self.api().filter(|_| self.log.is_none());
         let mut streamed = api.and_then(|api| streamed_request(api, body));
-        // A long stream with log probabilities has too many values to be assembled, so the request
-        // would run again. It is streamed only if the whole answer takes too long.
-        let mut after_timeout = None;
-        if fields.wants_logprobs() {
-            after_timeout = streamed.take();
+        // A long stream with alternatives for each token has too many values to be assembled, so
+        // the request would run again. It is streamed only if the whole answer does not arrive.
+        let mut after_failure = None;
+        if fields.wants_logprobs() && has_top_logprobs(body) {
+            after_failure = streamed.take();
         }
         loop {
             let turn = self.throttle.turn(is_suspect).await;
@@ -153,9 +154,6 @@ impl Attempts<'_> {
                     is_final
                 }
                 Verdict::TimedOut => {
-                    if after_timeout.is_some() {
-                        streamed = after_timeout.take();
-                    }
                     timeouts += usize::from(turn.is_alone());
                     // A request that timed out alone says nothing about the queue.
                     if !is_suspect {
@@ -167,6 +165,11 @@ impl Attempts<'_> {
             };
             if is_final || backoff.is_over() {
                 return outcome;
+            }
+            // A proxy can end a silent connection in many ways, and only some look like a timeout.
+            let is_refused = matches!(outcome, Ok((400..=499, _)));
+            if !is_refused && after_failure.is_some() {
+                streamed = after_failure.take();
             }
             drop(turn);
             is_suspect |= verdict != Verdict::Delayed;
@@ -237,6 +240,15 @@ impl Attempts<'_> {
             (verdict, body) => (verdict, body.map(|body| (status, body))),
         }
     }
+}
+
+/// Whether the answer has an object for each alternative of each token.
+fn has_top_logprobs(body: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Fields {
+        top_logprobs: u32,
+    }
+    serde_json::from_slice::<Fields>(body).is_ok_and(|fields| fields.top_logprobs > 0)
 }
 
 /// The same request for a stream. `None` if the API has no streams.

@@ -246,15 +246,19 @@ async fn streamed_attempts(model: MockServer, url: &str, mut body: Value) -> Vec
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_for_log_probabilities_is_not_streamed() {
+async fn a_request_for_top_logprobs_is_not_streamed() {
     for (url, body, is_stream) in [
-        ("/v1/chat/completions", json!({"logprobs": true}), false),
+        (
+            "/v1/chat/completions",
+            json!({"logprobs": true, "top_logprobs": 20}),
+            false,
+        ),
         ("/v1/chat/completions", json!({"logprobs": false}), true),
-        ("/v1/completions", json!({"logprobs": 0}), false),
+        ("/v1/completions", json!({"logprobs": 0}), true),
         ("/v1/completions", json!({"logprobs": null}), true),
         (
             "/v1/responses",
-            json!({"include": ["message.output_text.logprobs"]}),
+            json!({"include": ["message.output_text.logprobs"], "top_logprobs": 20}),
             false,
         ),
         (
@@ -277,7 +281,37 @@ async fn log_probabilities_that_time_out_as_a_whole_answer_are_streamed() {
     let model = MockServer::new(|request, _| {
         stream_response("yes", &[]).filter(|_| request.json()["stream"] == true)
     });
-    let body = json!({"logprobs": true});
+    let body = json!({"logprobs": true, "top_logprobs": 20});
     let attempts = streamed_attempts(model.await, "/v1/chat/completions", body).await;
     assert_eq!(attempts, [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_probabilities_that_a_proxy_cuts_off_as_a_whole_answer_are_streamed() {
+    for status in [500, 502, 503] {
+        let model = MockServer::new(move |request, earlier| {
+            if request.json()["stream"] == true {
+                stream_response("yes", &[])
+            } else if earlier == 0 {
+                reply(status, "text/plain", "the connection was idle")
+            } else {
+                text_response("yes")
+            }
+        });
+        let body = json!({"logprobs": true, "top_logprobs": 20});
+        let attempts = streamed_attempts(model.await, "/v1/chat/completions", body).await;
+        assert_eq!(attempts, [false, true], "{status}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_probabilities_without_alternatives_are_streamed() {
+    for body in [
+        json!({"logprobs": true}),
+        json!({"logprobs": true, "top_logprobs": 0}),
+    ] {
+        let model = MockServer::new(|_, _| text_response("yes")).await;
+        let attempts = streamed_attempts(model, "/v1/chat/completions", body).await;
+        assert_eq!(attempts, [true]);
+    }
 }
