@@ -12,6 +12,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Models {
+    /// Whether a server of this node or another one lists the model `name`, also by an alias or a prefix. A server that takes any
+    /// name does not count. Waits briefly for the first lists of this node.
+    pub async fn is_listed(&self, name: &str) -> bool {
+        let providers = self.providers_here();
+        providers.refresh().await;
+        let lists_it = |server: &ModelServer| {
+            names::find(server, name).is_some_and(|(found, _)| found != NameMatch::Unlisted)
+        };
+        if providers.servers().iter().any(lists_it) {
+            return true;
+        }
+        let others = self.router.inventory.others();
+        let mut servers = others.lists().flat_map(|(_, list, _)| &list.models);
+        servers.any(lists_it)
+    }
+
     /// Returns the models of this node and, unless another node asks, those of all others.
     pub async fn list(&self, wanted: &ListRequest) -> ModelList {
         let providers = self.providers_for(wanted.sender.is_local);

@@ -3,6 +3,8 @@
 use crate::support::{get, post, post_with, start_node};
 use astromesh_core::api::CLIENT_HEADER;
 use hyper::HeaderMap;
+use lab::servers::scripted::{MockServer, reply_json};
+use serde_json::json;
 
 #[tokio::test(start_paused = true)]
 async fn a_path_with_a_part_too_many_is_served() {
@@ -59,6 +61,24 @@ async fn a_static_peer_that_is_off_does_not_make_a_model_count_as_its_agent() {
     let node = start_node("one", &spec).await;
     // After a 404, `astromeshctl run` asks the model.
     for (name, status) in [("m", 404), ("coder", 503)] {
+        let headers = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/1".parse().unwrap())]);
+        let path = format!("/v1/agents/{name}/run");
+        let answer = post_with(&node.url(), &path, r#"{"query":"hi"}"#, headers).await;
+        assert_eq!(answer.status, status, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_alias_or_a_prefix_names_a_model_while_agents_may_be_missing() {
+    let list = json!({"data": [{"id": "m", "aliases": ["fim"], "owned_by": "llamacpp"}]});
+    let server = MockServer::with_list(move |_, _| reply_json(200, &list)).await;
+    let (closed, url) = (lab::free_address(), server.url("/v1"));
+    let spec = format!(
+        "peers: [{{name: off, url: 'http://{closed}'}}]\nproviders: [{{name: a, base_url: '{url}'}}, {{name: b, base_url: 'http://{closed}/v1', models: ['qwen*']}}]"
+    );
+    let node = start_node("one", &spec).await;
+    // llama.cpp would answer for `coder` too, which may be an agent of the peer.
+    for (name, status) in [("fim", 404), ("qwen3", 404), ("coder", 503)] {
         let headers = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/1".parse().unwrap())]);
         let path = format!("/v1/agents/{name}/run");
         let answer = post_with(&node.url(), &path, r#"{"query":"hi"}"#, headers).await;

@@ -5,7 +5,7 @@ use crate::api::call::{Call, HandlerResult};
 use crate::api::recorded_request::NotCounted;
 use crate::app::App;
 use astromesh_agents::{RunReply, agent_name};
-use astromesh_core::api::{CLIENT_HEADER, ROUTED_TO_HEADER, ServiceKind, is_same_model};
+use astromesh_core::api::{CLIENT_HEADER, ROUTED_TO_HEADER, ServiceKind};
 use astromesh_core::http::response::{json, not_found};
 use astromesh_models::ECHO;
 use astromesh_telemetry::requests::Recorder;
@@ -24,7 +24,7 @@ pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
     let program = request.headers().get(CLIENT_HEADER);
     let tries_model_next =
         program.is_some_and(|name| name.as_bytes().starts_with(b"astromeshctl/"));
-    let reply = if tries_model_next && is_only_a_model(app, agent.as_str()) {
+    let reply = if tries_model_next && is_only_a_model(app, agent.as_str()).await {
         RunReply::Response(app.agents.not_found(agent.as_str()))
     } else {
         app.agents
@@ -51,19 +51,21 @@ pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
 
 /// Whether this node is in no mesh, knows a model `name`, and has never known such an agent. Until it has found its mesh, and while
 /// a static peer is off, it answers 503 for any agent. That must not keep `astromeshctl run` from the models.
-fn is_only_a_model(app: &App, name: &str) -> bool {
+async fn is_only_a_model(app: &App, name: &str) -> bool {
     if app.view().is_some_and(|view| view.joined) || name == ECHO {
         return false;
     }
+    !is_known_agent(app, name) && Box::pin(app.models.is_listed(name)).await
+}
+
+/// Whether this node hosts the agent `name`, or another node has listed it.
+fn is_known_agent(app: &App, name: &str) -> bool {
     let others = app.router.inventory.others();
-    let peers = || others.lists().map(|(_, list, _)| list);
+    let peers = others.lists().map(|(_, list, _)| list);
     let hosted = app.agents.hosted.registry().servers();
-    let lists = others.removed().chain(peers());
+    let lists = others.removed().chain(peers);
     let mut agents = lists.flat_map(|list| &list.agents).chain(&hosted);
-    let own = app.models.providers_here().servers();
-    let servers = own.iter().chain(peers().flat_map(|list| &list.models));
-    let mut models = servers.flat_map(|server| &server.models);
-    !agents.any(|agent| agent.name == name) && models.any(|model| is_same_model(&model.id, name))
+    agents.any(|agent| agent.name == name)
 }
 
 /// `GET /v1/agents/{name}`
