@@ -85,3 +85,14 @@ async fn an_alias_or_a_prefix_names_a_model_while_agents_may_be_missing() {
         assert_eq!(answer.status, status, "{name}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_model_with_a_slash_leaves_no_record_of_a_refused_run() {
+    let node = start_node("one", "").await;
+    let headers = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/1".parse().unwrap())]);
+    let path = "/v1/agents/Qwen%2FQwen3:8b/run";
+    let answer = post_with(&node.url(), path, r#"{"query":"hi"}"#, headers).await;
+    assert_eq!(answer.status, 404);
+    let list: serde_json::Value = get(&node, "/v1/mesh/requests").await.json().unwrap();
+    assert_eq!(list["requests"], json!([]));
+}

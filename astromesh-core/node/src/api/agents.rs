@@ -14,8 +14,6 @@ use hyper::StatusCode;
 /// `POST /v1/agents/{name}/run`
 pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
     let (app, request) = (call.app, call.request);
-    let missing = || not_found(request.uri().path());
-    let agent = agent_name(&call.name).ok_or_else(missing)?;
     let (client, origin) = (
         &call.client.header_value,
         app.router.origin(request.headers()),
@@ -24,6 +22,13 @@ pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
     let program = request.headers().get(CLIENT_HEADER);
     let tries_model_next =
         program.is_some_and(|name| name.as_bytes().starts_with(b"astromeshctl/"));
+    let Some(agent) = agent_name(&call.name) else {
+        let mut response = not_found(request.uri().path());
+        if tries_model_next {
+            response.extensions_mut().insert(NotCounted);
+        }
+        return Err(response);
+    };
     let reply = if tries_model_next && is_only_a_model(app, agent.as_str()).await {
         RunReply::Response(app.agents.not_found(agent.as_str()))
     } else {
