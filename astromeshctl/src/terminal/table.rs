@@ -5,6 +5,7 @@ use anstyle::Style;
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 const HEADER: Style = Style::new().bold();
 
@@ -53,7 +54,8 @@ pub(crate) fn render_within(
     render(&columns, &rows)
 }
 
-/// As [`render_within`]. If the table is still too wide, the cells of the column `long` are cut.
+/// As [`render_within`]. If the table is still too wide, the cells of the column `long` are cut. They stay whole if the
+/// table would not fit anyway, or if two rows would be equal up to that column.
 pub(crate) fn render_cut(
     width: usize,
     columns: &[Column],
@@ -63,25 +65,30 @@ pub(crate) fn render_cut(
 ) -> String {
     /// Shorter names could not be told apart.
     const MIN_CHARS: usize = 12;
-    let (columns, mut rows) = without_spare(width, columns, rows, spare);
+    let (columns, rows) = without_spare(width, columns, rows, spare);
     let excess = self::width(&columns, &rows).saturating_sub(width);
-    if let Some(place) = columns.iter().position(|column| column.title == long) {
-        let lengths = rows
-            .iter()
-            .map(|row| cut(&row.cells[place]).chars().count());
-        let limit = lengths
-            .max()
-            .unwrap_or(0)
-            .saturating_sub(excess)
-            .max(MIN_CHARS);
-        for row in &mut rows {
-            let cell = &mut row.cells[place];
-            if cell.chars().count() > limit {
-                *cell = cell.chars().take(limit - 1).chain(['…']).collect();
-            }
+    let Some(place) = columns.iter().position(|column| column.title == long) else {
+        return render(&columns, &rows);
+    };
+    let lengths = rows
+        .iter()
+        .map(|row| cut(&row.cells[place]).chars().count());
+    let limit = lengths.max().unwrap_or(0).saturating_sub(excess);
+    if limit < MIN_CHARS {
+        return render(&columns, &rows);
+    }
+    let mut shorter = rows.clone();
+    for row in &mut shorter {
+        let cell = &mut row.cells[place];
+        if cell.chars().count() > limit {
+            *cell = cell.chars().take(limit - 1).chain(['…']).collect();
         }
     }
-    render(&columns, &rows)
+    let beginnings: BTreeSet<_> = shorter.iter().map(|row| &row.cells[..=place]).collect();
+    if beginnings.len() < rows.len() {
+        return render(&columns, &rows);
+    }
+    render(&columns, &shorter)
 }
 
 fn without_spare(
@@ -199,6 +206,21 @@ mod tests {
             "🚀         3h  b",
         ];
         assert_eq!(drawn, expected.join("\n"));
+    }
+
+    #[test]
+    fn names_are_cut_only_if_the_rows_then_fit_and_still_differ() {
+        let columns = [Column::left("MODEL")];
+        let rows =
+            ["unsloth/Qwen3-Coder:Q4_K_M", "unsloth/Qwen3-Coder:Q8_0"].map(|name| TableRow {
+                cells: vec![name.to_owned()],
+                style: Style::new(),
+            });
+        for (width, count, is_cut) in [(23, 2, true), (20, 2, false), (20, 1, true), (8, 1, false)]
+        {
+            let drawn = render_cut(width, &columns, &rows[..count], &[], "MODEL");
+            assert_eq!(drawn.contains('…'), is_cut, "{width}: {drawn}");
+        }
     }
 
     #[test]
