@@ -61,6 +61,18 @@ fn an_error_in_the_file_has_its_line_and_key() {
             r#"6: spec.mesh.gosip_interval: unknown key; did you mean "gossip_interval"?"#,
         ),
         (
+            file("  name: desk\n"),
+            "4: spec.name: unknown key; expected one of",
+        ),
+        (
+            file("  api: {enabled: true}\n"),
+            "4: spec.api.enabled: unknown key; expected one of",
+        ),
+        (
+            file("  api: {api: 1}\n"),
+            "4: spec.api.api: unknown key; expected one of",
+        ),
+        (
             file("  chanels:\n    a: {}\n"),
             r#"4: spec.chanels: unknown key; did you mean "channels"?"#,
         ),

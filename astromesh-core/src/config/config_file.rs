@@ -370,6 +370,12 @@ fn in_other_section<S: Default + DeserializeOwned>(path: &[String]) -> Option<St
     let ([name] | [_, name] | [_, _, name]) = path else {
         return None;
     };
+    // These words mean something else in each section: a node with its own name in `spec.mesh.name` finds no mesh.
+    let is_general = matches!(name.as_str(), "name" | "enabled");
+    let is_own_section = matches!(path, [.., section, _] if section == name);
+    if is_general || is_own_section {
+        return None;
+    }
     let mut sections = vec!["spec".to_owned()];
     sections.extend(keys_of::<S>("spec").iter().map(|key| format!("spec.{key}")));
     let section = sections
