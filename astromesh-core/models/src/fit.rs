@@ -134,7 +134,9 @@ fn listed_pause(server: &ModelServer, listed: &str, wanted: &Wanted) -> PauseSta
         Some(pauses) => pauses.iter().any(|scope| covers(scope, wanted)),
         None => server.trouble.is_some() || server.paused.contains(listed),
     };
-    match (lacks_api, is_paused) {
+    // A server that has sent no list since its node started is probably off, so its replicas come first.
+    let is_only_stored = names::was_listed(server, &wanted.model);
+    match (lacks_api, is_paused || is_only_stored) {
         (true, _) => PauseState::Excluded,
         (false, true) => PauseState::Paused,
         (false, false) => PauseState::Ready,

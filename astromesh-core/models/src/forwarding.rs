@@ -182,7 +182,13 @@ impl ModelCall {
             Some(_) if models.may_forward(origin) => models.node_fits(own, &wanted).await,
             _ => NodeFits::default(),
         };
-        if own.is_none_or(|own| own == NameMatch::Unlisted) {
+        if fits.best_present_name != Some(NameMatch::Listed)
+            && providers.has_only_stored_name(&wanted)
+        {
+            // The first list may end a stored name, and a llama.cpp then answers for it.
+            Box::pin(providers.refresh()).await;
+            own = own_name(&wanted);
+        } else if own.is_none_or(|own| own == NameMatch::Unlisted) {
             // A provider's list may have arrived while the other nodes were asked.
             own = own_name(&wanted);
         }

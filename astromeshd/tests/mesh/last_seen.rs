@@ -294,3 +294,39 @@ async fn a_released_file_keeps_the_dead_for_a_day_and_names_for_30_days() {
         }
     }
 }
+
+/// The file of a node whose provider at `server` has listed the model `wanted`.
+fn file_with_wanted(server: &MockServer) -> String {
+    let provider = json!({"base_url": server.url("/v1"), "seen": clock::unix_time().as_secs(), "models": ["wanted"]});
+    json!({"providers": [provider]}).to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_name_does_not_hide_the_server_that_has_got_the_model() {
+    let (former, next) = (Llama::start("wanted").await, Llama::start("other").await);
+    let machine = Machine::alone("desk", &providers(&[&former, &next]));
+    machine.store(&file_with_wanted(&former.server));
+    *former.model.lock().unwrap() = None;
+    let node = machine.start().await;
+    sleep(Duration::from_secs(3)).await;
+    *next.model.lock().unwrap() = Some("wanted");
+    assert_answer(&node, "wanted", "wanted").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_name_of_a_silent_server_does_not_delay_its_replica() {
+    let silent = Llama {
+        server: MockServer::with_list(|_, _| None).await,
+        model: Arc::default(),
+    };
+    let replica = Llama::start("wanted").await;
+    let machine = Machine::alone("desk", &providers(&[&silent, &replica]));
+    machine.store(&file_with_wanted(&silent.server));
+    let node = machine.start().await;
+    for _ in 0..30 {
+        sleep(Duration::from_millis(500)).await;
+        let start = tokio::time::Instant::now();
+        assert_answer(&node, "wanted", "wanted").await;
+        assert!(start.elapsed() < Duration::from_secs(1));
+    }
+}

@@ -113,6 +113,17 @@ impl Providers {
         self.is_replaced.load(Ordering::Acquire)
     }
 
+    /// Whether a provider listed the model before this node started, and none has listed it since.
+    pub(crate) fn has_only_stored_name(&self, wanted: &Wanted) -> bool {
+        let was_listed = |provider: &Arc<Provider>| {
+            names::was_listed(&provider.catalog.server.load(), &wanted.model)
+        };
+        self.providers.iter().any(was_listed)
+            && self
+                .fitting(wanted, NameMatch::Listed)
+                .all(|(provider, _)| was_listed(provider))
+    }
+
     /// Requests the lists of providers that could answer, and returns how well they list the model. Waits for them only if no provider is
     /// known to have it.
     async fn refresh_lists(&self, wanted: &Wanted) -> Option<NameMatch> {
@@ -123,7 +134,13 @@ impl Providers {
         });
         let best_name = || self.fit(wanted).map(|fit| fit.best.name);
         let name = best_name();
-        let max_age = match name {
+        // The model may have moved to another server, so a stored name does not end the search.
+        let confirmed = if self.has_only_stored_name(wanted) {
+            Some(NameMatch::Unlisted)
+        } else {
+            name
+        };
+        let max_age = match confirmed {
             Some(NameMatch::Listed | NameMatch::Variant) => TTL,
             Some(NameMatch::Unlisted) | None => RETRY_INTERVAL,
         };
@@ -144,14 +161,8 @@ impl Providers {
                 .iter()
                 .any(|provider| provider.health.answers_lists())
         };
-        let is_missing = match name {
-            // The model may have moved to another server while this node was off.
-            Some(NameMatch::Listed | NameMatch::Variant) => {
-                is_any_new()
-                    && allowed.iter().any(|provider| {
-                        names::was_listed(&provider.catalog.description(), &wanted.model)
-                    })
-            }
+        let is_missing = match confirmed {
+            Some(NameMatch::Listed | NameMatch::Variant) => false,
             Some(NameMatch::Unlisted) => is_any_new() || can_say(),
             None => true,
         };
