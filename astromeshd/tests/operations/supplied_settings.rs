@@ -55,6 +55,8 @@ fn a_suggestion_has_the_meaning_of_the_guess() {
     let load = |environment: &Environment| Settings::load(&Flags::default(), environment);
     for (name, advice) in [
         ("ASTROMESH_MESH_KEY", "mean \"ASTROMESH_KEY\""),
+        ("ASTROMESH_API_KEY", "mean \"ASTROMESH_KEY\""),
+        ("ASTROMESH_API_PORT", "mean \"ASTROMESH_PORT\""),
         ("ASTROMESH_HOST", "--host"),
         ("ASTROMESH_LOG_LEVEL", "mean \"ASTROMESH_LOG\""),
         ("ASTROMESH_SEEDS_FILE", "expected one of"),

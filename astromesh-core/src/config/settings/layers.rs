@@ -540,7 +540,7 @@ fn advice_for_variable(name: &str, known: &[&str]) -> String {
         .iter()
         .map(|name| name.trim_start_matches(PREFIX))
         .collect();
-    let without_section = short.trim_start_matches("MESH_");
+    let without_section = short.trim_start_matches("MESH_").trim_start_matches("API_");
     let meant = match short {
         "HOST" => return "--host or spec.api.host sets the address to listen on".to_owned(),
         "LOG_LEVEL" => Some("LOG"),
