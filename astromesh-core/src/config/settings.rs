@@ -728,7 +728,10 @@ fn read_seeds_file(path: &Path) -> Option<Vec<Seed>> {
         .lines()
         .filter_map(|line| Seed::new(line).ok())
         .collect();
-    let is_list = !seeds.is_empty() || "http://".starts_with(text.trim());
+    let may_be_of_list = |line: &str| {
+        line.starts_with('#') || line.starts_with("http://") || "http://".starts_with(line)
+    };
+    let is_list = !seeds.is_empty() || text.lines().map(str::trim).all(may_be_of_list);
     (is_list || begins_with_zeros(path)).then_some(seeds)
 }
 

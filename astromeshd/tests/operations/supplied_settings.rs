@@ -108,11 +108,17 @@ async fn a_seeds_file_that_holds_a_key_is_not_replaced() {
 }
 
 #[test]
-fn a_seeds_file_that_a_power_failure_has_damaged_is_still_used() {
+fn a_seeds_file_that_is_damaged_or_has_only_a_comment_is_still_used() {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("members");
     let spec = format!("mesh: {{enabled: true, seeds_file: '{}'}}", file.display());
-    for bytes in [&[0; 64][..], b"\0\0\xff\xfehttp:/", b"htt"] {
+    for bytes in [
+        &[0; 64][..],
+        b"\0\0\xff\xfehttp:/",
+        b"htt",
+        b"http://[fe80:",
+        b"# The node fills this file.\n",
+    ] {
         fs::write(&file, bytes).unwrap();
         let mesh = settings_in(&folder, "one", &spec).mesh.unwrap();
         assert_eq!(mesh.seeds_file.as_ref(), Some(&file), "{bytes:?}");
