@@ -54,6 +54,9 @@ const ATTEMPT: &str = "attempt";
 /// The name under which a write is tried. The name of each session contains a slash.
 const PROBE: &str = "probe";
 
+/// The longest such write. One turn that is too long for the server must not stop all usual ones.
+const MAX_PROBE_BYTES: usize = 32 * 1_024;
+
 /// The connection to the server.
 #[derive(Debug)]
 pub(crate) struct RedisStore {
@@ -213,7 +216,7 @@ impl RedisStore {
         let probe_bytes = match &result {
             Ok(()) => 0,
             // A request counts as used memory, so a full server can still accept a shorter one.
-            Err(error) if has_code(error, &["OOM"]) => messages.len(),
+            Err(error) if has_code(error, &["OOM"]) => messages.len().min(MAX_PROBE_BYTES),
             Err(_) => 1,
         };
         self.probe_bytes.store(probe_bytes, Ordering::Relaxed);

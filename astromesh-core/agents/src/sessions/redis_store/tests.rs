@@ -314,3 +314,20 @@ async fn a_user_without_consumer_groups_stores_and_deletes_sessions() {
     let error = limited.delete(&eve).await.expect_err("a session remains");
     assert!(error.contains("xinfo"), "{error}");
 }
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn a_turn_that_is_too_long_for_the_server_stops_no_other_one() {
+    let server = RedisServer::start();
+    let store = store(&server.url, "m");
+    add(&store, "1", &[]).await;
+    command::<()>(&store, "CONFIG SET maxmemory 4mb").await;
+    let (key, client) = (key(), client());
+    let refused = store
+        .append(turn(&key, &client, &"x".repeat(5_000_000)))
+        .await;
+    assert!(refused.is_err());
+    // The server counts the buffer of the refused request until its connection closes.
+    command::<u64>(&self::store(&server.url, "m"), "CLIENT KILL TYPE normal").await;
+    assert_eq!(read(&store).await.1, ["1"]);
+}
