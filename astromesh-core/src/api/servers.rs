@@ -121,6 +121,9 @@ pub struct AgentServer {
     /// How many of its MCP servers do not list their tools. Absent if all do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_tool_servers: Option<usize>,
+    /// Whether another of its MCP servers lists its tools meanwhile.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_other_tool_server: bool,
     /// How many of its runs the node does at once: its slots. Absent for nodes of earlier releases, which take no reservations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<usize>,

@@ -259,6 +259,8 @@ impl RegisteredAgent {
             Some(spec) => spec.description.clone(),
             None => Some("Repeats the question, to try out a node.".to_owned()),
         };
+        let failing_tool_servers = self.failing_tool_servers();
+        let tool_servers = self.tools().map_or(0, |tools| tools.lists().count());
         AgentServer {
             name: name.to_string(),
             description,
@@ -270,7 +272,9 @@ impl RegisteredAgent {
             recent_requests: Vec::new(),
             active_requests: self.active_runs(),
             health: self.health(),
-            failing_tool_servers: self.failing_tool_servers(),
+            failing_tool_servers,
+            has_other_tool_server: failing_tool_servers
+                .is_some_and(|failing| failing < tool_servers),
         }
     }
 

@@ -157,8 +157,10 @@ impl<'a> AgentRun<'a> {
             return;
         };
         // A node that resumes no runs makes no copies, so its session would lose the history.
+        // A session that moves also loses its state at the tool servers that still work.
+        let loses_nothing = |server: &AgentServer| server.resumes && !server.has_other_tool_server;
         if self.session_node.as_ref() == Some(member.id())
-            && !self.has_replica(member, |server| server.resumes)
+            && !self.has_replica(member, loses_nothing)
         {
             return;
         }

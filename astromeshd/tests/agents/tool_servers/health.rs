@@ -88,6 +88,51 @@ async fn a_replica_without_its_tools_comes_last_until_they_are_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_session_stays_with_the_tool_server_that_still_works() {
+    let model = model().await;
+    let gateway = gateway().await;
+    let spec = format!(
+        "providers: [{{name: p, base_url: '{}', models: [m]}}]\nmesh: {{enabled: true, {STEADY}, seeds: [{}]}}",
+        model.url("/v1"),
+        gateway.url()
+    );
+    let is_up = Arc::new(AtomicBool::new(true));
+    let has_search = Arc::clone(&is_up);
+    let search = MockServer::new(move |request, _| {
+        if has_search.load(Ordering::SeqCst) {
+            result(request, "found")
+        } else {
+            reply(502, "text/plain", "")
+        }
+    })
+    .await;
+    let with_search = format!(
+        "[{{name: search, type: mcp, url: '{}'}}, {{name: shop",
+        search.url("/mcp")
+    );
+    let mut workers = Vec::new();
+    for name in ["one", "two"] {
+        let shop = MockServer::new(move |request, _| result(request, name)).await;
+        let folder = folder_with_agent(
+            "ana",
+            &agent(&shop, "").replace("[{name: shop", &with_search),
+        );
+        let worker = Daemon::start(settings_with(&folder, name, &spec, &[])).await;
+        workers.push((worker.unwrap(), shop, folder));
+    }
+    wait_for_members(&[&gateway, &workers[0].0, &workers[1].0]).await;
+    let shop = ask(&gateway, "a", "1").await;
+
+    // Only the replica that has runs notices the outage.
+    is_up.store(false, Ordering::SeqCst);
+    for _ in 0..3 {
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(ask(&gateway, "a", "1").await, shop);
+    }
+    assert_eq!(health(&gateway).await.state, ServiceState::Degraded);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_list_outlasts_a_slow_or_failed_listing() {
     let model = model().await;
     for (status, state) in [
