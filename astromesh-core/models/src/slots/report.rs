@@ -116,7 +116,10 @@ impl SlotQuery<'_> {
                     && let Some(slots) = number(&instance["config"]["parallel"])
                 {
                     numbers.insert(names::key(name), slots);
-                    if let Some(tokens) = number(&instance["config"]["context_length"]) {
+                    // Only llama.cpp shares a context, and MLX models run in another engine.
+                    if model["format"] != "mlx"
+                        && let Some(tokens) = number(&instance["config"]["context_length"])
+                    {
                         let tokens = tokens as u64;
                         contexts.insert(Some(names::key(name)), ContextReport { slots, tokens });
                     }

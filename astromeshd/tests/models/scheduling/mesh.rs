@@ -44,6 +44,8 @@ pub(super) enum Server {
     LlamaCpp { is_sleeping: bool },
     /// Has the same slots and context.
     LmStudio,
+    /// Reports the same numbers, for a model in the format of MLX.
+    LmStudioMlx,
 }
 
 /// A request that has reached a server.
@@ -134,7 +136,10 @@ impl Mesh {
                 Server::OtherModel(slots) => format!(
                     "{{name: {name}, base_url: '{url}/v1', parallel: {slots}, models: [other]}}"
                 ),
-                Server::Unknown(_) | Server::LlamaCpp { .. } | Server::LmStudio => {
+                Server::Unknown(_)
+                | Server::LlamaCpp { .. }
+                | Server::LmStudio
+                | Server::LmStudioMlx => {
                     format!("{{name: {name}, base_url: '{url}/v1'}}")
                 }
                 Server::Ollama { .. } | Server::OllamaVersion(_) => {
@@ -337,7 +342,7 @@ impl Server {
         match self {
             Self::Slots(slots) | Self::Unknown(slots) | Self::OtherModel(slots) => slots,
             Self::Ollama { .. } | Self::OllamaVersion(_) => 1,
-            Self::LlamaCpp { .. } | Self::LmStudio => 4,
+            Self::LlamaCpp { .. } | Self::LmStudio | Self::LmStudioMlx => 4,
         }
     }
 
@@ -346,7 +351,7 @@ impl Server {
             Self::Slots(_) | Self::Unknown(_) | Self::OtherModel(_) => engine::Kind::Unknown,
             Self::Ollama { .. } | Self::OllamaVersion(_) => engine::Kind::Ollama,
             Self::LlamaCpp { .. } => engine::Kind::LlamaCpp,
-            Self::LmStudio => engine::Kind::LmStudio,
+            Self::LmStudio | Self::LmStudioMlx => engine::Kind::LmStudio,
         };
         let server = engine::Server::start(kind, self.slots()).await;
         let engine = &server.engine;
@@ -360,7 +365,10 @@ impl Server {
         ) {
             engine.preload();
         }
-        if matches!(self, Self::LlamaCpp { .. } | Self::LmStudio) {
+        if self == Self::LmStudioMlx {
+            engine.format.get_or_init(|| "mlx");
+        }
+        if matches!(kind, engine::Kind::LlamaCpp | engine::Kind::LmStudio) {
             engine.context.get_or_init(|| SharedContext::new(8_192));
         }
         if let Self::LlamaCpp { is_sleeping } = self {

@@ -149,3 +149,14 @@ async fn after_one_overflow_requests_wait_for_room_and_none_fails() {
     }
     assert_eq!(overflows(&mesh, "a"), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_conversation_with_an_mlx_model_does_not_wait_for_room() {
+    let mesh = Mesh::start(1, "", &[&[Server::LmStudioMlx], &[Server::LmStudioMlx]]).await;
+    // Both prompts fit into one context, but not with the answers that a node assumes.
+    let task = text("task", 15);
+    start(&mesh, at("a", stream("first", &task, 60))).await;
+    let now = Instant::now();
+    succeeded(start(&mesh, stream("second", &next_turn(&task), 1)).await).await;
+    assert_eq!(mesh.began("second", now).await, "a after 0 s");
+}

@@ -92,6 +92,8 @@ pub struct Engine {
     pub version: OnceLock<&'static str>,
     /// Whether llama.cpp has removed its model from the memory.
     pub is_sleeping: AtomicBool,
+    /// What LM Studio reports as the format of its model.
+    pub format: OnceLock<&'static str>,
 }
 
 /// A request with a name that has reached a server.
@@ -359,7 +361,7 @@ impl Engine {
                 let tokens = self.context.get().map(|context| context.tokens);
                 let loaded =
                     json!([{"id": "m", "config": {"parallel": slots, "context_length": tokens}}]);
-                json!({"models": [{"key": "m", "loaded_instances": loaded}, {"key": "other", "loaded_instances": []}]})
+                json!({"models": [{"key": "m", "format": self.format.get(), "loaded_instances": loaded}, {"key": "other", "loaded_instances": []}]})
             }
             (Kind::Sglang, "/v1/models") => list("sglang"),
             (Kind::Sglang, "/server_info") => {
@@ -471,6 +473,7 @@ impl Server {
             context: OnceLock::new(),
             version: OnceLock::new(),
             is_sleeping: AtomicBool::new(false),
+            format: OnceLock::new(),
         });
         let serving = Arc::clone(&engine);
         let http = MockServer::with_list(move |request, _| serving.respond(request)).await;
