@@ -13,7 +13,7 @@ use astromesh_router::{ErrorResponses, Target};
 use astromesh_telemetry::requests::Recorder;
 use hyper::StatusCode;
 use maia::NodeId;
-use maia::selector::LowestCost;
+use maia::selector::{LowestCost, Prompt};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
@@ -70,8 +70,10 @@ impl Target for ModelTarget<'_> {
     }
 
     fn slot_target_with_room(&self) -> SlotTarget {
+        // Quotes count in blocks. With a coarser class, a node would refuse the room that it has quoted.
+        let prompt_bytes = self.request.prompt_bytes();
         SlotTarget::Model(WantedModel {
-            prompt_bytes: Some(reservations::size_class(self.request.prompt_bytes())),
+            prompt_bytes: Some(prompt_bytes.next_multiple_of(Prompt::BLOCK_BYTES)),
             respects_guess: true,
             ..reservations::describe(&self.request, self.worst_name)
         })

@@ -160,3 +160,16 @@ async fn a_conversation_with_an_mlx_model_does_not_wait_for_room() {
     succeeded(start(&mesh, stream("second", &next_turn(&task), 1)).await).await;
     assert_eq!(mesh.began("second", now).await, "a after 0 s");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_request_moves_to_a_server_that_has_just_enough_room() {
+    for (gateways, nodes, other) in LAYOUTS {
+        let mesh = Mesh::start(gateways, "", nodes).await;
+        let task = text("task", 16);
+        start(&mesh, at("a", stream("first", &task, 60))).await;
+        start(&mesh, at(other, stream("other", &text("other", 11), 60))).await;
+        succeeded(start(&mesh, stream("second", &next_turn(&task), 1)).await).await;
+        assert_eq!(overflows(&mesh, "a"), 0);
+        assert_eq!(mesh.arrival("second").await.server, other);
+    }
+}
