@@ -84,6 +84,14 @@ impl ModelTarget<'_> {
             Ordering::Relaxed,
         );
         let mut rule = cost?.rule;
+        // Without late binding, nothing moves a request from a node that has no room.
+        if self.models.context.settings.limits.queued_requests == 0 {
+            for quoted in &asked {
+                if quoted.quote.overfills_context {
+                    rule.avoid(quoted.candidate.id().clone());
+                }
+            }
+        }
         if asked.len() < nodes.len() {
             rule.prefer_known();
         }

@@ -173,3 +173,13 @@ async fn a_request_moves_to_a_server_that_has_just_enough_room() {
         assert_eq!(mesh.arrival("second").await.server, other);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_without_a_queue_prefers_a_server_with_room() {
+    let mesh = Mesh::start(1, "queued_requests: 0", &[LLAMA; 2]).await;
+    let task = text("task", 18);
+    start(&mesh, at("a", stream("first", &task, 60))).await;
+    start(&mesh, stream("second", &next_turn(&task), 1)).await;
+    assert_eq!(overflows(&mesh, "a"), 0);
+    assert_eq!(mesh.arrival("second").await.server, "b");
+}
