@@ -250,9 +250,15 @@ impl Prefill {
         sample.time = sample.start.elapsed();
         let mut state = self.prefills.0.lock();
         // llama.cpp reads prompts in the order of its slots, so a later one can come first.
-        let later_bytes = self
+        let mut later_bytes = self
             .received_bytes
             .map_or(0, |before| state.received_bytes - before);
+        // A stream without a token has not come first. In bursts, each prompt has such a later one.
+        for (_, later) in state.unread.range(self.id + 1..) {
+            if later.is_stream {
+                later_bytes = later_bytes.saturating_sub(later.bytes as u64);
+            }
+        }
         let may_have_waited = later_bytes > (sample.bytes / OTHER_TEXT_DIVISOR) as u64;
         sample.is_only_reading &= !is_buffered && !may_have_waited;
         state.remove_outdated(&sample);
@@ -433,6 +439,17 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_later_prompt_that_is_still_unread_spoils_no_sample() {
+        let prefills = Arc::<Prefills>::default();
+        let stream = chat("m", true, &["user"]);
+        let first = prefills.begin(&stream, 0, 8 * KIB, false);
+        let _later = prefills.begin(&stream, 0, 8 * KIB, false);
+        sleep(Duration::from_secs(8)).await;
+        first.finish(false);
+        assert_eq!(prefills.speed("m").map(|it| it.is_exact), Some(true));
     }
 
     #[tokio::test(start_paused = true)]
