@@ -64,8 +64,15 @@ impl State {
             }
         }
         let quote = self.all.quote(prefixes, kind.slots);
+        let has_better_match = quote.cached_bytes > slot.cached_bytes;
+        if kind.slots == 1 && !has_better_match && !slot.is_similar(prefixes) {
+            // The last prompt is saved, but only a few fit with a large model. It counts as a loss
+            // for a new conversation, so that these do not all gather at one server.
+            slot.rest = &[];
+            return (quote, slot);
+        }
         // With `-np`, idle slots keep their prompts, and the server does not say whether it has that.
-        let may_have_own_slot = kind.slots > 1 && quote.cached_bytes > slot.cached_bytes;
+        let may_have_own_slot = kind.slots > 1 && has_better_match;
         if may_have_own_slot || !slot.is_similar(prefixes) {
             slot = SlotMatch::default();
         }
@@ -216,6 +223,21 @@ mod tests {
                 old.bytes() - lost_kib * KIB
             );
         }
+    }
+
+    #[test]
+    fn a_saved_prompt_of_the_only_slot_is_a_cost_only_for_a_new_conversation() {
+        let prompts = Prompts::default();
+        let ollama = kind("m", 1, true);
+        let [old, new] = [prompt(b'a', 20), prompt(b'b', 20)];
+        send(&prompts, &ollama, Some(&old));
+        assert_eq!(
+            prompts.quote(&ollama, new.prefixes()).replaced_bytes,
+            20 * KIB
+        );
+        send(&prompts, &ollama, Some(&new));
+        let quote = prompts.quote(&ollama, old.prefixes());
+        assert_eq!((quote.cached_bytes, quote.replaced_bytes), (28 * KIB, 0));
     }
 
     #[test]
