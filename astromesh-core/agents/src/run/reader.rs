@@ -1,6 +1,8 @@
 //! The one reader of the response to a run. The server of an agent may send a stream although the
 //! client asked for none, or the reverse, and other nodes forward that unchanged.
 
+mod json_end;
+
 use crate::run::body_start;
 use crate::run::error::RunError;
 use crate::run::json_editor::{Edit, JsonObject};
@@ -10,12 +12,12 @@ use astromesh_core::api::{AGENT_SERVER_HEADER, RunAnswer};
 use astromesh_core::http::response::{Response, is_event_stream, is_retry_forbidden};
 use astromesh_core::http::{Body, chain, read_bounded};
 use astromesh_core::json_tree;
-use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_core::streams::sse::Parser;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
 use hyper::header::CONTENT_TYPE;
 use hyper::{HeaderMap, StatusCode};
+use json_end::{find_end, find_end_line, is_clear_error, parse_error};
 use serde_json::{Value, json};
 use std::mem::take;
 use std::time::Duration;
@@ -308,92 +310,6 @@ fn read_whole(status: StatusCode, headers: HeaderMap, body: Bytes) -> RunOutcome
         status,
         headers,
         body,
-    }
-}
-
-/// The answer or the error in one JSON object or in JSON Lines, with its line.
-fn find_end_line(body: &Bytes, is_text: bool) -> Option<(RunEnd, Bytes)> {
-    let is_one_object = JsonObject::parse(body).is_ok();
-    // 0x1e separates the values of `application/json-seq`.
-    let is_json = matches!(body.trim_ascii_start(), [b'{' | 0x1e, ..]);
-    let lines = body.rsplit(|byte| !is_one_object && matches!(byte, b'\n' | 0x1e));
-    let mut last_error = None;
-    for (from_end, line) in lines
-        .filter(|line| !line.trim_ascii().is_empty())
-        .enumerate()
-    {
-        // A text may quote an answer or an error.
-        if !is_json && from_end > 0 {
-            break;
-        }
-        if !line.trim_ascii_start().starts_with(b"{") {
-            continue;
-        }
-        let outline = json_tree::outline_lossy(line).unwrap_or_default();
-        match find_end(&outline, line) {
-            Some(RunEnd::Failed(_)) if is_text || !is_json => {}
-            Some(end @ RunEnd::Failed(_)) if !is_clear_error(&outline) => {
-                if from_end == 0 {
-                    last_error = Some((end, body.slice_ref(line)));
-                }
-            }
-            Some(end) => return Some((end, body.slice_ref(line))),
-            None => {}
-        }
-    }
-    last_error
-}
-
-/// Whether an error cannot be a report of progress, which often has a `detail` beside other fields.
-fn is_clear_error(outline: &Value) -> bool {
-    is_named_error(outline) || has_error(outline) || outline["may_have_acted"] == true
-}
-
-/// Beside other fields, an empty text means no error, as servers in Go write it.
-fn has_error(outline: &Value) -> bool {
-    let error = &outline["error"];
-    error.is_object()
-        || error
-            .as_str()
-            .is_some_and(|text| !text.is_empty() || is_named_error(outline))
-}
-
-/// Whether the message is the only field, or another field such as `type` says "error".
-fn is_named_error(outline: &Value) -> bool {
-    let has_one_field = outline.as_object().is_some_and(|fields| fields.len() == 1);
-    has_one_field
-        || ["type", "event", "status"]
-            .iter()
-            .any(|name| outline[*name] == "error")
-}
-
-/// The answer or the error in a JSON `text`, which has this outline.
-fn find_end(outline: &Value, text: &[u8]) -> Option<RunEnd> {
-    // A text with a number such as 1e999 has no outline.
-    let may_be_answer = outline["answer"].is_string() || outline.is_null();
-    if may_be_answer && let Some(answer) = RunAnswer::find(text) {
-        return Some(RunEnd::Answered(answer));
-    }
-    if outline["detail"].is_string() || has_error(outline) {
-        return Some(RunEnd::Failed(parse_error(
-            StatusCode::BAD_GATEWAY,
-            outline,
-            text,
-        )));
-    }
-    None
-}
-
-fn parse_error(status: StatusCode, outline: &Value, text: &[u8]) -> RunError {
-    let detail = match outline["detail"].as_str() {
-        Some(detail) => detail.to_owned(),
-        None => error_reason(text),
-    };
-    RunError {
-        may_have_acted: outline["may_have_acted"] == true,
-        session_id: outline["session_id"].as_str().map(str::to_owned),
-        steps: outline["steps"].as_array().cloned().unwrap_or_default(),
-        ..RunError::new(status, detail)
     }
 }
 
