@@ -308,7 +308,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientConnection<S> {
 
     /// Takes the header of the response, if all of it has been received.
     fn take_header(&mut self) -> Result<Option<Response<()>>, HttpError> {
-        while let Some((length, mut response)) = parse_header(&self.received)? {
+        while !self.received.is_empty()
+            && let Some((length, mut response)) = parse_header(&self.received)?
+        {
             skip(&mut self.received, length);
             let status = response.status();
             // `100 Continue`, for example.

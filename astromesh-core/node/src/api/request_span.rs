@@ -5,7 +5,8 @@ use crate::app::App;
 use astromesh_core::api::{ATTEMPTS_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_server::ClientAddr;
-use astromesh_telemetry::traces::Span;
+use astromesh_telemetry::traces::{Span, instrument};
+use futures_util::future::Either;
 use hyper::Request;
 use hyper::header::HeaderMap;
 use percent_encoding::percent_decode;
@@ -39,7 +40,10 @@ impl RequestSpan {
 
     /// Returns `work`, whose log lines belong to the span.
     pub(crate) fn around<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        astromesh_telemetry::traces::instrument(self.0.as_ref(), work)
+        match &self.0 {
+            Some(span) if span.has_trace() => Either::Left(instrument(span, work)),
+            _ => Either::Right(work),
+        }
     }
 
     /// Ends the span with the response.

@@ -150,7 +150,7 @@ fn new_request_id() -> HeaderValue {
 
 /// Returns a time in milliseconds, with three digits after the point.
 fn millis(time: Duration) -> HeaderValue {
-    let micros = time.as_micros();
+    let micros = time.as_micros() as u64;
     let text = format!("{}.{:03}", micros / 1_000, micros % 1_000);
     HeaderValue::from_maybe_shared(Bytes::from(text)).expect("digits are visible ASCII")
 }

@@ -35,7 +35,7 @@ const KEY_PARTS: [&str; 4] = ["\"usage\"", "_n\"", "eval_c", STOP];
 const MAX_VALUE_BYTES: usize = 4 * 1_024;
 
 /// A long part of a response is searched in pieces of this length, so that it is never copied as a whole.
-const PIECE_BYTES: usize = 1_024;
+const PIECE_BYTES: usize = 4 * 1_024;
 
 /// Finds the token counts in a response while it is forwarded.
 ///
@@ -113,8 +113,12 @@ impl ReportedTokens {
     fn search(&mut self, text: &[u8]) -> usize {
         static FINDERS: LazyLock<[Finder<'_>; 4]> = LazyLock::new(|| KEY_PARTS.map(Finder::new));
         let finders = &FINDERS[..3 + usize::from(self.prompts.is_some())];
-        let found = finders.iter().flat_map(|finder| finder.find_iter(text));
-        let mut places: Vec<_> = found.filter_map(|place| key_around(text, place)).collect();
+        let mut places = Vec::new();
+        for finder in finders {
+            for place in finder.find_iter(text) {
+                places.extend(key_around(text, place));
+            }
+        }
         places.sort_unstable();
         let mut read_bytes = 0;
         for (place, key) in places {

@@ -41,8 +41,8 @@ pub fn current() -> Option<(TraceId, SpanId)> {
 }
 
 /// Makes `span` the [`current`] one while `work` runs.
-pub fn instrument<F: Future>(span: Option<&Span>, work: F) -> WithContext<F> {
-    work.with_context(span.map_or_else(Context::new, |span| span.context.clone()))
+pub fn instrument<F: Future>(span: &Span, work: F) -> WithContext<F> {
+    work.with_context(span.context.clone())
 }
 
 /// The trace headers of a request, for the requests that this node sends on its behalf.
@@ -203,6 +203,11 @@ impl Span {
             let _guard = context.clone().attach();
             work();
         }
+    }
+
+    /// Whether it belongs to a trace, which log lines name.
+    pub fn has_trace(&self) -> bool {
+        self.context.has_active_span()
     }
 
     /// Whether attributes are of any use.
