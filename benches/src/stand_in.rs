@@ -183,7 +183,17 @@ impl StandInService {
 
 /// The response to a request that wants no stream.
 fn whole_answer(path: &str) -> Bytes {
-    const CHAT: &str = r#"{"id":"chatcmpl-1","object":"chat.completion","created":1,"model":"m","choices":[{"index":0,"message":{"role":"assistant","content":"This is the answer of the model."},"finish_reason":"stop"}],"usage":{"prompt_tokens":40,"completion_tokens":8,"total_tokens":48}}"#;
+    /// 200 tokens. Each node on the way searches them for an error and for the usage.
+    static CHAT: LazyLock<Bytes> = LazyLock::new(|| {
+        let message = format!(
+            r#"{{"role":"assistant","content":"{}"}}"#,
+            "word ".repeat(200)
+        );
+        let choice = format!(r#"{{"index":0,"message":{message},"finish_reason":"stop"}}"#);
+        let head = r#""id":"chatcmpl-1","object":"chat.completion","created":1,"model":"m""#;
+        let usage = r#""usage":{"prompt_tokens":40,"completion_tokens":200,"total_tokens":240}"#;
+        format!(r#"{{{head},"choices":[{choice}],{usage}}}"#).into()
+    });
     /// 640 kB.
     static EMBEDDINGS: LazyLock<Bytes> = LazyLock::new(|| {
         let vector = vec!["-0.012345"; 64_000].join(",");
@@ -192,7 +202,7 @@ fn whole_answer(path: &str) -> Bytes {
             .into()
     });
     match path {
-        "/v1/chat/completions" => CHAT.into(),
+        "/v1/chat/completions" => CHAT.clone(),
         "/v1/embeddings" => EMBEDDINGS.clone(),
         _ => {
             let filling = "a".repeat(ANSWER_BYTES - "{\"answer\":\"\"}".len());

@@ -5,15 +5,15 @@
 
 use super::gateway::{Gateway, GatewayProcess};
 use super::http_client::HttpClient;
-use super::workloads::{STREAM, TOKEN_INTERVAL, TOKENS, WORKLOADS, Workload};
+use super::workloads::{SHORT_CHAT, STREAM, TOKEN_INTERVAL, TOKENS, WORKLOADS, Workload};
 use benches::stand_in::{Behaviour, StandIn};
 use benches::{machine, quantile};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 
 /// The threads of each proxy.
 const THREADS: usize = 2;
@@ -136,8 +136,7 @@ fn at(values: &[f64], share: f64) -> f64 {
 /// Returns the turns of each route. A first round opens the connections, and is not counted.
 fn take_turns(routes: &[Route], workload: &Workload, rounds: usize) -> Vec<Vec<Turn>> {
     eprintln!("measuring {}", workload.name);
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime takes two file descriptors");
+    let runtime = runtime();
     let clients = routes.iter().map(|route| {
         let bodies = (0..workload.connections.into()).map(workload.body);
         let client = |body| HttpClient::post(route.address, workload.path, &format!("{body}"));
@@ -224,14 +223,7 @@ fn through_node(program: &Path, name: String, servers: &[SocketAddr]) -> Route {
         format!("    - {{name: {name}, base_url: \"http://{server}/v1\", models: [m]}}\n")
     });
     let providers: String = providers.collect();
-    let settings = |port| {
-        format!(
-            "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {{name: node}}\nspec:\n  \
-             api: {{host: 127.0.0.1, port: {port}, threads: {THREADS}}}\n  mesh: {{node_name: node-{port}}}\n  \
-             find_servers: false\n  providers:\n{providers}"
-        )
-    };
-    let (address, process) = ASTROMESHD.start_program(program, settings);
+    let (address, process) = start_member(program, "", &format!("providers:\n{providers}"));
     Route {
         name,
         address,
@@ -240,11 +232,47 @@ fn through_node(program: &Path, name: String, servers: &[SocketAddr]) -> Route {
 }
 
 fn through_gateway(program: &Path, name: String, node: Route) -> Route {
-    let settings = |port| ASTROMESHD.settings(port, &[node.address]);
-    let (address, gateway) = ASTROMESHD.start_program(program, settings);
+    let seed = format!("\"http://{}\"", node.address);
+    let (address, gateway) = start_member(
+        program,
+        &seed,
+        "services: {agents: false, inference: false}",
+    );
     Route {
         name,
         address,
         proxies: [gateway].into_iter().chain(node.proxies).collect(),
     }
+}
+
+/// Starts a member of a mesh with this `section` of `spec`, and waits until the model answers there. With static peers, a request would
+/// skip a part of the choice of its node.
+fn start_member(program: &Path, seed: &str, section: &str) -> (SocketAddr, GatewayProcess) {
+    let settings = |port| {
+        format!(
+            "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {{name: node}}\nspec:\n  \
+             api: {{host: 127.0.0.1, port: {port}, threads: {THREADS}}}\n  \
+             mesh: {{enabled: true, node_name: node-{port}, seeds: [{seed}]}}\n  find_servers: false\n  {section}\n"
+        )
+    };
+    let (address, process) = ASTROMESHD.start_program(program, settings);
+    runtime().block_on(async {
+        let mut client =
+            HttpClient::post(address, SHORT_CHAT.path, &(SHORT_CHAT.body)(0).to_string());
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while !client.send().await {
+            assert!(
+                Instant::now() < deadline,
+                "the model does not answer: {}",
+                client.response()
+            );
+            sleep(Duration::from_millis(100)).await;
+        }
+    });
+    (address, process)
+}
+
+fn runtime() -> Runtime {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime takes two file descriptors")
 }

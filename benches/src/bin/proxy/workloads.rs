@@ -21,7 +21,7 @@ pub(crate) struct Workload {
     pub(crate) ramp: Duration,
 }
 
-const SHORT_CHAT: Workload = Workload {
+pub(crate) const SHORT_CHAT: Workload = Workload {
     name: "a chat of 200 B, not streamed",
     path: "/v1/chat/completions",
     body: |seed| json!({"model": "m", "messages": [{"role": "user", "content": code(&mut Rng::from_seed(seed), 135)}]}),
