@@ -121,15 +121,17 @@ async fn a_session_stays_with_the_tool_server_that_still_works() {
         workers.push((worker.unwrap(), shop, folder));
     }
     wait_for_members(&[&gateway, &workers[0].0, &workers[1].0]).await;
+    // Both replicas list their tools at their start.
+    sleep(Duration::from_secs(5)).await;
     let shop = ask(&gateway, "a", "1").await;
 
     // Only the replica that has runs notices the outage.
     is_up.store(false, Ordering::SeqCst);
-    for _ in 0..3 {
-        sleep(Duration::from_secs(20)).await;
+    for _ in 0..20 {
+        sleep(Duration::from_secs(2)).await;
         assert_eq!(ask(&gateway, "a", "1").await, shop);
     }
-    assert_eq!(health(&gateway).await.state, ServiceState::Degraded);
+    assert_eq!(health(&gateway).await.healthy_replicas, 1);
 }
 
 #[tokio::test(start_paused = true)]
