@@ -323,10 +323,11 @@ async fn a_stored_name_of_a_silent_server_does_not_delay_its_replica() {
     let machine = Machine::alone("desk", &providers(&[&silent, &replica]));
     machine.store(&file_with_wanted(&silent.server));
     let node = machine.start().await;
-    for _ in 0..30 {
+    for round in 0..30 {
         sleep(Duration::from_millis(500)).await;
         let start = tokio::time::Instant::now();
         assert_answer(&node, "wanted", "wanted").await;
-        assert!(start.elapsed() < Duration::from_secs(1));
+        // The first request finds no list at all, and waits a second for those of both servers.
+        assert_eq!(start.elapsed().as_secs(), u64::from(round == 0), "{round}");
     }
 }
