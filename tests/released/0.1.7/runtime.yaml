@@ -1,4 +1,4 @@
-# Every key that release 0.1.6 accepts. Everything that it calls is on 127.0.0.1.
+# Every key that release 0.1.7 accepts. Everything that it calls is on 127.0.0.1.
 apiVersion: astromesh/v1
 kind: RuntimeConfig
 metadata: {name: everything, version: "1.0", namespace: lab, labels: {team: a}}
