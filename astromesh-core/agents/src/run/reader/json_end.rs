@@ -31,10 +31,9 @@ pub(super) fn find_end_line(body: &Bytes, is_text: bool) -> Option<(RunEnd, Byte
         let outline = json_tree::outline_lossy(line).unwrap_or_default();
         match find_end(&outline, line) {
             Some(RunEnd::Failed(_)) if is_text || !is_json => {}
+            Some(RunEnd::Failed(_)) if !is_clear_error(&outline) && from_end > 0 => {}
             Some(end @ RunEnd::Failed(_)) if !is_clear_error(&outline) => {
-                if from_end == 0 {
-                    last_error = Some((end, body.slice_ref(line)));
-                }
+                last_error = Some((end, body.slice_ref(line)));
             }
             Some(end) => return Some((end, body.slice_ref(line))),
             None => {}
