@@ -69,7 +69,7 @@ pub struct ModelCall {
     pub(crate) models: Arc<Models>,
     /// Who sends it.
     pub sender: Sender,
-    /// For whom it is, as its header says.
+    /// The client that the request counts for, in queues and in the usage.
     pub client: ClientName,
     /// Its header.
     pub head: Parts,
