@@ -375,8 +375,9 @@ mod tests {
     fn token_counts_are_found_in_the_middle_of_a_long_answer() {
         let (long, usage) = ("7,".repeat(20_000), r#"{"prompt_tokens":5}"#);
         let written = r#"{"usage":{"completion_tokens":9}}"#;
-        let text =
-            format!(r#"{{"a":{{"usage":[{long}7]}},"b":{written},"usage":{usage},"c":[{long}7]}}"#);
+        let text = format!(
+            r#"{{"a":[{{"usage":[{long}7]}},{{"usage":{{"n":[{long}7]}}}}],"b":{written},"usage":{usage},"c":[{long}7]}}"#
+        );
         for part_bytes in [100, 4_096, usize::MAX] {
             assert_eq!(find(false, &text, part_bytes), (Some(5), None));
         }
