@@ -6,6 +6,7 @@ pub(crate) mod batches;
 mod canary;
 pub(crate) mod continuity;
 mod copies;
+mod cuts;
 mod inference;
 mod llama_cpp_lists;
 mod neighbours;

@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 const CHAT: &str = "/v1/chat/completions";
 const HELLO: &str = r#"{"model":"m","messages":[]}"#;
 
-fn event(event: &Value) -> Step {
+pub(super) fn event(event: &Value) -> Step {
     part(&format!("data: {event}\n\n"))
 }
 
 /// A server that cannot continue answers.
-fn plain_provider(name: &str, server: &Mock) -> String {
+pub(super) fn plain_provider(name: &str, server: &Mock) -> String {
     provider(name, server).replace("continues: true", "continues: false")
 }
 
@@ -37,7 +37,7 @@ async fn counted_chats(node: &Daemon, all: u64) -> (u64, u64) {
 }
 
 /// A gateway, and a node for each server.
-async fn mesh_of(servers: &[&Mock]) -> Vec<Daemon> {
+pub(super) async fn mesh_of(servers: &[&Mock]) -> Vec<Daemon> {
     let mut nodes = vec![member("gateway", &[], "inference: false").await];
     for (number, server) in servers.iter().enumerate() {
         let provider = plain_provider("p", server);

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -35,8 +35,15 @@ pub struct ReceivedRequest {
     pub body: Vec<u8>,
 }
 
+/// Chooses the steps for each request.
+pub trait Responder: std::fmt::Debug + Send + Sync {
+    /// The steps for this request.
+    fn steps(&self, request: &ReceivedRequest) -> Vec<Step>;
+}
+
 #[derive(Debug, Default)]
 struct Shared {
+    responder: OnceLock<Arc<dyn Responder>>,
     list: Mutex<Vec<Step>>,
     /// Steps for `/api/ps`.
     loaded: Mutex<Vec<Step>>,
@@ -132,6 +139,11 @@ impl Mock {
         *self.shared.script.lock().unwrap() = steps;
     }
 
+    /// Leaves all other requests to `responder` from now on. They are not recorded.
+    pub fn respond_by(&self, responder: Arc<dyn Responder>) {
+        self.shared.responder.set(responder).unwrap();
+    }
+
     /// Ends one [`Step::Await`].
     pub fn go_on(&self) {
         self.signal.add_permits(1);
@@ -173,6 +185,8 @@ impl Mock {
             } else if is_list {
                 self.shared.listed.fetch_add(1, Ordering::SeqCst);
                 self.shared.list.lock().unwrap().clone()
+            } else if let Some(responder) = self.shared.responder.get() {
+                responder.steps(&request)
             } else {
                 self.shared.requests.lock().unwrap().push(request);
                 self.shared.script.lock().unwrap().clone()

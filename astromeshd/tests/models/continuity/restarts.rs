@@ -1,0 +1,137 @@
+//! The limits for an answer that begins again because its client has no text yet, and servers that the sweep in `cuts` does not have.
+
+use super::complete_answers::{event, mesh_of, plain_provider};
+use super::{Got, ask, last, provider, read, rest, text};
+use crate::support::open;
+use crate::support::provider_node::node;
+use lab::servers::raw::{Mock, ReceivedRequest, Responder, Step, answer, end, stream};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+#[derive(Debug)]
+struct Runs {
+    /// The steps of each run, on whichever server it is. The last ones repeat.
+    steps: Vec<Vec<Step>>,
+    /// The server of each run so far.
+    hosts: Mutex<Vec<String>>,
+}
+
+impl Runs {
+    fn new(steps: Vec<Vec<Step>>) -> Arc<Self> {
+        Arc::new(Self {
+            steps,
+            hosts: Mutex::default(),
+        })
+    }
+}
+
+impl Responder for Runs {
+    fn steps(&self, request: &ReceivedRequest) -> Vec<Step> {
+        if request.body.is_empty() {
+            return vec![answer(404, "{}")];
+        }
+        let mut hosts = self.hosts.lock().unwrap();
+        hosts.push(request.headers["host"].clone());
+        self.steps[hosts.len().min(self.steps.len()) - 1].clone()
+    }
+}
+
+fn broken(events: &[Step]) -> Vec<Step> {
+    [
+        &[stream()],
+        events,
+        &[Step::Wait(Duration::from_millis(50)), Step::Cut],
+    ]
+    .concat()
+}
+
+/// What a client gets from the only server, with a limit of one token.
+async fn ask_only_server(
+    path: &str,
+    provider: fn(&str, &Mock) -> String,
+    runs: Vec<Vec<Step>>,
+) -> Got {
+    let server = Mock::with(&["m"]).await;
+    server.respond_by(Runs::new(runs));
+    let node = node(&[provider("a", &server)], &[]).await;
+    read(open(&node, path, r#"{"model":"m","stream":true,"max_tokens":1}"#).await).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prompt_that_kills_its_servers_after_the_head_ends_two() {
+    let error = event(&json!({"error": {"message": "the engine is dead", "code": 500}}));
+    let error = vec![stream(), error, end()];
+    for runs in [
+        vec![broken(&[])],
+        vec![error],
+        vec![broken(&[]), vec![Step::Cut]],
+    ] {
+        let runs = Runs::new(runs);
+        let mut servers = Vec::new();
+        for _ in 0..4 {
+            let server = Mock::with(&["m"]).await;
+            server.respond_by(runs.clone());
+            servers.push(server);
+        }
+        let nodes = mesh_of(&servers.iter().collect::<Vec<_>>()).await;
+        let got = read(ask(&nodes[0], &json!({})).await).await;
+        assert!(!got.error.is_empty(), "{got:?}");
+        // A node sends a request to the same server again if an idle connection turns out to be closed.
+        let hosts = BTreeSet::from_iter(runs.hosts.lock().unwrap().clone());
+        assert_eq!(hosts.len(), 2, "{got:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_server_begins_again_when_it_is_back() {
+    let loading = vec![answer(503, r#"{"error":{"message":"Loading model"}}"#)];
+    let runs = vec![broken(&[]), loading.clone(), loading, rest()];
+    let got = ask_only_server(super::CHAT, plain_provider, runs).await;
+    assert!(got.is_complete && got.text == "three", "{got:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rest_that_is_no_stream_is_an_error() {
+    let runs = vec![broken(&[]), vec![answer(200, r#"{"choices":[]}"#)]];
+    let got = ask_only_server(super::CHAT, provider, runs).await;
+    assert!(got.error.contains("no stream"), "{got:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_ignores_the_limit_loses_no_word() {
+    let rest = [
+        vec![stream(), text("b", "two "), text("b", "three")],
+        last("b", 9, 2),
+    ];
+    let runs = vec![broken(&[text("a", "One ")]), rest.concat()];
+    let got = ask_only_server(super::CHAT, provider, runs).await;
+    assert_eq!(got.text, "One two three");
+    assert!(got.all.contains(r#""finish_reason":"stop""#), "{got:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn signed_thoughts_are_not_joined() {
+    let block = json!({"type": "content_block_start", "index": 0, "content_block": {"type": "thinking", "signature": ""}});
+    let item = json!({"type": "response.output_item.added", "item": {"type": "reasoning", "encrypted_content": "gAAA"}});
+    for (path, first) in [("/v1/messages", block), ("/v1/responses", item)] {
+        let got = ask_only_server(path, plain_provider, vec![broken(&[event(&first)])]).await;
+        assert!(got.all.contains("can continue an answer"), "{got:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_begins_again_ends_with_the_id_under_which_it_is_stored() {
+    let response =
+        |kind: &str, id: &str| event(&json!({"type": kind, "response": {"id": id, "store": true}}));
+    let second = vec![
+        stream(),
+        response("response.created", "stored"),
+        response("response.completed", "stored"),
+        end(),
+    ];
+    let runs = vec![broken(&[response("response.created", "failed")]), second];
+    let got = ask_only_server("/v1/responses", plain_provider, runs).await;
+    assert!(got.all.contains(r#""id":"stored""#), "{got:?}");
+}
