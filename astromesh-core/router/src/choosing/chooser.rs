@@ -123,6 +123,8 @@ impl<'a, S: Selector> Chooser<'a, S> {
                     }
                 }
             }
+            // During the last attempt, other nodes may have got the model.
+            Next::AnyNode if !self.is_first_choice => target.refresh(),
             Next::Slot(_) | Next::AnyNode => {}
         }
         loop {
