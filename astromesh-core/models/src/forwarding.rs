@@ -13,7 +13,7 @@ use crate::call::ModelCall;
 use crate::fit::NodeFit;
 use crate::forwarding::target::ModelTarget;
 use crate::names::NameMatch;
-use crate::request::Wanted;
+use crate::request::{APPENDED_BYTES_HEADER, Wanted};
 use crate::routing::nodes::NodeFits;
 use crate::service::LIST_TIMEOUT;
 use crate::{ApiFormat, ModelRequest, Models};
@@ -46,7 +46,7 @@ impl ModelCall {
         if self.head.headers.contains_key(HOPS_HEADER) {
             runs = FailedRuns::read(&self.head.headers);
         }
-        if request.continues.is_some() {
+        if request.is_failover() {
             // One server has broken off already, and the request may be the reason.
             runs = FailedRuns::default().plus_one();
         }
@@ -103,7 +103,7 @@ impl ModelCall {
                 .client
                 .queue_timeout(&self.client, Duration::ZERO),
             may_forward: models.may_forward(origin),
-            is_rest: request.continues.is_some(),
+            is_rest: request.is_failover(),
         };
         // With the box, short requests need no memory for quotes.
         if job.may_forward
@@ -283,7 +283,8 @@ impl Models {
 
 /// Tells the next node what is wanted beside the request. Clients cannot set these headers.
 fn write_node_headers(request: &ModelRequest, runs: FailedRuns, headers: &mut HeaderMap) {
-    static NAMES: [HeaderName; 5] = [
+    static NAMES: [HeaderName; 6] = [
+        APPENDED_BYTES_HEADER,
         CONTINUES_HEADER,
         BROKEN_HEADER,
         FALLBACK_HEADER,
@@ -299,6 +300,9 @@ fn write_node_headers(request: &ModelRequest, runs: FailedRuns, headers: &mut He
         headers
             .entry(PROVIDER_HEADER)
             .or_insert_with(|| header_text(provider));
+    }
+    if let Some(bytes) = request.appended_bytes {
+        headers.insert(APPENDED_BYTES_HEADER, HeaderValue::from(bytes));
     }
     if let Some(digest) = &request.digest {
         headers.insert(DIGEST_HEADER, header_text(digest));

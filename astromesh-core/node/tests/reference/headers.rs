@@ -156,6 +156,9 @@ pub(super) static HEADERS: &[Header] = &[
     internal("X-Astromesh-Continues")
         .request("In mid-stream failover: about how many tokens of the answer the client has.")
         .response("The server has not seen the spaces at the end of the text that the client has."),
+    internal("X-Astromesh-Appended-Bytes")
+        .request("In mid-stream failover: the length of the text that the client has, which ends the prompt.")
+        .of("integer"),
     internal("X-Astromesh-Tokens-Before")
         .response("In mid-stream failover: how many tokens of the answer the client has, as the second server counts them.")
         .of("integer"),
