@@ -2,11 +2,13 @@
 //! none can, an event tells the client why.
 
 mod continuing_request;
+mod media;
 mod sent_answer;
 
 use crate::answer::events::body_of;
 use crate::call::ModelCall;
 use crate::endpoint::error_words::error_message;
+use crate::request::json_fields::JsonFields;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::AttemptOutcome;
 use astromesh_core::api::{
@@ -65,8 +67,10 @@ pub(crate) fn continued(response: Response, call: Arc<ModelCall>) -> Response {
         // Some servers answer in one piece although the client wants a stream.
         return response;
     }
-    let sent = SentAnswer::new(call.request.api);
-    with_continuation(response, sent, call)
+    match call.request.text_answer() {
+        Some(text) => with_continuation(response, SentAnswer::new(text), call),
+        None => media::with_restart(response, call),
+    }
 }
 
 /// For a client that asks again from the beginning, such as a batch: the stream of a silent node breaks off if another one can run it.
@@ -99,6 +103,7 @@ pub(crate) fn restartable(mut response: Response, call: Arc<ModelCall>) -> Respo
 pub(crate) async fn rest_of(text: SentText, call: &Arc<ModelCall>) -> Option<Response> {
     let mut sent = SentAnswer::with_text(call.request.api, text.0.clone());
     let request = continuing_request::request(&call.request, &sent).ok()?;
+    sent.limit = token_limit(&call.request);
     let mut exemption = BudgetExemption::default();
     let response = call
         .ask_for_rest(&request, None, &mut exemption)
@@ -142,6 +147,10 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
         Some((frame, answer))
     });
     Response::from_parts(head, body_of(frames))
+}
+
+fn token_limit(request: &ModelRequest) -> Option<usize> {
+    JsonFields::read(&request.body)?.limit()
 }
 
 /// The answer goes on with a response that has these headers.
@@ -264,6 +273,58 @@ impl Search {
 }
 
 impl ModelCall {
+    /// Records that the answer of `source` moves after this `outcome`. Returns its node, if that may be dead.
+    fn record_break(
+        &self,
+        source: &str,
+        tokens: usize,
+        outcome: &AnswerOutcome,
+        watch: &StreamWatch,
+    ) -> Option<LostNode> {
+        log::warn!("an answer of {source} broke off after {tokens} tokens: asking for the rest");
+        log_decision(
+            &self.head.headers,
+            format_args!("moves from {source} after {tokens} tokens"),
+        );
+        // A node that has reported the failure is alive.
+        let is_cut_off = matches!(outcome, AnswerOutcome::CutOff(_) | AnswerOutcome::Abandoned);
+        if let Some(recorder) = self.recorder() {
+            recorder.begin_failover(
+                tokens,
+                if is_cut_off {
+                    &AttemptOutcome::BrokeOff
+                } else {
+                    &AttemptOutcome::ErrorEvent
+                },
+            );
+        }
+        watch.lost_node().filter(|_| is_cut_off)
+    }
+
+    /// Asks for the stream that takes the place of a `broken` one.
+    async fn replace(
+        &self,
+        broken: &mut Body,
+        request: &ModelRequest,
+        lost: Option<LostNode>,
+        exemption: &mut BudgetExemption,
+    ) -> Result<Response, String> {
+        let mut asking = pin!(self.ask_for_rest(request, lost, exemption));
+        // While the broken body is kept, its server counts as busy, so the request for the rest goes elsewhere first.
+        let response = match timeout(BUSY_AFTER_BREAK, &mut asking).await {
+            Ok(result) => result?,
+            Err(_) => {
+                // The request may be waiting for the very slot that this body holds.
+                *broken = empty();
+                asking.await?
+            }
+        };
+        if !is_stream(response.headers()) {
+            return Err(format!("{} has sent no stream", source(response.headers())));
+        }
+        Ok(response)
+    }
+
     /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer.
     async fn ask_for_rest(
         &self,
@@ -313,6 +374,9 @@ impl ContinuedAnswer {
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
         while !self.is_over {
             if let Some(ending) = self.ending.take() {
+                if self.sent.is_finished_with(&[]) {
+                    return self.finish();
+                }
                 // Few answers get here, and the others need no memory for this.
                 match Box::pin(self.rest()).await {
                     Ok(response) => self.go_on(response),
@@ -329,7 +393,10 @@ impl ContinuedAnswer {
                     Ok(data) => data,
                     Err(trailers) => return Some(Ok(trailers)),
                 },
-                _ if outcome == AnswerOutcome::Complete => {
+                end if outcome == AnswerOutcome::Complete && !self.sent.lacks_choice() => {
+                    if end.is_some() {
+                        return self.finish();
+                    }
                     self.is_over = true;
                     return None;
                 }
@@ -405,42 +472,25 @@ impl ContinuedAnswer {
             return Err(obstacle.to_owned());
         }
         let call = self.call.as_ref().ok_or(NO_MEMORY)?;
-        let is_refused = matches!(self.of_server.outcome(), AnswerOutcome::Refused(_));
-        let request = if is_refused && self.sent.is_empty() && !call.request.has_acting_tools {
-            // There is nothing to continue, so each server can take it.
-            call.request.clone()
-        } else {
-            continuing_request::request(&call.request, &self.sent)?
-        };
-        log::warn!("an answer of {source} broke off after {tokens} tokens: asking for the rest");
-        log_decision(
-            &call.head.headers,
-            format_args!("moves from {source} after {tokens} tokens"),
-        );
-        // A node that has reported the failure is alive.
-        let is_cut_off = matches!(
-            self.of_server.outcome(),
-            AnswerOutcome::CutOff(_) | AnswerOutcome::Abandoned
-        );
-        if let Some(recorder) = call.recorder() {
-            recorder.begin_failover(
-                tokens,
-                if is_cut_off {
-                    &AttemptOutcome::BrokeOff
-                } else {
-                    &AttemptOutcome::ErrorEvent
-                },
-            );
+        let outcome = self.of_server.outcome();
+        let mut request = continuing_request::request(&call.request, &self.sent)?;
+        if tokens == 0 && matches!(outcome, AnswerOutcome::Refused(_)) {
+            // A refusal is no failed run.
+            request.is_restart = false;
         }
-        let lost = self.watch.lost_node().filter(|_| is_cut_off);
-        let mut asking = pin!(call.ask_for_rest(&request, lost, &mut self.exemption));
-        // While the broken body is kept, its server counts as busy, so the request for the rest goes elsewhere first.
-        if let Ok(result) = timeout(BUSY_AFTER_BREAK, &mut asking).await {
-            return result;
-        }
-        // The request may be waiting for the very slot that this body holds.
-        self.body = empty();
-        asking.await
+        self.sent.limit = token_limit(&call.request);
+        let lost = call.record_break(source, tokens, &outcome, &self.watch);
+        call.replace(&mut self.body, &request, lost, &mut self.exemption)
+            .await
+    }
+
+    /// Ends an answer whose server has failed after the reason of the end.
+    fn finish(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
+        self.is_over = true;
+        self.of_client
+            .set(self.of_server.has_output(), &AnswerOutcome::Complete);
+        let events = self.sent.last_events();
+        (!events.is_empty()).then(|| Ok(Frame::data(events)))
     }
 
     /// Ends the answer, which nobody continues. An event tells the client why.

@@ -74,8 +74,8 @@ impl ModelCall {
     async fn run(mut self: Box<Self>) -> Response {
         let is_followed = !self.sender.origin.is_node()
             && self.sender.may_continue
-            && self.request.is_stream
-            && self.request.api.text().is_some();
+            // Speech asks for events with another field than `stream`.
+&& (self.request.is_stream || self.request.api.text().is_none());
         let sent = self.sent.take().filter(|_| is_followed);
         let call = Arc::<Self>::from(self);
         if let Some(text) = sent

@@ -115,7 +115,9 @@ impl Framing {
     /// Where the first of these whole events of a failed answer begins that reports the failure, or ends the answer as if there were none.
     pub(crate) fn start_of_failure(&self, events: &[u8]) -> Option<usize> {
         let is_failure = |event: &Value| {
-            let is_end = event["type"] == "message_delta" || event["type"] == "message_stop";
+            let lacks_reason = !event["delta"]["stop_reason"].is_string();
+            let is_end =
+                event["type"] == "message_delta" && lacks_reason || event["type"] == "message_stop";
             is_end || AnswerOutcome::failure_in(event).is_some()
         };
         let mut start = 0;

@@ -1,4 +1,5 @@
 //! The request by which another server continues an answer: the same one, with the text so far as the last message of the model.
+//! While there is nothing to continue, it is the request as the client wrote it, which each server can take.
 
 use super::sent_answer::{SentAnswer, has_value};
 use crate::ModelRequest;
@@ -35,6 +36,11 @@ pub(super) fn request(
     request: &ModelRequest,
     sent: &SentAnswer,
 ) -> Result<ModelRequest, &'static str> {
+    let mut rest = request.clone();
+    if sent.can_restart() && !request.has_acting_tools {
+        rest.is_restart = true;
+        return Ok(rest);
+    }
     if let Some(obstacle) = request.continuation_obstacle {
         return Err(obstacle);
     }
@@ -49,9 +55,11 @@ pub(super) fn request(
     }
     let mut fields =
         JsonFields::read(&request.body).ok_or("the request is no JSON, or has too many values")?;
-    let mut rest = request.clone();
-    rest.continues = Some(sent.tokens);
     let text = sent.text.as_str();
+    // A server that counts the text corrects the limit by this number. No limit is lowered below 1.
+    let most = fields.limit().unwrap_or(usize::MAX).saturating_sub(1);
+    rest.continues = Some(sent.tokens.min(most).saturating_sub(sent.thought_tokens));
+    rest.appended_bytes = Some(text.len());
     if text.is_empty() {
         return Ok(rest);
     }
@@ -72,11 +80,15 @@ pub(super) fn request(
         | ModelApi::LlamaCompletion
         | ModelApi::LlamaCompletions
         | ModelApi::Infill => {
-            let prompt = match fields.value("prompt") {
+            let mut prompt = fields.value("prompt");
+            if let Some([only]) = prompt.as_array_mut().map(Vec::as_mut_slice) {
+                prompt = only.take();
+            }
+            let prompt = match prompt {
                 Value::String(prompt) => prompt,
                 // There the prompt is the beginning of the text between the prefix and the suffix.
                 Value::Null if request.api == ModelApi::Infill => String::new(),
-                _ => return Err("its prompt is a list"),
+                _ => return Err("its prompt is no plain text"),
             };
             fields.set("prompt", &format!("{prompt}{text}"));
         }
@@ -125,13 +137,14 @@ pub(super) fn request(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use astromesh_core::model_api::answer_reader::TextAnswer;
     use hyper::HeaderMap;
     use hyper::body::Bytes;
 
     /// The request for the rest, if the client has got `events`.
     fn rest(api: ModelApi, body: &str, events: &str) -> Result<Value, &'static str> {
         let read = ModelRequest::read(api, None, &HeaderMap::new(), body.to_owned().into());
-        let mut sent = SentAnswer::new(api);
+        let mut sent = SentAnswer::new(TextAnswer::of(api));
         sent.take(
             Bytes::copy_from_slice(events.as_bytes()),
             &Default::default(),
@@ -234,7 +247,7 @@ mod tests {
             (
                 ModelApi::LlamaCompletion,
                 r#""prompt":[1,2]"#,
-                Err("its prompt is a list"),
+                Err("its prompt is no plain text"),
             ),
             (
                 ModelApi::LlamaCompletion,

@@ -2,8 +2,10 @@
 //!
 //! The client sees one answer: one id, one text, and the usage of an unbroken one.
 
+mod end;
 mod follow;
 mod items;
+mod limit;
 mod messages;
 mod responses;
 
@@ -13,14 +15,17 @@ use crate::ApiFormat;
 use crate::answer::events::{Framing, has_done};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
-use astromesh_core::model_api::row::Stream;
+use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::row::{Completion, Stream};
 use astromesh_core::streams::event_splitter::SplitEvents;
 use astromesh_core::streams::failed_response::{self, RESPONSE_FAILED};
+use end::End;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use items::Items;
 use memchr::memmem;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 /// Received events are read when there are so many bytes, or when the answer breaks off.
 const MAX_UNREAD_BYTES: usize = 64 * 1_024;
@@ -46,12 +51,20 @@ pub(super) struct SentAnswer {
     pub(super) thoughts: String,
     /// Events with text, which are about as many as tokens.
     pub(super) tokens: usize,
+    /// How many of them are thoughts.
+    pub(super) thought_tokens: usize,
+    /// The token limit of the request. It is read at a failover.
+    pub(super) limit: Option<usize>,
+    /// Whether thoughts have begun that their service signs or stores. Joined with those of another run, they would not match their
+    /// signature or their id in the next turn.
+    has_signed_thoughts: bool,
+    end: End,
     /// Whether a call of a tool has begun: half of one cannot be continued.
     pub(super) has_call: bool,
     /// Whether there is more than text and thoughts, such as a picture or a sound: the next server would begin it anew.
     pub(super) has_media: bool,
-    /// Whether the client has the event that begins an answer: the one with the role, or `message_start`.
-    has_start: bool,
+    /// The choices of which the client has the first event: the one with the role, or `message_start`.
+    started: BTreeSet<u16>,
     /// The fields that name the answer, from its first server.
     identity: Map<String, Value>,
     seam: Option<Seam>,
@@ -84,6 +97,8 @@ struct Seam {
     spaces: String,
     /// Events that the client gets when it is certain that they do not repeat the answer.
     held: String,
+    /// If the answer has used its whole limit: the text that the next server has written beyond it.
+    surplus: Option<String>,
 }
 
 /// What becomes of received data.
@@ -93,14 +108,15 @@ pub(super) enum Passed {
     Events(Bytes),
     /// The server reports a failure with these events. The client gets them if no other one continues.
     Failure(Bytes),
-    /// The server has aborted the answer after these events.
+    /// The server has aborted the answer after these events, or has failed after its end.
     Stopped(Bytes),
     /// The server has begun the answer anew.
     Repetition,
 }
 
 impl SentAnswer {
-    pub(super) fn new(api: ModelApi) -> Self {
+    pub(super) fn new(answer: TextAnswer) -> Self {
+        let api = answer.api;
         Self {
             api,
             framing: Framing::new(api),
@@ -109,9 +125,13 @@ impl SentAnswer {
             text: String::new(),
             thoughts: String::new(),
             tokens: 0,
+            thought_tokens: 0,
+            limit: None,
+            has_signed_thoughts: false,
+            end: End::new(answer),
             has_call: false,
             has_media: false,
-            has_start: false,
+            started: BTreeSet::new(),
             identity: Map::new(),
             seam: None,
             blocks: Blocks::default(),
@@ -124,16 +144,25 @@ impl SentAnswer {
         Self {
             tokens: text.split_inclusive(' ').count(),
             text,
-            has_start: true,
-            ..Self::new(api)
+            started: BTreeSet::from([0]),
+            ..Self::new(TextAnswer::of(api))
         }
     }
 
     /// Another server continues the answer from here on. If `is_trimmed`, it has not seen the spaces at the end. It may have counted the
-    /// `tokens` so far.
+    /// `tokens` of the text so far.
     pub(super) fn begin_rest(&mut self, is_trimmed: bool, tokens: Option<usize>) {
         self.framing = Framing::new(self.api);
-        self.tokens = tokens.unwrap_or(self.tokens);
+        let events = self.tokens;
+        let has_text = !self.text.is_empty();
+        if let Some(tokens) = tokens.filter(|_| has_text) {
+            self.tokens = tokens.saturating_add(self.thought_tokens);
+        }
+        // With more events than its limit, the server ignores that field.
+        let is_at_limit = has_text
+            && self
+                .limit
+                .is_some_and(|limit| (events..=self.tokens).contains(&limit));
         let can_repeat = self.text.chars().nth(MIN_REPEATED_CHARS).is_some();
         let spaces = match is_trimmed {
             true => &self.text[self.text.trim_end().len()..],
@@ -148,13 +177,43 @@ impl SentAnswer {
             before: self.tokens,
             in_prompt: if self.text.is_empty() { 0 } else { self.tokens },
             beginning: can_repeat.then(String::new),
+            surplus: is_at_limit.then(String::new),
             ..Seam::default()
         });
     }
 
-    /// Whether the client has nothing of the model yet.
-    pub(super) fn is_empty(&self) -> bool {
-        self.tokens == 0 && !self.has_call && !self.has_media
+    /// Whether the client has nothing that a new run would contradict.
+    pub(super) fn can_restart(&self) -> bool {
+        self.text.is_empty()
+            && !self.has_call
+            && !self.has_media
+            && !self.has_signed_thoughts
+            && !self.end.has_begun()
+            && !self.is_too_long()
+    }
+
+    /// Whether the client has the reason of the end of each choice, after these further `events`.
+    pub(super) fn is_finished_with(&mut self, events: &[u8]) -> bool {
+        self.read();
+        let mut end = self.end.clone();
+        for event in self.framing.read(events) {
+            end.follow(&event);
+        }
+        end.is_reached() && !self.framing.is_inside_event()
+    }
+
+    /// Whether llama.cpp has ended only some of its choices. The reader of its stream expects one for each prompt.
+    pub(super) fn lacks_choice(&mut self) -> bool {
+        self.api.completion() == Some(Completion::StopFlag)
+            && !self.is_finished_with(&[])
+            && self.end.has_begun()
+            && !self.has_media
+    }
+
+    /// The events that the client still needs of a finished answer.
+    pub(super) fn last_events(&mut self) -> Bytes {
+        self.read();
+        (self.take_held() + &self.end.missing_event()).into()
     }
 
     /// Whether the answer is too long to be continued.
@@ -170,7 +229,7 @@ impl SentAnswer {
             stop = self.framing.start_of_failure(&whole);
         }
         if let Some(stop) = stop {
-            if outcome.reported_error().is_some() {
+            if outcome.reported_error().is_some() && !self.is_finished_with(&whole[..stop]) {
                 return Passed::Failure(SplitEvents { long, whole }.joined());
             }
             whole.truncate(stop);
@@ -252,6 +311,7 @@ impl SentAnswer {
     pub(super) fn read(&mut self) {
         self.unread_bytes = 0;
         for events in std::mem::take(&mut self.unread) {
+            self.end.has_last_event |= has_done(&events);
             for mut event in self.framing.read(&events) {
                 self.follow(&mut event);
             }
@@ -267,7 +327,13 @@ impl SentAnswer {
             if let Some(stop) = self.end_of_open_block(&event) {
                 fitted += &self.framing.write(&stop);
             }
+            for mut done in self.end_of_open_text(&event) {
+                if self.follow(&mut done) {
+                    fitted += &self.framing.write(&done);
+                }
+            }
             if self.follow(&mut event) {
+                self.end_at_limit(&mut event);
                 fitted += &self.framing.write(&event);
             }
             let is_thinking_anew = has_text && self.thoughts.len() > thoughts;
@@ -278,7 +344,8 @@ impl SentAnswer {
         }
         if matches!(self.api, ModelApi::ChatCompletions | ModelApi::Completions) && has_done(events)
         {
-            fitted += "data: [DONE]\n\n";
+            fitted += &self.end.missing_event();
+            self.end.has_last_event = true;
         }
         if let Some(seam) = &mut self.seam {
             seam.held += &fitted;
@@ -311,6 +378,9 @@ impl SentAnswer {
         let Some(value) = value else {
             return;
         };
+        if let Value::String(text) = value {
+            self.hold_surplus(text);
+        }
         let Some(mut text) = value.as_str().filter(|text| !text.is_empty()) else {
             return;
         };
@@ -343,6 +413,7 @@ impl SentAnswer {
             return;
         };
         self.tokens += 1;
+        self.thought_tokens += 1;
         let seam = self.seam.as_mut();
         let is_first = seam.is_some_and(|seam| !std::mem::replace(&mut seam.has_thoughts, true));
         let is_anew = is_first && !self.thoughts.is_empty();
@@ -370,7 +441,7 @@ impl SentAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
+    use astromesh_core::model_api::answer_reader::AnswerReader;
 
     fn pass(sent: &mut SentAnswer, data: Bytes) -> Passed {
         let mut reader = AnswerReader::of_stream(TextAnswer::of(sent.api));
@@ -394,7 +465,7 @@ mod tests {
         is_trimmed: bool,
         rest: &[Value],
     ) -> Vec<Value> {
-        let mut sent = SentAnswer::new(api);
+        let mut sent = SentAnswer::new(TextAnswer::of(api));
         assert_eq!(take(&mut sent, beginning), beginning, "they pass unchanged");
         sent.read();
         sent.begin_rest(is_trimmed, None);
@@ -530,7 +601,7 @@ mod tests {
             (ModelApi::OllamaChat, "{\"error\":\"it is gone\"}\n"),
             (ModelApi::OllamaGenerate, "{\"error\":\"it is gone\"}\n"),
         ] {
-            let mut sent = SentAnswer::new(api);
+            let mut sent = SentAnswer::new(TextAnswer::of(api));
             let event = sent.error_event("it is gone");
             let text = String::from_utf8_lossy(&event);
             assert!(text.starts_with(start), "{api:?}: {text}");
@@ -547,7 +618,7 @@ mod tests {
 
     #[test]
     fn a_long_event_passes_unread() {
-        let mut sent = SentAnswer::new(ModelApi::Responses);
+        let mut sent = SentAnswer::new(TextAnswer::of(ModelApi::Responses));
         let picture = "iVBORw0KGgoA".repeat(200_000);
         let event = format!("event: response.completed\ndata: {{\"a\":\"{picture}\"}}\n\n");
         let (first, last) = event.split_at(event.len() / 2);
@@ -583,7 +654,7 @@ mod tests {
             (ModelApi::Messages, vec![block.clone(), block.clone()]),
             (ModelApi::Responses, vec![text]),
         ] {
-            let mut sent = SentAnswer::new(api);
+            let mut sent = SentAnswer::new(TextAnswer::of(api));
             take(&mut sent, &beginning);
             sent.read();
             sent.begin_rest(false, None);
@@ -623,7 +694,7 @@ mod tests {
         let text = "data: {\"choices\":[{\"delta\":{\"content\":\"\\\"abort\\\" it\"},\"finish_reason\":null}]}\n\n";
         let stop =
             "data: {\"choices\":[{\"delta\":{},\"finish_reason\":\"abort\"}]}\n\ndata: [DONE]\n\n";
-        let mut sent = SentAnswer::new(ModelApi::ChatCompletions);
+        let mut sent = SentAnswer::new(TextAnswer::of(ModelApi::ChatCompletions));
         assert_eq!(pass(&mut sent, text.into()), Passed::Events(text.into()));
         let both = format!("{text}{stop}").into();
         assert_eq!(pass(&mut sent, both), Passed::Stopped(text.into()));
@@ -637,7 +708,7 @@ mod tests {
             "The story of a fox and a lighthouse ",
             "is an old one, and ",
         );
-        let mut sent = SentAnswer::new(ModelApi::ChatCompletions);
+        let mut sent = SentAnswer::new(TextAnswer::of(ModelApi::ChatCompletions));
         take(&mut sent, &[event(begun), event(more)]);
         sent.read();
         sent.begin_rest(false, None);

@@ -55,6 +55,9 @@ impl RestSender<'_> {
         headers: &HeaderMap,
         estimate: usize,
     ) -> Result<Response, NoAnswer> {
+        if request.appended_bytes == Some(0) {
+            return self.endpoint.exchange(client, request, headers).await;
+        }
         if let Some(answer) = self.continue_raw(client, request, headers).await {
             return answer;
         }
@@ -81,11 +84,15 @@ impl RestSender<'_> {
             }
             // It may send several tokens in one event.
             TextSoFar::Trimmed => {
-                tokens = self.count_tokens(client, request, &fields).await;
+                let Some(text) = appended_text(request, &fields) else {
+                    return (changed, None);
+                };
+                let (text, lines) = split_last_lines(&text);
+                tokens = self.count_tokens(client, request, text).await;
                 if let Some(tokens) = tokens {
                     fields.lower_limits(estimate, tokens);
                 }
-                remove_last_lines(&mut fields, request.api);
+                remove_last_lines(&mut fields, request.api, lines);
             }
             _ => return (changed, None),
         }
@@ -111,10 +118,8 @@ impl RestSender<'_> {
         &self,
         client: &ProviderClient,
         request: &ModelRequest,
-        fields: &JsonFields,
+        text: &str,
     ) -> Option<usize> {
-        let answer = fields.clone().pop(list_of_messages(request.api));
-        let text = text_of(&answer["content"])?;
         let query = json!({"model": request.model, "prompt": text, "add_special_tokens": false});
         let answer = self.ask(client, "/tokenize", &query, COUNT_TIMEOUT).await?;
         usize::try_from(answer["count"].as_u64()?).ok()
@@ -211,16 +216,37 @@ fn text_of(content: &Value) -> Option<String> {
     }
 }
 
-/// Some templates for vLLM remove the empty lines at the end of the text, and others do not. Without them, the model always writes them
+/// The text that the client has received. The client itself may have written what stands before it.
+fn appended_text(request: &ModelRequest, fields: &JsonFields) -> Option<String> {
+    if request.api == ModelApi::Completions {
+        return last_bytes(fields.value("prompt").as_str()?, request.appended_bytes?);
+    }
+    let last = fields.clone().pop(list_of_messages(request.api));
+    let text = text_of(&last["content"]).filter(|_| last["role"] == "assistant")?;
+    last_bytes(&text, request.appended_bytes.unwrap_or(text.len()))
+}
+
+fn last_bytes(text: &str, bytes: usize) -> Option<String> {
+    text.get(text.len().checked_sub(bytes)?..)
+        .map(str::to_owned)
+}
+
+/// A text without the empty lines at its end, and those lines.
+fn split_last_lines(text: &str) -> (&str, &str) {
+    let (trimmed, spaces) = text.split_at(text.trim_end().len());
+    if spaces.contains('\n') {
+        (trimmed, spaces)
+    } else {
+        (text, "")
+    }
+}
+
+/// Some templates for vLLM remove the empty `lines` at the end of the text, and others do not. Without them, the model always writes them
 /// again.
-fn remove_last_lines(fields: &mut JsonFields, api: ModelApi) {
+fn remove_last_lines(fields: &mut JsonFields, api: ModelApi, lines: &str) {
     let trimmed = |text: &Value| {
         let text = text.as_str().unwrap_or_default();
-        let trimmed = text.trim_end();
-        match text[trimmed.len()..].contains('\n') {
-            true => Value::from(trimmed),
-            false => text.into(),
-        }
+        Value::from(text.strip_suffix(lines).unwrap_or(text))
     };
     if api == ModelApi::Completions {
         let prompt = trimmed(&fields.value("prompt"));
@@ -424,10 +450,15 @@ impl GeneratedText {
             }
             ModelApi::Messages => {
                 let mut events = Vec::new();
-                if !std::mem::replace(&mut self.has_begun, true) {
+                if text != "" && !std::mem::replace(&mut self.has_begun, true) {
                     events.push(json!({"type": "content_block_start", "index": 0, "content_block": {"type": "text", "text": ""}}));
                 }
-                events.push(json!({"type": "content_block_delta", "index": 0, "delta": {"type": "text_delta", "text": text}}));
+                if text != "" {
+                    events.push(json!({"type": "content_block_delta", "index": 0, "delta": {"type": "text_delta", "text": text}}));
+                }
+                if is_over && self.has_begun {
+                    events.push(json!({"type": "content_block_stop", "index": 0}));
+                }
                 if is_over {
                     let reason = if is_too_long {
                         "max_tokens"
@@ -435,7 +466,6 @@ impl GeneratedText {
                         "end_turn"
                     };
                     events.extend([
-                        json!({"type": "content_block_stop", "index": 0}),
                         json!({"type": "message_delta", "delta": {"stop_reason": reason, "stop_sequence": null}, "usage": {"output_tokens": answer}}),
                         json!({"type": "message_stop"}),
                     ]);
@@ -456,16 +486,22 @@ impl GeneratedText {
                 let item = json!({"id": "rest", "type": "message", "role": "assistant", "status": "completed", "content": [text]});
                 let usage =
                     json!({"input_tokens": prompt, "output_tokens": answer, "total_tokens": total});
+                let status = if is_too_long {
+                    "incomplete"
+                } else {
+                    "completed"
+                };
+                let details = is_too_long.then(|| json!({"reason": "max_output_tokens"}));
                 let response = json!({
-                    "id": "rest", "object": "response", "created_at": 0, "status": "completed", "model": model, "output": [item],
-                    "usage": usage, "error": null, "incomplete_details": null, "instructions": null, "metadata": {}, "tools": [],
+                    "id": "rest", "object": "response", "created_at": 0, "status": status, "model": model, "output": [item],
+                    "usage": usage, "error": null, "incomplete_details": details, "instructions": null, "metadata": {}, "tools": [],
                     "tool_choice": "auto", "parallel_tool_calls": true, "temperature": null, "top_p": null,
                 });
                 events.extend([
                     part("response.output_text.done", "text", "".into()),
                     part("response.content_part.done", "part", text),
                     json!({"type": "response.output_item.done", "output_index": 0, "item": item}),
-                    json!({"type": "response.completed", "response": response}),
+                    json!({"type": format!("response.{status}"), "response": response}),
                 ]);
                 events
             }
@@ -553,7 +589,7 @@ mod tests {
                     "\"delta\":\"two\"",
                     "response.output_text.done",
                     "response.output_item.done",
-                    "response.completed",
+                    "response.incomplete",
                 ],
             ),
         ] {
@@ -573,12 +609,39 @@ mod tests {
     }
 
     #[test]
+    fn the_question_is_not_taken_for_the_answer_of_an_earlier_release() {
+        let last = |role| json!({"model": "m", "messages": [{"role": role, "content": "One"}]});
+        for (api, body, expected) in [
+            (ModelApi::ChatCompletions, last("assistant"), Some("One")),
+            (ModelApi::ChatCompletions, last("user"), None),
+            (
+                ModelApi::Responses,
+                json!({"model": "m", "input": "One"}),
+                None,
+            ),
+            (
+                ModelApi::Completions,
+                json!({"model": "m", "prompt": ["One"]}),
+                None,
+            ),
+        ] {
+            let request = request(api, &body);
+            let fields = JsonFields::read(&request.body).expect("an object");
+            assert_eq!(
+                appended_text(&request, &fields).as_deref(),
+                expected,
+                "{body}"
+            );
+        }
+    }
+
+    #[test]
     fn limits_and_lines_are_those_of_the_server() {
         let answer = json!({"role": "assistant", "content": "One:\n\n", "reasoning_content": "Hm"});
         let body = json!({"max_tokens": 7, "messages": [answer]});
         let mut fields = JsonFields::read(body.to_string().as_bytes()).expect("an object");
         fields.lower_limits(2, 5);
-        remove_last_lines(&mut fields, ModelApi::ChatCompletions);
+        remove_last_lines(&mut fields, ModelApi::ChatCompletions, "\n\n");
         add_thoughts_to_text(&mut fields);
         assert_eq!(fields.value("max_tokens"), 4);
         assert_eq!(fields.value("messages")[0]["content"], "Hm</think>One:");
@@ -588,7 +651,7 @@ mod tests {
             "{}",
         ] {
             let mut fields = JsonFields::read(strange.as_bytes()).expect("an object");
-            remove_last_lines(&mut fields, ModelApi::ChatCompletions);
+            remove_last_lines(&mut fields, ModelApi::ChatCompletions, "\n\n");
             add_thoughts_to_text(&mut fields);
         }
     }

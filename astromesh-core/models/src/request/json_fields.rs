@@ -6,6 +6,14 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use std::collections::BTreeMap;
 
+/// The fields that limit the tokens of an answer.
+const LIMITS: [&str; 4] = [
+    "max_tokens",
+    "max_completion_tokens",
+    "max_output_tokens",
+    "n_predict",
+];
+
 /// A request whose fields can be changed one by one.
 #[derive(Clone)]
 pub(crate) struct JsonFields(BTreeMap<String, Box<RawValue>>);
@@ -56,14 +64,18 @@ impl JsonFields {
         last.unwrap_or_default()
     }
 
+    /// The most tokens that the answer may have.
+    pub(crate) fn limit(&self) -> Option<usize> {
+        let limits = LIMITS.iter().filter_map(|name| self.value(name).as_u64());
+        let lowest = limits
+            .chain(self.value("options")["num_predict"].as_u64())
+            .min()?;
+        usize::try_from(lowest).ok()
+    }
+
     /// Lowers the limits of a request by the tokens that the client has. They may be lowered by an `estimate` already.
     pub(crate) fn lower_limits(&mut self, estimate: usize, tokens: usize) {
-        for name in [
-            "max_tokens",
-            "max_completion_tokens",
-            "max_output_tokens",
-            "n_predict",
-        ] {
+        for name in LIMITS {
             if let Some(left) = self.value(name).as_u64() {
                 let all = left.saturating_add(estimate as u64);
                 self.set(name, &all.saturating_sub(tokens as u64).max(1));

@@ -22,6 +22,7 @@ impl SentAnswer {
             // No API has such events.
             return false;
         }
+        self.end.follow(event);
         match self.api.completion() {
             Some(Completion::StopReason) => self.follow_message(event),
             Some(Completion::ResponseEvent) => self.follow_response(event),
@@ -60,10 +61,15 @@ impl SentAnswer {
                 *cached = tokens.into();
             }
         }
+        let mut surplus = 0;
         if let Some(tokens) = usage[answer].as_u64() {
-            usage[answer] = tokens.saturating_add(before).into();
+            if self.is_at_limit() {
+                surplus = tokens;
+            }
+            usage[answer] = (tokens - surplus).saturating_add(before).into();
         }
         if let Some(tokens) = usage["total_tokens"].as_u64() {
+            let tokens = tokens.saturating_sub(surplus);
             usage["total_tokens"] = tokens.saturating_add(before - in_prompt).into();
         }
     }
@@ -94,11 +100,17 @@ impl SentAnswer {
                 has_news |= text != "";
                 continue;
             }
+            let index = choice["index"]
+                .as_u64()
+                .and_then(|it| u16::try_from(it).ok());
             let Some(delta) = choice.get_mut("delta").and_then(Value::as_object_mut) else {
                 continue;
             };
-            if std::mem::replace(&mut self.has_start, true) && self.seam.is_some() {
+            if !self.started.insert(index.unwrap_or_default()) && self.seam.is_some() {
                 delta.remove("role");
+            }
+            if self.is_at_limit() {
+                delta.remove("tool_calls");
             }
             self.look_for_media(delta);
             // vLLM sends the same thoughts under both names.

@@ -43,6 +43,10 @@ pub(super) struct Items {
     milestones: BTreeSet<(Subject, &'static str)>,
     /// The milestones that earlier servers have sent.
     earlier: BTreeSet<(Subject, &'static str)>,
+    /// Whether the present server has sent an event of the message.
+    pub(super) has_own_text: bool,
+    /// Whether the server stores the response for later turns.
+    pub(super) is_stored: bool,
     /// The number of the last event.
     pub(super) number: Option<u64>,
 }
@@ -64,6 +68,7 @@ impl Items {
     /// Another server continues the answer.
     pub(super) fn begin_rest(&mut self) {
         self.earlier.clone_from(&self.milestones);
+        self.has_own_text = false;
     }
 
     /// The `sequence_number` of the next event.

@@ -5,9 +5,12 @@ use super::SentAnswer;
 use serde_json::{Value, json};
 
 impl SentAnswer {
-    /// The event that stops the block of the earlier server, if `next` begins the rest with a block of another type.
+    /// The event that stops the block of the earlier server, if `next` begins the rest with a block of another type, or ends a rest
+    /// without any.
     pub(super) fn end_of_open_block(&mut self, next: &Value) -> Option<Value> {
-        let is_first = self.seam.as_ref()?.shift.is_none() && next["type"] == "content_block_start";
+        let is_boundary =
+            next["type"] == "content_block_start" || next["delta"]["stop_reason"].is_string();
+        let is_first = self.seam.as_ref()?.shift.is_none() && is_boundary;
         let is_other = |open: &mut Value| is_first && *open != next["content_block"]["type"];
         self.blocks.open.take_if(is_other)?;
         Some(json!({"type": "content_block_stop", "index": self.blocks.count - 1}))
@@ -16,11 +19,16 @@ impl SentAnswer {
     /// Follows an event. Returns whether the client gets it.
     pub(super) fn follow_message(&mut self, event: &mut Value) -> bool {
         let kind = event["type"].as_str().unwrap_or_default().to_owned();
+        if self.is_at_limit() && self.blocks.open.is_none() && kind.starts_with("content_block") {
+            return false;
+        }
         match kind.as_str() {
-            "message_start" => return !std::mem::replace(&mut self.has_start, true),
+            "message_start" => return self.started.insert(0),
             "content_block_start" => {
                 let block = &event["content_block"]["type"];
                 let name = block.as_str().unwrap_or_default();
+                self.has_signed_thoughts |=
+                    name == "redacted_thinking" || event["content_block"]["signature"].is_string();
                 self.has_call |= name.ends_with("tool_use");
                 self.has_media |= !matches!(name, "text" | "thinking" | "redacted_thinking");
                 if let Some(seam) = self.seam.as_mut().filter(|seam| seam.shift.is_none()) {

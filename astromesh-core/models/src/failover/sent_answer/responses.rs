@@ -2,14 +2,63 @@
 //! items that the client already has. Other items, such as tool calls, get the next indices.
 
 use super::SentAnswer;
+use super::end::is_end_of_response;
+use super::follow::has_value;
 use super::items::Subject;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 impl SentAnswer {
+    /// The events that end the message of the earlier server, if `next` shows that the rest has no text. Pass them to [`Self::follow`],
+    /// which fills them in.
+    pub(super) fn end_of_open_text(&self, next: &Value) -> Vec<Value> {
+        const ADDED: &str = "response.output_item.added";
+        let is_other_item = next["type"] == ADDED && Subject::of(next, ADDED) == Subject::OtherItem;
+        let is_open = self.items.is_repeated(Subject::Text, ADDED) && !self.items.has_own_text;
+        let mut events = Vec::new();
+        if is_open && (is_other_item || is_end_of_response(next)) {
+            let item = self.message_item();
+            if self
+                .items
+                .is_repeated(Subject::Text, "response.content_part.added")
+            {
+                let event = |kind: &str, name: &str, value: &Value| json!({"type": kind, "item_id": item["id"], "output_index": 0, "content_index": 0, name: value});
+                events.push(event(
+                    "response.output_text.done",
+                    "text",
+                    &item["content"][0]["text"],
+                ));
+                events.push(event(
+                    "response.content_part.done",
+                    "part",
+                    &item["content"][0],
+                ));
+            }
+            events.push(
+                json!({"type": "response.output_item.done", "output_index": 0, "item": item}),
+            );
+        }
+        events
+    }
+
+    /// The message with all text so far.
+    fn message_item(&self) -> Value {
+        let part = json!({"type": "output_text", "text": self.text, "annotations": []});
+        json!({"type": "message", "id": self.items.text.get("item_id"), "role": "assistant", "status": "completed", "content": [part]})
+    }
+
     /// Follows an event. Returns whether the client gets it.
     pub(super) fn follow_response(&mut self, event: &mut Value) -> bool {
         let kind = event["type"].as_str().unwrap_or_default().to_owned();
         let subject = Subject::of(event, &kind);
+        if subject == Subject::OtherItem && self.is_at_limit() {
+            return false;
+        }
+        self.items.has_own_text |= subject == Subject::Text;
+        self.items.is_stored |= event["response"]["store"] == true;
+        if (subject, kind.as_str()) == (Subject::Thoughts, "response.output_item.added") {
+            self.has_signed_thoughts |=
+                self.items.is_stored || has_value(&event["item"]["encrypted_content"]);
+        }
         let item = event["item"]["type"].as_str();
         self.has_call |= item.is_some_and(|item| item.ends_with("_call"));
         match kind.as_str() {
@@ -19,11 +68,17 @@ impl SentAnswer {
             }
             kind => self.has_media |= kind.ends_with(".delta") && subject != Subject::Thoughts,
         }
-        if self.items.is_repeated(subject, &kind) {
+        let is_emptied = self.seam.is_some() && event["delta"] == "";
+        if is_emptied || self.items.is_repeated(subject, &kind) {
             return false;
         }
         self.items.record(subject, &kind);
         if let Some(response) = event.get_mut("response") {
+            let is_restart = self.seam.as_ref().is_some_and(|seam| seam.in_prompt == 0);
+            if is_restart && response["store"] == true {
+                // The client names this id in its next turn, and the first run has stored no answer.
+                self.identity.remove("id");
+            }
             self.identify(response, &["id", "created_at", "model"]);
             self.count(response.get_mut("usage"), "input_tokens", "output_tokens");
         }
@@ -80,6 +135,16 @@ impl SentAnswer {
             output.retain(|item| item["type"] != "reasoning");
             output.insert(0, reasoning.clone());
         }
+        if self.is_at_limit() {
+            output.retain(|item| item["type"] == "reasoning" || item["type"] == "message");
+        }
+        if !self.items.text.is_empty() && output.iter().all(|item| item["type"] != "message") {
+            let place = output
+                .iter()
+                .take_while(|item| item["type"] == "reasoning")
+                .count();
+            output.insert(place, self.message_item());
+        }
     }
 }
 
@@ -102,7 +167,6 @@ mod tests {
     use super::super::tests::rest;
     use super::*;
     use astromesh_core::model_api::ModelApi;
-    use serde_json::json;
 
     /// The events of an item with these deltas.
     fn item(kind: &str, id: &str, index: u64, deltas: &[&str]) -> Vec<Value> {

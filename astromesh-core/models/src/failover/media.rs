@@ -1,0 +1,93 @@
+//! Streams of speech, transcripts and images. No server can continue one, but another server can begin it again while the client has
+//! nothing of it.
+
+use super::source;
+use crate::answer::events::body_of;
+use crate::call::ModelCall;
+use astromesh_core::http::response::Response;
+use astromesh_core::http::{Body, BoxError};
+use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_router::{BudgetExemption, StreamWatch};
+use futures_util::stream;
+use http_body_util::BodyExt;
+use hyper::body::{Bytes, Frame};
+use hyper::header::CONTENT_LENGTH;
+use std::sync::Arc;
+
+struct MediaStream {
+    body: Body,
+    watch: StreamWatch,
+    source: String,
+    of_server: AnswerStatus,
+    of_client: AnswerStatus,
+    /// `None` once the stream cannot begin again.
+    call: Option<Arc<ModelCall>>,
+}
+
+/// Repeats the request once if the stream fails before its first output.
+pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Response {
+    if call.request.has_acting_tools || !call.models.context.bodies.has_room() {
+        return response;
+    }
+    let of_server = AnswerStatus::follow(&mut response, None);
+    let of_client = AnswerStatus::default();
+    response.extensions_mut().insert(of_client.clone());
+    response.headers_mut().remove(CONTENT_LENGTH);
+    let (watch, source) = (StreamWatch::of(&response), source(response.headers()));
+    response.map(|body| {
+        let media = MediaStream {
+            body,
+            watch,
+            source,
+            of_server,
+            of_client,
+            call: Some(call),
+        };
+        body_of(stream::unfold(media, async |mut media| {
+            Some((media.next().await?, media))
+        }))
+    })
+}
+
+impl MediaStream {
+    async fn next(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
+        let mut frame = self.body.frame().await;
+        if self.of_server.outcome().is_failure()
+            && let Some(call) = self.call.take()
+            && Box::pin(self.restart(&call)).await
+        {
+            frame = self.body.frame().await;
+        }
+        if self.of_server.has_output() {
+            self.call = None;
+        }
+        self.of_client
+            .set(self.of_server.has_output(), &self.of_server.outcome());
+        frame
+    }
+
+    /// Returns whether a server has taken over.
+    async fn restart(&mut self, call: &ModelCall) -> bool {
+        let mut request = call.request.clone();
+        request.is_restart = true;
+        let lost = call.record_break(&self.source, 0, &self.of_server.outcome(), &self.watch);
+        let mut exemption = BudgetExemption::default();
+        match call
+            .replace(&mut self.body, &request, lost, &mut exemption)
+            .await
+        {
+            Ok(mut response) => {
+                call.models
+                    .continued
+                    .add(&self.source, &source(response.headers()));
+                self.of_server = AnswerStatus::follow(&mut response, None);
+                self.body = response.into_body();
+                true
+            }
+            Err(reason) => {
+                log::warn!("an answer of {} is lost: {reason}", self.source);
+                false
+            }
+        }
+    }
+}
