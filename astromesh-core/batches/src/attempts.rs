@@ -7,7 +7,7 @@ use crate::RunRequest;
 use crate::event_log::EventLog;
 use crate::json_text::{RawObject, raw};
 use crate::throttle::Throttle;
-use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER};
+use astromesh_core::api::{PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, chain, full, read_bounded};
 use astromesh_core::model_api::ModelApi;
@@ -16,6 +16,7 @@ use astromesh_core::model_api::batch_file::BodyFields;
 use astromesh_core::text::excerpt;
 use astromesh_core::text::text_file::plain_json;
 use astromesh_models::{StreamError, WholeAnswer};
+use astromesh_router::{FailedRuns, RunFailure};
 use hyper::body::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{HeaderMap, Request};
@@ -100,12 +101,12 @@ enum Verdict {
 }
 
 impl Verdict {
-    fn of_model(status: u16, headers: &HeaderMap) -> Self {
+    fn of_model(status: u16, headers: &HeaderMap, has_crashed: bool) -> Self {
         let has = |name| headers.contains_key(name);
         match status {
             // The server says it. Otherwise no server has the model now, and it was there when the batch began.
             404 if has(PROVIDER_HEADER) => Self::Final,
-            503 if has(BROKEN_HEADER) || has(SERVER_ERROR_HEADER) => Self::Failed,
+            503 if has_crashed || has(SERVER_ERROR_HEADER) => Self::Failed,
             404 | 408 | 409 | 425 | 429 | 503 => Self::Delayed,
             504 => Self::TimedOut,
             500.. => Self::Failed,
@@ -130,12 +131,21 @@ impl Attempts<'_> {
         if fields.wants_logprobs() && has_top_logprobs(body) {
             after_failure = streamed.take();
         }
+        let mut earlier_runs = FailedRuns::default();
         loop {
             let turn = self.throttle.turn(is_suspect).await;
             let sent = streamed.as_ref().unwrap_or(body).clone();
-            let response = (self.run)(self.request.clone().map(|_| full(sent))).await;
+            let mut request = self.request.clone().map(|_| full(sent));
+            request.extensions_mut().insert(earlier_runs);
+            let response = (self.run)(request).await;
+            let runs = response.extensions().get::<FailedRuns>();
+            let has_crashed = runs.is_some_and(|runs| runs.crashes() > earlier_runs.crashes());
+            if has_crashed {
+                // The next attempt runs alone, so one more crash shows that this request is the cause.
+                earlier_runs = FailedRuns::default().plus(RunFailure::Crash);
+            }
             let pause = backoff.pause(response.headers());
-            let (verdict, outcome) = self.read(response).await;
+            let (verdict, outcome) = self.read(response, has_crashed).await;
             let needs_whole = verdict == Verdict::NoStream || refuses_stream(&outcome);
             if needs_whole && (may_run_twice || outcome.is_ok()) && streamed.take().is_some() {
                 continue;
@@ -181,10 +191,11 @@ impl Attempts<'_> {
         ModelApi::at(self.request.uri().path())
     }
 
-    async fn read(&self, response: Response) -> (Verdict, Outcome) {
+    /// `has_crashed` says whether a server has crashed during this attempt.
+    async fn read(&self, response: Response, has_crashed: bool) -> (Verdict, Outcome) {
         let (head, body) = response.into_parts();
         let (status, start) = (head.status.as_u16(), Instant::now());
-        let judge = |status| Verdict::of_model(status, &head.headers);
+        let judge = |status| Verdict::of_model(status, &head.headers, has_crashed);
         let is_stream = head.status.is_success() && is_event_stream(&head.headers);
         let body = match (self.api().filter(|_| is_stream), self.log) {
             (Some(_), Some(log)) => {

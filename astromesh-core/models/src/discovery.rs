@@ -116,7 +116,11 @@ impl Models {
             }
             Reply::Models(models) => {
                 let product = product(&models);
-                let name = product.owner.map_or(place.usual, |_| product.name);
+                let name = if product.owners.is_empty() {
+                    place.usual
+                } else {
+                    product.name
+                };
                 (name, Some(models))
             }
         };

@@ -22,7 +22,9 @@ use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::text::excerpt;
-use astromesh_router::{BudgetExemption, FailedRuns, LostNode, StreamWatch, log_decision};
+use astromesh_router::{
+    BudgetExemption, FailedRuns, LostNode, RunFailure, StreamWatch, log_decision,
+};
 use futures_util::stream;
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
@@ -106,7 +108,7 @@ pub(crate) async fn rest_of(text: SentText, call: &Arc<ModelCall>) -> Option<Res
     sent.limit = token_limit(&call.request);
     let mut exemption = BudgetExemption::default();
     let response = call
-        .ask_for_rest(&request, None, &mut exemption)
+        .ask_for_rest(&request, FailedRuns::default(), None, &mut exemption)
         .await
         .ok()?;
     begin_rest(&mut sent, response.headers());
@@ -137,6 +139,7 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
         models: Arc::clone(&call.models),
         call: call.models.context.bodies.has_room().then_some(call),
         is_at_seam: false,
+        runs: head.extensions.get().copied().unwrap_or_default(),
         failovers: Failovers::default(),
         exemption: BudgetExemption::default(),
         ending: None,
@@ -190,6 +193,8 @@ struct ContinuedAnswer {
     call: Option<Arc<ModelCall>>,
     /// Whether the next events are the first ones of another server.
     is_at_seam: bool,
+    /// The failures before its first stream began.
+    runs: FailedRuns,
     failovers: Failovers,
     exemption: BudgetExemption,
     /// How the stream of the last server ended, if another one is to go on.
@@ -306,10 +311,11 @@ impl ModelCall {
         &self,
         broken: &mut Body,
         request: &ModelRequest,
+        runs: FailedRuns,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Response, String> {
-        let mut asking = pin!(self.ask_for_rest(request, lost, exemption));
+        let mut asking = pin!(self.ask_for_rest(request, runs, lost, exemption));
         // While the broken body is kept, its server counts as busy, so the request for the rest goes elsewhere first.
         let response = match timeout(BUSY_AFTER_BREAK, &mut asking).await {
             Ok(result) => result?,
@@ -325,24 +331,43 @@ impl ModelCall {
         Ok(response)
     }
 
-    /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer.
+    /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer,
+    /// and `runs` had failed before that began.
     async fn ask_for_rest(
         &self,
         request: &ModelRequest,
+        runs: FailedRuns,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Response, String> {
         let mut search = Search::new();
+        // One server has broken off, and the request may be the reason. An answer with text shows
+        // that it was not the reason for earlier failures.
+        let runs = if request.continues.is_some() {
+            FailedRuns::default().plus(RunFailure::Crash)
+        } else if request.is_restart {
+            runs.plus(RunFailure::Crash)
+        } else {
+            runs
+        };
+        if runs.end().is_some() {
+            return Err("other servers have failed this request too".to_owned());
+        }
         loop {
+            let mut is_at_limit = false;
             let response = match self.models.router.may_retry(lost.as_ref(), exemption).await {
-                true => self.route(request).await.response,
+                true => {
+                    let routed = self.route(request, runs).await;
+                    is_at_limit = routed.failed_runs.end().is_some();
+                    routed.response
+                }
                 false => ApiFormat::of(request.api).unavailable(TOO_MANY, LONGEST_PAUSE),
             };
             let status = response.status();
             if status.is_success() {
                 return Ok(response);
             }
-            if !FailedRuns::read(response.headers()).allow_retry() || !search.goes_on(status) {
+            if is_at_limit || !search.goes_on(status) {
                 return Err(match status {
                     StatusCode::NOT_FOUND => {
                         format!(
@@ -480,8 +505,14 @@ impl ContinuedAnswer {
         }
         self.sent.limit = token_limit(&call.request);
         let lost = call.record_break(source, tokens, &outcome, &self.watch);
-        call.replace(&mut self.body, &request, lost, &mut self.exemption)
-            .await
+        call.replace(
+            &mut self.body,
+            &request,
+            self.runs,
+            lost,
+            &mut self.exemption,
+        )
+        .await
     }
 
     /// Ends an answer whose server has failed after the reason of the end.

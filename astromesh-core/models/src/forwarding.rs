@@ -18,16 +18,17 @@ use crate::routing::nodes::NodeFits;
 use crate::service::LIST_TIMEOUT;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::{
-    BROKEN_HEADER, CONTINUES_HEADER, DIGEST_HEADER, FALLBACK_HEADER, HOPS_HEADER, MATCH_HEADER,
-    PROVIDER_HEADER, SERVER_ERROR_HEADER,
+    BROKEN_HEADER, CONTINUES_HEADER, DIGEST_HEADER, FAILED_RUNS_HEADER, FALLBACK_HEADER,
+    MATCH_HEADER, PROVIDER_HEADER, SERVER_ERROR_HEADER,
 };
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::full;
-use astromesh_core::http::response::header_text;
+use astromesh_core::http::response::{forbid_retry, header_text};
 use astromesh_core::http::unforwarded_fields::remove_fields;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{
-    FailedRuns, Job, Need, Routed, Session, can_take_over, is_server_error, log_decision,
+    FailedRuns, Job, Need, Routed, RunFailure, Session, can_take_over, is_server_error,
+    log_decision,
 };
 use hyper::Request;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue, TE};
@@ -39,27 +40,19 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 impl ModelCall {
-    /// Has the best node run `request`. It is the request of the call, or asks for the rest of the answer.
-    pub(crate) async fn route(&self, request: &ModelRequest) -> Routed {
-        let mut runs = FailedRuns::default();
-        // Also a static peer that is no member is believed: a false number harms nobody but its sender.
-        if self.head.headers.contains_key(HOPS_HEADER) {
-            runs = FailedRuns::read(&self.head.headers);
+    /// Has the best node run `request`, which has failed these `runs` before. It is the request of the call, or asks for the rest of the
+    /// answer.
+    pub(crate) async fn route(&self, request: &ModelRequest, runs: FailedRuns) -> Routed {
+        let mut routed = self.route_once(request, runs).await;
+        if self.may_use_fallback(runs, routed.failed_runs) {
+            // Few requests get here, and the others need no memory for this.
+            routed = Box::pin(self.try_fallback(request, routed)).await;
         }
-        if request.is_failover() {
-            // One server has broken off already, and the request may be the reason.
-            runs = FailedRuns::default().plus_one();
-        }
-        let routed = self.route_after(request, runs).await;
-        if !self.may_use_fallback(request, &routed.response) {
-            return routed;
-        }
-        // Few requests get here, and the others need no memory for this.
-        Box::pin(self.try_fallback(request, routed)).await
+        routed
     }
 
-    /// Takes `request` through the router, after it has failed these `runs`.
-    async fn route_after(&self, request: &ModelRequest, runs: FailedRuns) -> Routed {
+    /// Takes `request` through the router.
+    async fn route_once(&self, request: &ModelRequest, runs: FailedRuns) -> Routed {
         let (models, origin) = (&self.models, self.sender.origin);
         let target = match self.target(request).await {
             Ok(target) => target,
@@ -77,7 +70,7 @@ impl ModelCall {
                 .expect("a plain path and the query of a URL");
         }
         if !origin.is_node() {
-            write_node_headers(request, runs, &mut head.headers);
+            write_node_headers(request, &mut head.headers);
         }
         let worst_name = target.worst_name.as_header();
         head.headers.insert(MATCH_HEADER, worst_name);
@@ -104,6 +97,7 @@ impl ModelCall {
                 .queue_timeout(&self.client, Duration::ZERO),
             may_forward: models.may_forward(origin),
             is_rest: request.is_failover(),
+            failed_runs: runs,
         };
         // With the box, short requests need no memory for quotes.
         if job.may_forward
@@ -129,6 +123,12 @@ impl ModelCall {
             }
             let last = &models.conversations;
             routed.response = response_id::remember(last, request, node, routed.response);
+        }
+        // After errors that the servers have survived, a retry of the client may well succeed.
+        if routed.failed_runs.has_ended_since(runs)
+            && routed.failed_runs.end() != Some(RunFailure::Error)
+        {
+            forbid_retry(&mut routed.response);
         }
         if routed.response.status().is_success() && is_server_error(&routed.response) {
             // No server has done better than this incomplete answer, which counts as cut off.
@@ -282,11 +282,12 @@ impl Models {
 }
 
 /// Tells the next node what is wanted beside the request. Clients cannot set these headers.
-fn write_node_headers(request: &ModelRequest, runs: FailedRuns, headers: &mut HeaderMap) {
-    static NAMES: [HeaderName; 6] = [
+fn write_node_headers(request: &ModelRequest, headers: &mut HeaderMap) {
+    static NAMES: [HeaderName; 7] = [
         APPENDED_BYTES_HEADER,
         CONTINUES_HEADER,
         BROKEN_HEADER,
+        FAILED_RUNS_HEADER,
         FALLBACK_HEADER,
         SERVER_ERROR_HEADER,
         DIGEST_HEADER,
@@ -295,7 +296,6 @@ fn write_node_headers(request: &ModelRequest, runs: FailedRuns, headers: &mut He
     if let Some(tokens) = request.continues {
         headers.insert(CONTINUES_HEADER, HeaderValue::from(tokens));
     }
-    runs.write(headers);
     if let Some(provider) = &request.provider {
         headers
             .entry(PROVIDER_HEADER)

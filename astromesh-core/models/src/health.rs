@@ -1,8 +1,10 @@
 //! The health of a model server. Its `record` has the pauses that routing goes by. They come from the `verdict` on each failed request, from
-//! the outcomes of answers, from the periodic `check`, and from stall detection. `give_up` says when they end open requests.
+//! the outcomes of answers, from the periodic `check`, and from stall detection. `give_up` says when they end open requests,
+//! and `crash` whether the server has survived a failed one.
 
 pub(crate) mod busy_watch;
 pub(crate) mod check;
+mod crash;
 pub(crate) mod give_up;
 pub(crate) mod record;
 pub(crate) mod replicas;

@@ -6,11 +6,12 @@ use crate::fit::ServerFit;
 use crate::health::record::PauseState;
 use crate::names::{self, NameMatch};
 use crate::{ApiFormat, Models, failover};
+use astromesh_core::api::HOPS_HEADER;
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_core::model_api::{ModelApi, SentText};
-use astromesh_router::{RequestOrigin, Routed, WAKE_LIMIT, pin_in_place};
+use astromesh_router::{FailedRuns, RequestOrigin, Routed, WAKE_LIMIT, pin_in_place};
 use futures_util::future::BoxFuture;
 use hyper::{Method, Request, StatusCode, Uri};
 use std::sync::Arc;
@@ -84,15 +85,40 @@ impl ModelCall {
             return rest;
         }
         let may_wake = call.may_wake();
-        let mut routed = call.route(&call.request).await;
+        let runs = call.earlier_runs();
+        let mut routed = call.route(&call.request, runs).await;
         if may_wake && routed.is_missing() {
             // Few requests get here, and the others need no memory for this.
             routed = Box::pin(call.wake_and_ask(routed)).await;
+        }
+        if routed.failed_runs != runs {
+            call.report_runs(&mut routed);
         }
         match is_followed && routed.response.status().is_success() {
             true => failover::continued(routed.response, call),
             false if !call.sender.may_continue => failover::restartable(routed.response, call),
             false => routed.response,
+        }
+    }
+
+    /// Whether the sender is a node, which may be a static peer. A false claim harms only its sender.
+    fn is_forwarded(&self) -> bool {
+        self.head.headers.contains_key(HOPS_HEADER)
+    }
+
+    /// The failed runs that another node or a batch has given the request.
+    fn earlier_runs(&self) -> FailedRuns {
+        if self.is_forwarded() {
+            return FailedRuns::read(&self.head.headers);
+        }
+        self.head.extensions.get().copied().unwrap_or_default()
+    }
+
+    /// Adds the failed runs to the response: as an extension, and as headers for another node.
+    fn report_runs(&self, routed: &mut Routed) {
+        routed.response.extensions_mut().insert(routed.failed_runs);
+        if self.is_forwarded() {
+            routed.failed_runs.write(routed.response.headers_mut());
         }
     }
 
@@ -124,7 +150,7 @@ impl ModelCall {
         // Its model server may need longer than its node.
         let awake = Instant::now();
         while routed.is_missing() && awake.elapsed() < WAKE_LIMIT {
-            routed = self.route(request).await;
+            routed = self.route(request, self.earlier_runs()).await;
             if routed.is_missing() {
                 sleep(PAUSE).await;
             }

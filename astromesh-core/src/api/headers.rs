@@ -48,6 +48,8 @@ pub const TOKENS_BEFORE_HEADER: HeaderName = HeaderName::from_static("x-astromes
 /// Trailer of a stream between nodes: its prompt, cached and answer tokens, as a JSON object. The stream itself may not have them.
 pub const TOKENS_TRAILER: HeaderName = HeaderName::from_static("x-astromesh-tokens");
 /// Request and response header between nodes: how many model servers have taken this request and then failed.
+pub const FAILED_RUNS_HEADER: HeaderName = HeaderName::from_static("x-astromesh-failed-runs");
+/// Request and response header between nodes: how many model servers have crashed with this request, or have ended its answer early.
 pub const BROKEN_HEADER: HeaderName = HeaderName::from_static("x-astromesh-broken");
 /// Request and response header between nodes: `used` if a fallback provider has had this request.
 pub const FALLBACK_HEADER: HeaderName = HeaderName::from_static("x-astromesh-fallback");

@@ -8,7 +8,7 @@ pub struct Product {
     /// Its name for people.
     pub name: &'static str,
     /// What it writes as the owner of its models, if other programs do not.
-    pub owner: Option<&'static str>,
+    pub owners: &'static [&'static str],
     /// The port at which a node looks for it.
     pub port: Option<u16>,
     /// Whether it answers for any name, if it has one model.
@@ -19,6 +19,8 @@ pub struct Product {
     pub running_models: Option<&'static str>,
     /// Whether it answers health checks also while it works on requests.
     pub answers_while_busy: bool,
+    /// A path that fails once its engine has died.
+    pub health_path: &'static str,
     /// What it does with more requests than it can run.
     pub queue: Queue,
     /// Where it says how many requests it runs at once.
@@ -95,12 +97,13 @@ use ModelApi::{
 /// Any other program. Most servers continue a plain text, also those of which nothing is known.
 const OTHER: Product = Product {
     name: "a model server",
-    owner: None,
+    owners: &[],
     port: None,
     takes_any_name: false,
     shows_list_to_all: false,
     running_models: None,
     answers_while_busy: false,
+    health_path: "/v1/models",
     queue: Queue::Unknown,
     slots: SlotSource::None,
     memory: Memory::Unknown,
@@ -116,7 +119,7 @@ pub static PRODUCTS: [Product; 8] = [
     // `envconfig/config.go`, `server/sched.go`, `server/routes.go` and `llm/llama_server.go` in ollama/ollama
     Product {
         name: "Ollama",
-        owner: Some("library"),
+        owners: &["library"],
         port: Some(11_434),
         answers_while_busy: true,
         queue: Queue::ForEachModel,
@@ -136,7 +139,7 @@ pub static PRODUCTS: [Product; 8] = [
     // Its REST API, versions 0 and 1
     Product {
         name: "LM Studio",
-        owner: Some("organization_owner"),
+        owners: &["organization_owner"],
         port: Some(1_234),
         slots: SlotSource::LmStudioApi,
         memory: Memory::LmStudioApi,
@@ -145,7 +148,7 @@ pub static PRODUCTS: [Product; 8] = [
     // `README.md` and `server-http.cpp` of `tools/server` in ggml-org/llama.cpp. Earlier releases have the port of LocalAI.
     Product {
         name: "llama.cpp",
-        owner: Some("llamacpp"),
+        owners: &["llamacpp"],
         port: Some(9_931),
         takes_any_name: true,
         shows_list_to_all: true,
@@ -168,9 +171,10 @@ pub static PRODUCTS: [Product; 8] = [
     // `entrypoints/openai` in vllm-project/vllm. In Messages it begins a new message.
     Product {
         name: "vLLM",
-        owner: Some("vllm"),
+        owners: &["vllm", "vllm-frontend-rs"],
         port: Some(8_000),
         answers_while_busy: true,
+        health_path: "/health",
         queue: Queue::None,
         continues: &[ChatCompletions, Completions, Responses],
         text_so_far: TextSoFar::Trimmed,
@@ -180,9 +184,10 @@ pub static PRODUCTS: [Product; 8] = [
     // `entrypoints/openai/serving_chat.py` in sgl-project/sglang
     Product {
         name: "SGLang",
-        owner: Some("sglang"),
+        owners: &["sglang"],
         port: Some(30_000),
         answers_while_busy: true,
+        health_path: "/health",
         queue: Queue::None,
         slots: SlotSource::ServerInfo,
         continues: &[ChatCompletions, Completions],
@@ -192,7 +197,7 @@ pub static PRODUCTS: [Product; 8] = [
     // `src/exo/api/main.py` in exo-explore/exo. It answers 404 for a model that does not run.
     Product {
         name: "exo",
-        owner: Some("exo"),
+        owners: &["exo"],
         port: Some(52_415),
         running_models: Some("/ollama/api/ps"),
         ..OTHER
@@ -218,7 +223,7 @@ impl Product {
     /// The program whose models have this owner.
     pub fn of_owner(owner: &str) -> &'static Self {
         let mut products = PRODUCTS.iter();
-        let product = products.find(|product| product.owner == Some(owner));
+        let product = products.find(|product| product.owners.contains(&owner));
         product.unwrap_or(&OTHER)
     }
 }
@@ -253,6 +258,13 @@ mod tests {
         let places = usual_places();
         assert!(places.contains(&(9_931, "llama.cpp")), "{places:?}");
         assert!(places.iter().any(|(port, _)| *port == 8_080), "{places:?}");
+    }
+
+    #[test]
+    fn both_fronts_of_vllm_are_recognised() {
+        for owner in ["vllm", "vllm-frontend-rs"] {
+            assert_eq!(Product::of_owner(owner).name, "vLLM");
+        }
     }
 
     #[test]

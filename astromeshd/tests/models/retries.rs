@@ -1,5 +1,6 @@
 //! How often a request for a model runs, and how long a failing server is avoided.
 
+mod crashes;
 mod fallback;
 mod pauses;
 mod table;
@@ -13,6 +14,8 @@ use lab::servers::raw::{Mock, Step, answer};
 const WHOLE: &str = r#"{"model":"m","messages":[{"role":"user","content":"hello"}]}"#;
 const GOOD: &str = r#"{"choices":[{"message":{"content":"hi"},"finish_reason":"stop"}]}"#;
 const UNFINISHED: &str = r#"{"choices":[{"message":{"content":"half"},"finish_reason":null}]}"#;
+const ABORTED: &str =
+    r#"{"choices":[{"finish_reason":"error","native_finish_reason":"MALFORMED_FUNCTION_CALL"}]}"#;
 const ENGINE_DIED: &str = r#"{"error":{"message":"the engine has died"}}"#;
 
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +48,18 @@ impl Fleet {
             ));
             servers.push(server);
         }
+        let mut fleet = Self::with_providers(layout, &providers).await;
+        // The first health check finds out that a server can continue answers.
+        eventually("the servers are checked", || {
+            servers.iter().all(|it| it.listed() > 0)
+        })
+        .await;
+        fleet.servers = servers;
+        fleet
+    }
+
+    /// The nodes for servers that the test has started.
+    async fn with_providers(layout: Layout, providers: &[String]) -> Self {
         let spec = match layout {
             Layout::OneNode => format!("providers: [{}]", providers.join(", ")),
             Layout::Mesh => {
@@ -63,17 +78,11 @@ impl Fleet {
                 nodes.push(start_node(&format!("gpu-{number}"), &spec).await);
             }
             settle(&nodes.iter().chain([&gateway]).collect::<Vec<_>>()).await;
-        } else {
-            // The first health check finds out that a server can continue answers.
-            eventually("the servers are checked", || {
-                servers.iter().all(|it| it.listed() > 0)
-            })
-            .await;
         }
         Self {
             gateway,
             nodes,
-            servers,
+            servers: Vec::new(),
         }
     }
 

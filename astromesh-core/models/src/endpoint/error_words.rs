@@ -55,7 +55,7 @@ impl ErrorWords {
     }
 
     /// Whether the server says that it could not load the model, so that it has not run the request.
-    pub(crate) fn is_load_failure(&self, body: &[u8]) -> bool {
+    pub(crate) fn is_load_failure(&self, status: StatusCode, body: &[u8]) -> bool {
         const PHRASES: [&str; 11] = [
             "requires more system memory",
             "unable to load model",
@@ -71,6 +71,10 @@ impl ErrorWords {
             "waiting for llama runner to start",
         ];
         let text = self.text(body);
+        if !status.is_server_error() {
+            // These are the words of LM Studio. Later in a 400, they may be a quote of the prompt.
+            return status == StatusCode::BAD_REQUEST && text.starts_with("failed to load model");
+        }
         let is_from_router = text.starts_with("model name=") && text.contains(" failed to load");
         is_from_router || PHRASES.iter().any(|phrase| text.contains(phrase))
     }

@@ -87,9 +87,12 @@ impl NoAnswer {
             .is_some_and(|reply| size_refusal::is_context_full(&reply.body))
     }
 
-    /// Whether the client gets the reply if no server does better: a 500 with a message, or an incomplete answer.
+    /// Whether the client gets the reply if no server does better: a 500 with a message, a 400 for a failed load, or an incomplete answer.
     pub(crate) fn is_for_client(&self) -> bool {
         match &self.kind {
+            NoAnswerKind::Error(reply) if reply.status == StatusCode::BAD_REQUEST => {
+                ErrorWords::read(&reply.body).is_load_failure(reply.status, &reply.body)
+            }
             NoAnswerKind::Error(reply) => {
                 reply.status == StatusCode::INTERNAL_SERVER_ERROR && reply.has_message()
             }

@@ -7,7 +7,7 @@ use crate::call::ModelCall;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
 use astromesh_core::model_api::answer_status::AnswerStatus;
-use astromesh_router::{BudgetExemption, StreamWatch};
+use astromesh_router::{BudgetExemption, FailedRuns, StreamWatch};
 use futures_util::stream;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame};
@@ -18,6 +18,8 @@ struct MediaStream {
     body: Body,
     watch: StreamWatch,
     source: String,
+    /// The failures before its first stream began.
+    runs: FailedRuns,
     of_server: AnswerStatus,
     of_client: AnswerStatus,
     /// `None` once the stream cannot begin again.
@@ -34,11 +36,13 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
     response.extensions_mut().insert(of_client.clone());
     response.headers_mut().remove(CONTENT_LENGTH);
     let (watch, source) = (StreamWatch::of(&response), source(response.headers()));
+    let runs = response.extensions().get().copied().unwrap_or_default();
     response.map(|body| {
         let media = MediaStream {
             body,
             watch,
             source,
+            runs,
             of_server,
             of_client,
             call: Some(call),
@@ -73,7 +77,7 @@ impl MediaStream {
         let lost = call.record_break(&self.source, 0, &self.of_server.outcome(), &self.watch);
         let mut exemption = BudgetExemption::default();
         match call
-            .replace(&mut self.body, &request, lost, &mut exemption)
+            .replace(&mut self.body, &request, self.runs, lost, &mut exemption)
             .await
         {
             Ok(mut response) => {

@@ -1,4 +1,4 @@
-//! The one attempt that a request gets beyond the limit of its [`FailedRuns`]. A fallback provider is another kind of server, and is
+//! The one attempt that a request gets beyond the limits of its [`FailedRuns`]. A fallback provider is another kind of server, and is
 //! configured for this case.
 //!
 //! The node that the client has called makes this attempt, because only it can choose among the fallbacks of all nodes.
@@ -9,11 +9,11 @@ use crate::health::record::PauseState;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::ATTEMPTS_HEADER;
 use astromesh_core::config::settings::Service;
-use astromesh_core::http::response::Response;
+use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
-use astromesh_router::{FailedRuns, Routed, can_take_over};
+use astromesh_router::{FailedRuns, Routed, RunFailure, can_take_over};
 use hyper::StatusCode;
 use std::mem::replace;
 
@@ -21,14 +21,12 @@ use std::mem::replace;
 const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
 
 impl ModelCall {
-    /// Whether only the limit has ended the request with this `response`, and no fallback has had it.
-    pub(super) fn may_use_fallback(&self, request: &ModelRequest, response: &Response) -> bool {
-        let runs = FailedRuns::read(response.headers());
-        !runs.allow_retry()
+    /// Whether only the number of its failed `runs` has ended the request, and no fallback has had it.
+    pub(super) fn may_use_fallback(&self, before: FailedRuns, runs: FailedRuns) -> bool {
+        matches!(runs.end(), Some(RunFailure::Error | RunFailure::Crash))
+            && runs != before
             && !runs.has_used_fallback
             && !self.sender.origin.is_node()
-            && !request.has_acting_tools
-            && response.status() != StatusCode::GATEWAY_TIMEOUT
     }
 
     /// Returns the result of a fallback provider, or the `failure` if none runs the request.
@@ -36,23 +34,26 @@ impl ModelCall {
         let Some(provider) = self.best_fallback(request).await else {
             return failure;
         };
-        let runs = FailedRuns::read(failure.response.headers());
+        let runs = failure.failed_runs;
         let earlier_attempts = attempts(&failure.response);
         // The body holds a slot of its node, which the next attempt may need.
         let body = replace(failure.response.body_mut(), empty());
         match read_bounded(body, MAX_FAILURE_BYTES).await {
             Ok(body) => *failure.response.body_mut() = full(body),
             Err(error) => {
-                let message =
-                    format!("two model servers have failed, and the last error is lost: {error}");
+                let message = format!(
+                    "several model servers have failed, and the last error is lost: {error}"
+                );
                 failure.response =
                     ApiFormat::of(request.api).error(StatusCode::BAD_GATEWAY, &message);
-                runs.end(&mut failure.response);
+                if runs.end() == Some(RunFailure::Crash) {
+                    forbid_retry(&mut failure.response);
+                }
             }
         }
         let (target, cause) = (
             format!("model {:?}", excerpt(&request.model)),
-            "two model servers have failed",
+            "several model servers have failed",
         );
         self.models
             .router
@@ -60,9 +61,9 @@ impl ModelCall {
 
         let mut request = request.clone();
         request.provider = Some(provider);
-        let mut routed = self.route_after(&request, runs).await;
+        let mut routed = self.route_once(&request, runs).await;
         let all_attempts = attempts(&routed.response).saturating_add(earlier_attempts);
-        let has_failed = !FailedRuns::read(routed.response.headers()).allow_retry();
+        let has_failed = routed.failed_runs.has_ended_since(runs);
         if !routed.response.status().is_success() && !has_failed {
             routed = failure;
         }

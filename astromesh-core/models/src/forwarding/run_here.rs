@@ -37,6 +37,7 @@ impl LocalRunner for ModelTarget<'_> {
         &self,
         mut request: Request<Body>,
         admission: Admission,
+        runs: &mut FailedRuns,
     ) -> Result<Response, NotRun> {
         let (models, start) = (self.models, Instant::now());
         let model = match self.request.model.as_str() {
@@ -50,12 +51,9 @@ impl LocalRunner for ModelTarget<'_> {
         let mut span = Span::start(traces, SpanKind::Client, request.headers_mut(), name);
         span.set_text("gen_ai.operation.name", operation);
         span.set_text("gen_ai.request.model", model);
-        let runs_before = FailedRuns::read(request.headers());
-        let mut runs = runs_before;
         let result = {
             // Unless it is pinned, `select!` copies this large future twice.
-            let answer =
-                pin!(self.dispatch(request.headers(), admission, &mut runs, &mut model_use));
+            let answer = pin!(self.dispatch(request.headers(), admission, runs, &mut model_use));
             tokio::select! {
                 biased;
                 reason = models.halt.begun() => Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, reason).into()),
@@ -68,10 +66,7 @@ impl LocalRunner for ModelTarget<'_> {
                 span.discard();
                 return Err(NotRun::Declined);
             }
-            Err(NotRun::Rejected(mut rejection)) => {
-                if runs != runs_before {
-                    runs.write(&mut rejection.headers);
-                }
+            Err(NotRun::Rejected(rejection)) => {
                 if rejection.headers.contains_key(SERVER_ERROR_HEADER) {
                     self.record_server_error(&models.context.node.id);
                 }
@@ -121,6 +116,7 @@ impl ModelTarget<'_> {
         let models = self.models;
         let may_decline = matches!(admission, Admission::IfFree);
         let start = Instant::now();
+        let runs_before = *runs;
         let mut queued = Duration::ZERO;
         loop {
             let providers = self.providers();
@@ -144,8 +140,7 @@ impl ModelTarget<'_> {
             {
                 Ok(response) => return Ok(response),
                 // A gateway learns nothing from a node that declines.
-                Err(NoProvider::Replaced) if !may_decline || *runs != FailedRuns::read(headers) => {
-                }
+                Err(NoProvider::Replaced) if !may_decline || *runs != runs_before => {}
                 Err(NoProvider::Declined | NoProvider::Replaced) => return Err(NotRun::Declined),
                 Err(NoProvider::Rejected(rejection))
                     if self.is_of_other_node && rejection.status == StatusCode::NOT_FOUND =>

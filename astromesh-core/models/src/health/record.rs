@@ -34,6 +34,9 @@ const GUESSED_WAIT: Duration = Duration::from_secs(1);
 /// The pause after the first error that is known to be the fault of the server.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 
+/// The longest such pause. The health of a model forgets a failure after a minute, so the next test must come well before that.
+const LONGEST_BACKOFF: Duration = Duration::from_secs(30);
+
 /// A server that takes longer for another model than before has loaded it.
 const LOADING: Duration = Duration::from_secs(2);
 
@@ -150,6 +153,8 @@ struct Pause {
     refusals: u32,
     /// Set if its error is known to be the fault of the server.
     backoff: Option<Backoff>,
+    /// Whether the server seems to have crashed, and has not been seen to restart.
+    has_crashed: bool,
     /// What people are told.
     reason: String,
 }
@@ -217,6 +222,7 @@ impl Pause {
             until: now + new.lasts,
             refusals: 0,
             backoff: None,
+            has_crashed: false,
             reason: String::new(),
         }
     }
@@ -305,18 +311,15 @@ impl HealthRecord {
         Some((pause.cause, pause.until - now))
     }
 
-    /// Such a request begins. If a pause is over, this one is the test, and the pause begins again for the others. Returns whether such
-    /// requests have failed here and not worked since.
-    pub(crate) fn begin(&self, wanted: &Wanted, now: Instant) -> bool {
+    /// Such a request begins. If a pause is over, this one is the test, and the pause begins again for the others.
+    pub(crate) fn begin(&self, wanted: &Wanted, now: Instant) {
         let mut state = self.state.lock();
         if !state.has_model(&wanted.model) {
             let before = state.model.replace(wanted.model.clone());
             state.changed = before.map(|_| now);
         }
         let pauses = state.pauses.iter_mut();
-        let mut has_failed = false;
         for pause in pauses.filter(|pause| pause.covers(wanted)) {
-            has_failed |= pause.cause.is_failure() || pause.cause == Cause::Unreachable;
             if pause.until > now {
                 continue;
             }
@@ -328,7 +331,23 @@ impl HealthRecord {
                 pause.cause = Cause::Failure;
             }
         }
-        has_failed
+    }
+
+    /// Records whether the failure for which such requests are paused was a crash.
+    pub(crate) fn set_crashed(&self, wanted: &Wanted, has_crashed: bool) {
+        for pause in &mut self.state.lock().pauses {
+            if pause.cause.is_failure() && pause.covers(wanted) {
+                pause.has_crashed = has_crashed;
+            }
+        }
+    }
+
+    /// Whether the server cannot be reached, or has crashed and has answered no such request since. The periodic check alone does not
+    /// say that, because a server can list its models without an engine.
+    pub(crate) fn is_down(&self, wanted: &Wanted) -> bool {
+        let state = self.state.lock();
+        let mut pauses = state.pauses.iter().filter(|pause| pause.covers(wanted));
+        pauses.any(|pause| pause.has_crashed || pause.cause == Cause::Unreachable)
     }
 
     /// A request makes the server load its model again. Until it is answered, others for that model go elsewhere first. Returns `false` if
@@ -376,8 +395,10 @@ impl HealthRecord {
             |old: &Pause| old.scope == new.scope && old.needs.is_empty() && !old.cause.is_stall();
         let same = state.pauses.iter().position(is_same);
         let (mut refusals, mut first, mut backoff) = (0, now, None);
+        let mut has_crashed = false;
         if let Some(old) = same.map(|same| state.pauses.remove(same)) {
             refusals = old.refusals;
+            has_crashed = old.has_crashed;
             if old.cause != Cause::Refusal {
                 first = old.first;
             }
@@ -396,6 +417,7 @@ impl HealthRecord {
             refusals,
             first,
             backoff,
+            has_crashed,
             ..Pause::new(new, now)
         });
         !was_failing && state.failure().is_some()
@@ -406,7 +428,7 @@ impl HealthRecord {
         for pause in self.state.lock().errors(wanted) {
             let lasts = match pause.backoff {
                 None => FIRST_BACKOFF,
-                Some(backoff) if backoff.is_tested => LONGEST.min(2 * backoff.lasts),
+                Some(backoff) if backoff.is_tested => LONGEST_BACKOFF.min(2 * backoff.lasts),
                 Some(backoff) => backoff.lasts,
             };
             pause.backoff = Some(Backoff {
@@ -570,6 +592,9 @@ impl HealthRecord {
         if is_back {
             // A restart is the usual remedy for errors.
             state.pauses.retain(|pause| pause.backoff.is_none());
+            for pause in &mut state.pauses {
+                pause.has_crashed = false;
+            }
         }
         is_back
     }

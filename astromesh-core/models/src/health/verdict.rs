@@ -34,8 +34,6 @@ pub(crate) struct CallFacts {
     pub(crate) took: Duration,
     /// Whether the server lists the model.
     pub(crate) is_listed: bool,
-    /// Whether such requests had failed at the server before this one began, and not worked since.
-    pub(crate) was_failing: bool,
     /// Whether other requests had filled the context of the server, so that later ones wait for room.
     pub(crate) has_overflowed: bool,
 }
@@ -81,8 +79,7 @@ pub(crate) enum NextStep {
     /// The next server that offers the API gets the request.
     NextWithApi,
     /// The server has taken the request and failed. The next one gets it if its [`FailedRuns`](astromesh_router::FailedRuns) allow that.
-    /// The failure `counts` unless the server is known to be its reason.
-    Limited { counts: bool },
+    Limited,
     /// No other server gets the request: it would take as long there.
     Late,
     /// No other server gets the request: its tools may have acted.
@@ -146,9 +143,7 @@ impl Verdict {
                 next
             }
         };
-        let failed_run = after_run(Limited {
-            counts: !facts.was_failing,
-        });
+        let failed_run = after_run(Limited);
         let late = || (Late, pause(&same, Cause::Failure, LONGEST), Failed);
         let reply = match kind {
             NoAnswerKind::Error(reply) => reply,
@@ -166,15 +161,7 @@ impl Verdict {
             NoAnswerKind::Incomplete(_) if request.has_acting_tools => {
                 return Self::new(Deliver, pause(&same, Cause::Error, ERROR), Failed);
             }
-            // Each attempt takes as long as an answer, and a model that repeats itself ends many answers in this way.
-            NoAnswerKind::Incomplete(_) => {
-                return Self::new(
-                    Limited { counts: true },
-                    pause(&same, Cause::Error, ERROR),
-                    Failed,
-                );
-            }
-            NoAnswerKind::Aborted => {
+            NoAnswerKind::Incomplete(_) | NoAnswerKind::Aborted => {
                 return Self::new(failed_run, pause(&same, Cause::Error, ERROR), Failed);
             }
             NoAnswerKind::Late => {
@@ -242,6 +229,7 @@ impl Verdict {
             }
             // The next one would take as long. Some servers answer 408 at once, for a connection that was idle.
             (504 | 524, _) | (408, _) if status != 408 || took > Duration::from_secs(1) => late(),
+            (400, ErrorSubject::Loading) => (Next, pause(&same, Cause::Error, ERROR), Failed),
             (500.., ErrorSubject::Loading) => {
                 (after_run(Next), pause(&same, Cause::Error, ERROR), Failed)
             }
@@ -346,7 +334,7 @@ impl ErrorSubject {
             Self::Account
         } else if size_refusal::is_refused(status, &error.text(body)) {
             Self::Size
-        } else if status.is_server_error() && error.is_load_failure(body) {
+        } else if error.is_load_failure(status, body) {
             Self::Loading
         } else if is_about_ability && !error.lacks_model(status, &request.model) {
             Self::Ability
@@ -423,8 +411,8 @@ mod tests {
         let no_model = "NextOrDeliver lacks_model, Unfit for 5s: m";
         let no_api = "NextWithApi lacks_api, Unfit for 60s: responses m";
         let failed = "Next failed, Failure for 1s: responses m";
-        let broken = "Limited { counts: true } failed, Failure for 1s: responses m";
-        let server_error = "Limited { counts: true } failed, Error for 1s: responses m";
+        let broken = "Limited failed, Failure for 1s: responses m";
+        let server_error = "Limited failed, Error for 1s: responses m";
         let facts = |is_listed| CallFacts {
             took: second,
             is_listed,

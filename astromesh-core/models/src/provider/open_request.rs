@@ -112,6 +112,8 @@ impl OpenRequest {
         self.provider
             .health
             .pause(pause, "broke off an answer".to_owned());
+        // The request for the rest may come here too, and must not count this crash again.
+        self.provider.health.record.set_crashed(&self.wanted, true);
         announce_pause(&self.changes, verdict::FAILURE);
     }
 

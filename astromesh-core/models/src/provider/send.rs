@@ -112,7 +112,7 @@ impl Provider {
                 no_answer,
             ));
         }
-        let was_failing = self.health.record.begin(&wanted, now);
+        self.health.record.begin(&wanted, now);
         if must_load {
             self.record_loading(&wanted);
         }
@@ -170,7 +170,6 @@ impl Provider {
                 let facts = CallFacts {
                     took: now.elapsed(),
                     is_listed,
-                    was_failing,
                     has_overflowed: no_answer.is_context_full() && open.record_overflow(),
                 };
                 let verdict = Verdict::of(&no_answer.kind, request, facts);

@@ -89,7 +89,7 @@ impl StallWatch {
     /// A probe costs money at a paid service. An unknown server with TLS in a private network may be a proxy for one.
     fn may_be_probed(&self) -> bool {
         self.endpoint.is_private.get() == Some(&true)
-            && (!self.endpoint.uses_tls() || self.catalog.product().owner.is_some())
+            && (!self.endpoint.uses_tls() || !self.catalog.product().owners.is_empty())
     }
 
     fn has_one_engine(&self) -> bool {

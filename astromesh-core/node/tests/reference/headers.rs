@@ -165,6 +165,10 @@ pub(super) static HEADERS: &[Header] = &[
     internal("X-Astromesh-Tokens")
         .response("A trailer of a stream, if the request has `TE: trailers`: its tokens as JSON, for the record of the request."),
     internal("X-Astromesh-Broken")
+        .request("How many model servers have crashed with this request, or have ended its answer early.")
+        .response("The same number, after the attempts of the responding node.")
+        .of("integer"),
+    internal("X-Astromesh-Failed-Runs")
         .request("How many model servers have taken this request and then failed.")
         .response("The same number, after the attempts of the responding node.")
         .of("integer"),

@@ -6,7 +6,7 @@ use crate::attempts::outcome::Outcome;
 use crate::attempts::retry_log::id_text;
 use crate::forwarding::headers;
 use crate::queueing::send_ahead::WindowSlot;
-use astromesh_core::api::{BROKEN_HEADER, PROVIDER_HEADER, REQUEST_ID_HEADER};
+use astromesh_core::api::{PROVIDER_HEADER, REQUEST_ID_HEADER};
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
@@ -94,10 +94,6 @@ impl AttemptRecord {
         self.latency = Some(waited.saturating_sub(headers::queue_time(response.headers())));
         self.since = Instant::now();
         self.set_server(response.headers());
-        if response.headers().contains_key(BROKEN_HEADER) {
-            // The request itself may be the reason.
-            self.exempt_replica();
-        }
         self.replica.iter().for_each(ReplicaRequest::responded);
     }
 

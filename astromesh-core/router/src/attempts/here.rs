@@ -56,7 +56,8 @@ impl<T: Target> Attempts<'_, T> {
         };
         in_flight.permits = permits;
         let start = Instant::now();
-        let ran = target.run(request, held.into_admission(slot)).await;
+        let admission = held.into_admission(slot);
+        let ran = target.run(request, admission, &mut self.failed_runs).await;
         let waited = start.elapsed();
         match ran {
             Ok(mut response) => {

@@ -12,7 +12,6 @@ use crate::forwarding::open_connection::{Attempt, PATIENCE, SESSION_PATIENCE, fi
 use crate::queueing::slots::{SlotRequest, is_declined};
 use crate::routed::Routed;
 use crate::target::Target;
-use astromesh_core::api::BROKEN_HEADER;
 use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, ConnectError, PooledConnection};
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
@@ -128,6 +127,7 @@ impl<T: Target> Attempts<'_, T> {
         } = attempt;
         let headers = &mut self.request.head.headers;
         slot.write(headers);
+        self.failed_runs.write(headers);
         if self.job.wants_tokens {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
@@ -184,7 +184,7 @@ impl<T: Target> Attempts<'_, T> {
             }
             Forwarded::Moved(detail) => {
                 if let Some(runs) = self.runs_after_loss(&id) {
-                    runs.write(&mut self.request.head.headers);
+                    self.failed_runs = runs;
                 }
                 self.end(&mut record, node.name(), Outcome::Silent);
                 let response = self.target.error(StatusCode::BAD_GATEWAY, detail);
@@ -257,11 +257,7 @@ impl<T: Target> Attempts<'_, T> {
         if let Some(runs) = runs
             && self.has_died(node.id()).await
         {
-            if !runs.allow_retry() {
-                runs.end(&mut unknown.response);
-                return AttemptEnd::Responded(unknown);
-            }
-            runs.write(&mut self.request.head.headers);
+            self.failed_runs = runs;
         }
         let has_moved = self.router.has_moved(node);
         if !self.may_run_twice() {
@@ -290,11 +286,13 @@ impl<T: Target> Attempts<'_, T> {
         if let (Some(slot), Some(active)) = (&record.window_slot, report.active) {
             slot.report_others(active.saturating_sub(node.load.sent_from_here()));
         }
+        let (runs_before, may_run_twice) = (self.failed_runs, self.may_run_twice());
+        self.failed_runs.take_report(&mut response, may_run_twice);
         if ran_nothing(&response) {
             let rejection = Box::new(Box::pin(Rejection::read(response)).await);
             let is_avoided = self.target.record_rejection(node.id(), &rejection);
             // If it has broken model servers, the request itself may be the reason.
-            if is_avoided || rejection.headers.contains_key(BROKEN_HEADER) {
+            if is_avoided || self.failed_runs != runs_before {
                 record.exempt_replica();
             }
             self.end_rejected(&mut record, node.name(), &rejection);
@@ -306,6 +304,7 @@ impl<T: Target> Attempts<'_, T> {
             response: record.end_with(response, self.job.text_answer),
             node: Some(node.id().clone()),
             lost: None,
+            failed_runs: self.failed_runs,
             // A node that forwards requests itself names the one that ran this one.
             ran_by: Some(report.ran_by.unwrap_or_else(name)),
             waited,

@@ -6,6 +6,7 @@ use astromesh_core::http::{Body, BoxError};
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use lab::servers::raw::{Mock, Step};
 use lab::servers::scripted::{
     MockServer, ReceivedRequest, reply, reply_json, stream_response, text_response,
 };
@@ -142,6 +143,59 @@ async fn a_poison_job_fails_after_two_attempts() {
     );
     let requests = mesh.model.requests();
     assert_eq!(requests.iter().filter(|it| prompt(it) == 3).count(), 2);
+    node.kill().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_poison_job_crashes_at_most_three_servers() {
+    let (mut servers, mut providers) = (Vec::new(), Vec::new());
+    for number in 0..5 {
+        let server = Mock::with(&["m"]).await;
+        server.respond_with(vec![Step::Cut]);
+        providers.push(format!(
+            "{{name: p{number}, base_url: 'http://{}/v1'}}",
+            server.address
+        ));
+        servers.push(server);
+    }
+    let mut mesh = Mesh::new(MockServer::new(|_, _| None).await);
+    mesh.provider = providers.join(", ");
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 1).await;
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(state["request_counts"]["failed"], 1);
+    let reached = servers.iter().filter(|it| !it.requests().is_empty());
+    assert_eq!(reached.count(), 3);
+    node.kill().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_line_outlasts_the_errors_of_a_proxy_whose_server_is_healthy() {
+    let errors = AtomicUsize::new(0);
+    let model = MockServer::new(move |request, _| {
+        if prompt(request) == 0 && errors.fetch_add(1, Ordering::SeqCst) < 3 {
+            return reply(502, "text/html", "<h1>Bad Gateway</h1>");
+        }
+        text_response("yes")
+    });
+    let mesh = Mesh::new(model.await);
+    let home = TempDir::new().unwrap();
+    let node = mesh.start("desk", &home, &[]).await;
+    let batch = mesh.hand_in("ana", &node, 1).await;
+    let chat = r#"{"model": "m", "messages": [{"role": "user", "content": 1}]}"#;
+    for _ in 0..20 {
+        post_with(
+            &node.url(),
+            "/v1/chat/completions",
+            chat,
+            mesh.headers("bob"),
+        )
+        .await;
+        sleep(Duration::from_millis(500)).await;
+    }
+    let state = mesh.wait_until_completed("ana", &node, &batch).await;
+    assert_eq!(state["request_counts"]["completed"], 1);
     node.kill().await;
 }
 

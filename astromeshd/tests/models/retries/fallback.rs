@@ -1,6 +1,6 @@
-//! The attempt at a fallback provider, after two servers have failed a request.
+//! The attempt at a fallback provider, after a request has reached a limit of its failed runs.
 
-use super::{ENGINE_DIED, GOOD, WHOLE, runs};
+use super::{ABORTED, ENGINE_DIED, GOOD, WHOLE, runs};
 use crate::models::tls::authority;
 use crate::program;
 use crate::support::chats::CHAT;
@@ -25,7 +25,7 @@ impl Servers {
         let (trusted, acceptor) = authority();
         let local = Mock::with(&["m"]).await;
         let paid = Mock::with_tls(&["m"], acceptor).await;
-        local.respond_with(vec![answer(500, ENGINE_DIED)]);
+        local.respond_with(vec![answer(200, ABORTED)]);
         paid.respond_with(vec![paid_reply]);
         Self {
             local,
@@ -85,13 +85,21 @@ async fn ask(local_count: usize, reply: Step) -> (u16, usize, usize) {
 #[tokio::test]
 async fn a_fallback_gets_one_attempt() {
     assert_eq!(ask(4, answer(200, GOOD)).await, (200, 2, 1));
-    assert_eq!(ask(4, answer(502, "bad gateway")).await, (502, 2, 1));
-    assert_eq!(ask(4, answer(429, "{}")).await, (500, 2, 1));
+    assert_eq!(ask(4, answer(500, ENGINE_DIED)).await, (500, 2, 1));
+    assert_eq!(ask(4, answer(429, "{}")).await, (502, 2, 1));
+}
+
+#[tokio::test]
+async fn a_fallback_gets_its_attempt_after_four_errors() {
+    let servers = Servers::start(answer(200, GOOD)).await;
+    servers.local.respond_with(vec![answer(500, ENGINE_DIED)]);
+    let node = servers.node("solo", [6, 1], LISTED, &[]).await;
+    assert_eq!(servers.ask(&node).await, (200, 4, 1));
 }
 
 #[tokio::test]
 async fn a_second_fallback_gets_none() {
-    assert_eq!(ask(1, answer(502, "bad gateway")).await, (502, 1, 1));
+    assert_eq!(ask(1, answer(200, ABORTED)).await, (502, 1, 1));
 }
 
 #[tokio::test]

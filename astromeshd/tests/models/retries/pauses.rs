@@ -50,12 +50,12 @@ async fn the_pause_of_a_failing_server_grows_until_it_answers() {
         let good = [Step::Wait(SECOND / 5), answer(200, GOOD)];
         fleet.respond_with(&good);
         failing.respond_with(vec![answer(500, ENGINE_DIED)]);
-        // The first request, and one after each pause of 1, 2, 4, 8, 16 and 32 s.
-        assert_eq!(ask_for(90).await, 7, "{layout:?}");
+        // The first request, and one after each pause of 1, 2, 4, 8, 16, 30 and 30 s.
+        assert_eq!(ask_for(110).await, 8, "{layout:?}");
         fleet.respond_with(&good);
         assert!(
-            ask_for(45).await > 0,
-            "{layout:?}: a pause lasts at most 60 s"
+            ask_for(30).await > 0,
+            "{layout:?}: a pause lasts at most 30 s"
         );
         failing.respond_with(vec![answer(500, ENGINE_DIED)]);
         assert_eq!(ask_for(7).await, 3, "{layout:?}");
@@ -87,7 +87,7 @@ async fn requests_that_fail_everywhere_pause_no_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_first_request_that_meets_two_broken_servers_fails() {
+async fn no_request_fails_while_three_of_four_servers_answer_with_errors() {
     for layout in LAYOUTS {
         let fleet = Fleet::start(layout, 4).await;
         for server in &fleet.servers[1..] {
@@ -99,7 +99,7 @@ async fn only_the_first_request_that_meets_two_broken_servers_fails() {
             sleep(SECOND / 2).await;
         }
         assert_eq!(fleet.reached(), 4, "{layout:?}");
-        assert!(failed <= 1, "{layout:?}: {failed}");
+        assert_eq!(failed, 0, "{layout:?}");
         fleet.stop().await;
     }
 }

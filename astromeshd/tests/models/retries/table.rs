@@ -2,7 +2,7 @@
 //!
 //! A cell has the number of servers that got the request, and the client's status. `final` stands for `x-should-retry: false`.
 
-use super::{ENGINE_DIED, Fleet, LAYOUTS, Layout, UNFINISHED, WHOLE, runs};
+use super::{ABORTED, ENGINE_DIED, Fleet, LAYOUTS, Layout, UNFINISHED, WHOLE, runs};
 use crate::support::chats::CHAT;
 use crate::support::{eventually, open};
 use astromeshd::Daemon;
@@ -73,9 +73,6 @@ fn error(status: u16, message: &str) -> [Vec<Step>; 2] {
     ))
 }
 
-const ABORTED: &str =
-    r#"{"choices":[{"finish_reason":"error","native_finish_reason":"MALFORMED_FUNCTION_CALL"}]}"#;
-
 macro_rules! rows {
     ($($name:ident: $scripts:expr, $reasons:expr => $cells:expr;)*) => {$(
         #[tokio::test(start_paused = true)]
@@ -86,17 +83,17 @@ macro_rules! rows {
 }
 
 rows! {
-    // The server has taken the request.
+    // The server has taken the request, and still passes its health check.
     a_500: error(500, "the engine has died"), ["has died"; 2]
-        => ["2: 500 final", "2: 500 final", "1: 502 final"];
+        => ["4: 500", "4: 500", "1: 502 final"];
     a_502_of_a_proxy: before_answer(answer(502, "bad gateway")), ["bad gateway"; 2]
-        => ["2: 502 final", "2: 502 final", "1: 502 final"];
+        => ["4: 503", "4: 503", "1: 502 final"];
     a_503_of_a_proxy: before_answer(answer(503, "connection termination")), ["termination"; 2]
-        => ["2: 503 final", "2: 503 final", "1: 502 final"];
+        => ["4: 503", "4: 503", "1: 502 final"];
     a_closed_connection: before_answer(Step::Cut), ["did not answer"; 2]
         => ["2: 502 final", "2: 502 final", "1: 502 final"];
     an_error_with_the_status_200: in_answer(ENGINE_DIED), ["has died"; 2]
-        => ["2: 500 final", "2: 200", "1: 502 final"];
+        => ["4: 500", "2: 200", "1: 502 final"];
     an_aborted_answer: in_answer(ABORTED), ["MALFORMED_FUNCTION_CALL", "error"]
         => ["2: 502 final", "2: 200", "1: 502 final"];
     an_unfinished_answer: in_answer(UNFINISHED), ["half", "error"]
@@ -123,6 +120,10 @@ rows! {
         => ["5: 503", "5: 503", "1: 502 final"];
     a_model_that_cannot_be_loaded: error(500, "model requires more system memory"), ["system memory"; 2]
         => ["5: 500", "5: 500", "1: 502 final"];
+    a_model_that_lm_studio_cannot_load: error(400, "Failed to load model m"), ["Failed to load"; 2]
+        => ["5: 400"; 3];
+    a_refusal_that_quotes_such_words: error(400, "bad input: failed to load model"), ["bad input"; 2]
+        => ["1: 400", "1: 400", "5: 400"];
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,7 +18,7 @@ use astromesh_core::api::{RecordedChoice, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
 use astromesh_router::{
-    Admission, FailedRuns, Rejection, add_queue_time, candidate_costs, log_decision,
+    Admission, FailedRuns, Rejection, RunFailure, add_queue_time, candidate_costs, log_decision,
 };
 use astromesh_telemetry::requests::Recorder;
 use astromesh_telemetry::usage::ModelUse;
@@ -199,7 +199,8 @@ impl<'a> Dispatch<'a> {
         } = self.choices;
         let mut may_await_lists = true;
         let mut is_first_choice = true;
-        loop {
+        let runs_before = *self.options.runs;
+        while !self.options.runs.has_ended_since(runs_before) {
             let available = self.choices.available();
             let Some(server) = self.selector.select(&request.info(), &available, &mut rng) else {
                 // Just after a start or a reload, a server may have the model without having said so.
@@ -266,6 +267,7 @@ impl<'a> Dispatch<'a> {
                 return Ok(Some(response));
             }
         }
+        Ok(None)
     }
 
     /// Why this `server` was chosen. `None` if it was the only one, or the request has no record.
@@ -452,7 +454,7 @@ impl<'a> Dispatch<'a> {
                 .ready(wanted, worst)
                 .any(|(other, _)| other.name() != name)
         };
-        let was_reachable = has_others && !provider.health.record.is_unreachable();
+        let was_down = provider.health.is_down(wanted);
         let answer = {
             let (client, headers) = (&providers.client, self.headers);
             let answer = pin!(provider.send(client, request, headers, self.model_use, claim));
@@ -462,7 +464,7 @@ impl<'a> Dispatch<'a> {
                     Err((NextStep::Next, NoAnswer::new(NoAnswerKind::Unavailable, "has to load the model again")))
                 }
                 () = provider.health.wait_until_lost(wanted, can_move), if has_others && !request.has_acting_tools => {
-                    Err((NextStep::Limited { counts: was_reachable }, NoAnswer::new(NoAnswerKind::Unavailable, "no longer responds")))
+                    Err((NextStep::Limited, NoAnswer::new(NoAnswerKind::Unavailable, "no longer responds")))
                 }
             }
         };
@@ -483,11 +485,22 @@ impl<'a> Dispatch<'a> {
         {
             return Some(self.deliver(server.id(), provider, reply.to_response()));
         }
-        self.fail(FailedAttempt::new(provider, next, no_answer))
+        self.record_failure(&no_answer);
+        let failure = match next {
+            NextStep::Late => Some(RunFailure::Timeout),
+            NextStep::Acted => Some(RunFailure::Acted),
+            NextStep::Limited => {
+                let (health, client) = (&provider.health, &providers.client);
+                // Few requests get here, and the others need no memory for this.
+                Box::pin(health.judge_run(client, wanted, &no_answer.kind, was_down)).await
+            }
+            _ => None,
+        };
+        self.fail(FailedAttempt::new(provider, next, no_answer), failure)
     }
 
-    /// Records an attempt without an answer. Returns the response if the request ends with it.
-    fn fail(&mut self, attempt: FailedAttempt) -> Option<Response> {
+    /// Records an attempt without an answer, with its `failure` if the server has run the request. Returns the response if the request ends with it.
+    fn fail(&mut self, attempt: FailedAttempt, failure: Option<RunFailure>) -> Option<Response> {
         let Choices {
             providers,
             request,
@@ -499,7 +512,6 @@ impl<'a> Dispatch<'a> {
             self.headers,
             format_args!("gets no answer from provider {name}"),
         );
-        self.record_failure(&attempt.no_answer);
         // A bad request fails at each server, and must not pause them.
         if attempt.no_answer.may_be_caused_by_request()
             && (self.failed.has_server_error() || self.headers.contains_key(SERVER_ERROR_HEADER))
@@ -507,23 +519,16 @@ impl<'a> Dispatch<'a> {
             providers.excuse_errors(wanted);
         }
         let runs = &mut *self.options.runs;
-        let is_over = match attempt.next {
-            NextStep::Late | NextStep::Acted => true,
-            NextStep::Limited { counts } => {
-                if counts {
-                    *runs = runs.plus_one();
-                }
-                runs.has_used_fallback |= providers.is_fallback(&attempt.provider);
-                !runs.allow_retry()
-            }
-            _ => false,
-        };
-        if !is_over {
+        if let Some(failure) = failure {
+            *runs = runs.plus(failure);
+            runs.has_used_fallback |= providers.is_fallback(&attempt.provider);
+        }
+        // At the limit for errors, the client gets the same as if no server were left.
+        if failure.is_none() || matches!(runs.end(), None | Some(RunFailure::Error)) {
             self.failed.add(attempt);
             return None;
         }
         let mut response = attempt.final_response(request);
-        runs.end(&mut response);
         self.failed.add_causes(&mut response);
         Some(response)
     }

@@ -53,7 +53,7 @@ impl FailedAttempts {
     /// The attempts at which the provider has failed, in contrast to a refusal.
     fn failed(&self) -> impl Iterator<Item = &FailedAttempt> {
         let attempts = self.all.iter();
-        attempts.filter(|it| matches!(it.next, NextStep::Next | NextStep::Limited { .. }))
+        attempts.filter(|it| matches!(it.next, NextStep::Next | NextStep::Limited))
     }
 
     /// Whether a server has answered 500, or has broken off.

@@ -1,0 +1,69 @@
+//! Whether a server has survived a request that it has failed.
+//!
+//! The words of an error do not say that: vLLM answers 500 for a dead engine, and for a tool call
+//! that it cannot parse. So the server gets a health check at once. Ollama passes that after its
+//! runner has died, and loads the model again for the next request.
+
+use crate::endpoint::CHECK_TIMEOUT;
+use crate::endpoint::client::ProviderClient;
+use crate::endpoint::no_answer::NoAnswerKind;
+use crate::health::Health;
+use crate::request::Wanted;
+use astromesh_router::RunFailure;
+use tokio::time::timeout;
+
+impl Health {
+    /// Whether the server is known to be down for such requests, so that a new one cannot be the cause.
+    pub(crate) fn is_down(&self, wanted: &Wanted) -> bool {
+        self.record.is_down(&self.endpoint.own_request(wanted))
+    }
+
+    /// How a failure of this `kind` counts against its request. `None` if the server `was_down`
+    /// before the request and still is, so that it has run nothing.
+    pub(crate) async fn judge_run(
+        &self,
+        client: &ProviderClient,
+        wanted: &Wanted,
+        kind: &NoAnswerKind,
+        was_down: bool,
+    ) -> Option<RunFailure> {
+        let wanted = self.endpoint.own_request(wanted);
+        let is_down = match kind {
+            // Each attempt takes as long as an answer, and a model that repeats itself ends many answers in this way.
+            NoAnswerKind::Incomplete(_) => return Some(RunFailure::Crash),
+            // The periodic check has just failed.
+            NoAnswerKind::Unavailable => true,
+            NoAnswerKind::Error(_) => {
+                let is_down = self.fails_check(client).await;
+                self.record.set_crashed(&wanted, is_down);
+                is_down
+            }
+            _ => {
+                self.record.set_crashed(&wanted, true);
+                !was_down || self.fails_check(client).await
+            }
+        };
+        match (was_down, is_down) {
+            (true, true) => None,
+            (false, true) => Some(RunFailure::Crash),
+            (_, false) => Some(RunFailure::Error),
+        }
+    }
+
+    async fn fails_check(&self, client: &ProviderClient) -> bool {
+        // A hosted service has many machines, and the check would reach another one.
+        if self.endpoint.is_private.get() == Some(&false) {
+            return false;
+        }
+        let question = self
+            .endpoint
+            .question(self.catalog.product().health_path, None);
+        match timeout(CHECK_TIMEOUT, client.send(question, true)).await {
+            // With a 4xx or a 501, the server or its proxy only lacks the path.
+            Ok(Ok(response)) => matches!(response.status().as_u16(), 500 | 502..),
+            Ok(Err(_)) => true,
+            // A server that does one thing at a time may be working on the next request.
+            Err(_) => self.answers_while_busy(),
+        }
+    }
+}
