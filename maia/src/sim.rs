@@ -183,9 +183,14 @@ impl Sim {
 
     /// Starts a node whose name is `called` instead of that of the machine.
     pub fn start_named(&mut self, name: &str, called: &str, seeds: &[&str]) {
+        self.set_name(name, called);
+        self.start(name, seeds);
+    }
+
+    /// Gives the nodes that start on the machine `name` from now on the name `called`.
+    pub fn set_name(&mut self, name: &str, called: &str) {
         let machine = self.world.machine(name);
         self.world.machines[machine].called = called.to_owned();
-        self.start(name, seeds);
     }
 
     /// Starts a node that elects as those of earlier releases do: it publishes nothing for the election, chooses the duration of its

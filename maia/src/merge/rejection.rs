@@ -3,6 +3,7 @@
 use crate::address::Url;
 use crate::config::Config;
 use crate::id::NodeId;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The fewest gossip rounds for which a rejection counts. They cover two attempts to join.
@@ -15,6 +16,9 @@ pub(crate) struct Rejections {
     pub(super) last: Option<Rejection>,
     /// Whether there is such a rejection, and all members reject this node.
     pub(crate) is_unanimous: bool,
+    /// The members that have returned with a record that this node rejects, and that do not lead.
+    /// Each has the age of that rejection.
+    pub(super) refused: BTreeMap<NodeId, Duration>,
 }
 
 #[derive(Debug)]
@@ -31,11 +35,16 @@ impl Rejections {
     /// Forgets a rejection that no node repeats. Otherwise a node would never lead again after the
     /// end of its only member, whose policy was wrong.
     pub(crate) fn begin_round(&mut self, config: &Config) {
+        let lifetime = config.dead_timeout.max(MIN_ROUNDS * config.gossip_interval);
+        self.refused.retain(|_, age| {
+            *age += config.gossip_interval;
+            *age <= lifetime
+        });
         let Some(last) = &mut self.last else {
             return;
         };
         last.age += config.gossip_interval;
-        if last.age > config.dead_timeout.max(MIN_ROUNDS * config.gossip_interval) {
+        if last.age > lifetime {
             self.last = None;
         }
     }

@@ -44,14 +44,28 @@ impl Node {
 
     /// Rejects a request whose sender is not admitted with its own `record`.
     pub(crate) fn check_sender(&mut self, record: &Arc<Record>) -> Result<(), MeshRejection> {
+        self.rejections.refused.remove(&record.id);
         let Err(rejection) = self.check(record) else {
             return Ok(());
         };
-        // Any client can push a record, so only the answer of the member itself can remove it.
-        if self.is_confirmed(&record.id) && !self.admits(record) {
-            self.probe(&record.id);
+        if !self.admits(record) {
+            self.note_refusal(record);
+            // Any client can push a record, so only the answer of the member itself can remove it.
+            if self.is_confirmed(&record.id) {
+                self.probe(&record.id);
+            }
         }
         Err(rejection)
+    }
+
+    /// Notes that a member has returned with a `record` that is not admitted, as after an update. Its
+    /// tombstone does not show that. If it leads all the same, its rejection may stop this node.
+    fn note_refusal(&mut self, record: &Record) {
+        let id = &record.id;
+        let was_member = self.is_confirmed(id) || self.tombstones.last_record(id).is_some();
+        if was_member && !record.claims_leadership() {
+            self.rejections.refused.insert(id.clone(), Duration::ZERO);
+        }
     }
 
     /// Rejects a list in which the record of the caller is not admitted.
@@ -162,9 +176,8 @@ impl Node {
 
     /// Whether the policy of this node keeps the former member `id` out.
     fn has_removed(&self, id: &NodeId) -> bool {
-        self.tombstones
-            .last_record(id)
-            .is_some_and(|record| !self.admits(record))
+        let last = self.tombstones.last_record(id);
+        self.rejections.refused.contains_key(id) || last.is_some_and(|record| !self.admits(record))
     }
 
     /// The tombstone keeps the records that other members still relay from bringing the member back.

@@ -1,9 +1,9 @@
 //! What a node does that the policies of others reject.
 
 use super::{is_rejected, rejections, secs};
-use maia::Config;
 use maia::sim::Sim;
 use maia::view::SeedFailure;
+use maia::{Config, Member};
 
 /// eve leads, and dan is next.
 const NAMES: [&str; 5] = ["ana", "bob", "cat", "dan", "eve"];
@@ -149,4 +149,88 @@ fn the_last_member_leads_although_a_stranger_at_its_seed_rejects_it() {
     mesh.crash("eve");
     mesh.run_for(secs(60));
     assert_eq!(leaders(&mesh), ["ana", "bob"]);
+}
+
+/// Starts a node that keeps its id, and admits only its own schema. Its name stands for the schema.
+fn start_with_schema<const SCHEMA: u8>(mesh: &mut Sim, machine: &str, seeds: &[&str]) {
+    mesh.set_rules(|node| {
+        node.merge_policy(|member: &Member| member.name().as_str() == format!("v{SCHEMA}"))
+    });
+    mesh.set_name(machine, &format!("v{SCHEMA}"));
+    mesh.start_as(machine, machine, seeds);
+}
+
+fn with_old_schema(seed: u64, names: &[&str]) -> Sim {
+    let mut mesh = Sim::empty(seed, Config::default());
+    for name in names {
+        start_with_schema::<7>(&mut mesh, name, names);
+    }
+    mesh.run_for(secs(40));
+    assert!(mesh.is_whole());
+    mesh
+}
+
+#[test]
+fn the_old_half_of_a_pair_leads_while_the_other_has_a_new_schema() {
+    let ends: [fn(&mut Sim, &str); 3] = [Sim::leave, Sim::crash, |mesh, name| {
+        mesh.store_members(name);
+        mesh.crash(name);
+    }];
+    for updated in ["bob", "zoe"] {
+        for end in ends {
+            for downtime in [1, 3, 60] {
+                let pair = ["eve", updated];
+                let mut mesh = with_old_schema(downtime, &pair);
+                end(&mut mesh, updated);
+                mesh.run_for(secs(downtime));
+                start_with_schema::<8>(&mut mesh, updated, &pair);
+                mesh.run_for(secs(40));
+                assert_only_eve_leads(&mut mesh);
+                assert_eq!(rejections(&mesh, "eve"), [""; 0]);
+
+                start_with_schema::<8>(&mut mesh, "eve", &pair);
+                mesh.run_for(secs(40));
+                assert!(mesh.is_whole() && leaders(&mesh).len() == 1);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_last_member_with_the_old_schema_stops_when_an_updated_one_leads() {
+    let names = ["ana", "bob", "eve"];
+    let mut mesh = with_old_schema(1, &names);
+    for name in ["eve", "bob"] {
+        mesh.leave(name);
+        mesh.run_for(secs(3));
+        start_with_schema::<8>(&mut mesh, name, &names);
+        mesh.run_for(secs(40));
+    }
+    assert_only_eve_leads(&mut mesh);
+}
+
+#[test]
+fn a_banned_process_does_not_lead_when_its_fleet_is_replaced() {
+    let names = ["ana", "dan", "eve"];
+    for has_new_schema in [false, true] {
+        let mut mesh = Sim::empty(1, Config::default());
+        for name in ["ana", "eve"] {
+            mesh.set_name(name, "v7");
+            mesh.start_as(name, name, &names);
+        }
+        mesh.set_rules(|node| node.merge_policy(|member: &Member| member.name().as_str() != "v8"));
+        mesh.start("dan", &names);
+        mesh.set_rules(|node| node);
+        mesh.run_for(secs(40));
+        mesh.deny("ana", "dan");
+        mesh.deny("eve", "dan");
+        mesh.run_for(secs(60));
+        for name in ["ana", "eve"] {
+            mesh.set_name(name, if has_new_schema { "v8" } else { "v7" });
+            mesh.start_as(name, name, &names);
+            let led = mesh.run_until(secs(90), |mesh| leaders(mesh).contains(&"dan"));
+            assert_eq!(led, None);
+        }
+        assert_only_eve_leads(&mut mesh);
+    }
 }
