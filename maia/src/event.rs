@@ -157,6 +157,14 @@ pub enum Event {
         /// What the member says, with the [reason](crate::MergePolicy::reason) of its policy.
         reason: String,
     },
+    /// This node reaches other members, but none of them calls it, so it gets no requests. A
+    /// firewall may block its port, or it advertises a wrong address. Until a call arrives,
+    /// [`View::is_unreached`](crate::View::is_unreached) is true.
+    #[non_exhaustive]
+    Unreached {
+        /// The address that this node advertises.
+        url: Url,
+    },
 }
 
 /// What happened to a member.
@@ -286,6 +294,9 @@ impl Event {
                 "the process at {url} also has the id {id}: stop one of the two, or give each its own id"
             ),
             Self::NotAdmitted { url, reason, .. } => format!("the member at {url} rejects this node: {reason}"),
+            Self::Unreached { url } => format!(
+                "no member reaches this node at {url}: open that port in the firewall, or advertise another address"
+            ),
             Self::QuorumProblem(problem) => problem.to_string(),
             Self::QuorumProblemEnded(problem) => format!("no longer a problem: {}", problem.finding()),
         }

@@ -68,6 +68,7 @@ impl Node {
         self.probe_unverified();
         self.check_silence();
         self.check_quorum();
+        self.check_reachability();
     }
 
     /// Continues `behind` rounds before the highest round number in the mesh. If all numbers are close together, digests are

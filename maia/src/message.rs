@@ -179,6 +179,16 @@ pub enum MeshRequest {
     },
 }
 
+impl MeshRequest {
+    /// Whether only nodes send this request, and no operator.
+    pub(crate) fn is_between_nodes(&self) -> bool {
+        !matches!(
+            self,
+            Self::State | Self::Rejoin | Self::Leave(_) | Self::Election
+        )
+    }
+}
+
 /// The answer to a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {

@@ -53,6 +53,10 @@ pub struct View {
 }
 
 /// One member, as this node sees it.
+///
+/// To find the members that have changed between two views, compare them with `==`. It ignores
+/// [`heard`](Self::heard) and [`load`](Self::load), which change all the time. A member that has
+/// restarted with its id differs from the earlier one.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Member {
@@ -93,9 +97,29 @@ pub struct Member {
     pub(crate) seed_failures: Option<Arc<BTreeMap<Url, SeedFailure>>>,
     /// Whether this node is rejected: by this member, or in its own entry by all members.
     pub(crate) rejects_this_node: bool,
+    /// When another node last called this node, and whether a call is overdue. Not known of other members.
+    pub(crate) last_called: Option<Instant>,
+    pub(crate) is_unreached: bool,
     /// Why it is suspect or dead.
     pub reason: Option<Reason>,
 }
+
+impl PartialEq for Member {
+    fn eq(&self, other: &Self) -> bool {
+        self.id() == other.id()
+            && self.record.version.incarnation == other.record.version.incarnation
+            && self.record.info == other.record.info
+            && self.url() == other.url()
+            && self.release() == other.release()
+            && self.metadata() == other.metadata()
+            && self.is_draining() == other.is_draining()
+            && (self.status, self.since, self.reason) == (other.status, other.since, other.reason)
+            && (self.confirmed, self.verified) == (other.confirmed, other.verified)
+            && (self.is_unreachable, self.is_local) == (other.is_unreachable, other.is_local)
+    }
+}
+
+impl Eq for Member {}
 
 /// What a member must have to run a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -170,6 +194,8 @@ impl Member {
             quorum_problems: None,
             seed_failures: None,
             rejects_this_node: false,
+            last_called: None,
+            is_unreached: false,
             reason: None,
         }
     }
@@ -289,13 +315,27 @@ impl View {
         self.me().is_some_and(|me| me.rejects_this_node)
     }
 
-    /// How long this node has led alone; `None` if it does not lead, if another member that may be alive claims to, or if it lacks the
+    /// Whether this node reaches other members, but none of them calls it. A firewall may block its
+    /// port, or it advertises a wrong address. This is true from [`Event::Unreached`] until a call
+    /// arrives, or no other member is alive.
+    pub fn is_unreached(&self) -> bool {
+        !self.left && self.me().is_some_and(|me| me.is_unreached)
+    }
+
+    /// When another node last called this one; `None` if none ever has. Requests to join do not
+    /// count, because the address of a seed need not be the one that it advertises.
+    pub fn last_called(&self) -> Option<Instant> {
+        self.me()?.last_called
+    }
+
+    /// How long this node has led alone; `None` if it does not lead, if a confirmed member that may be alive claims to, or if it lacks the
     /// majority of votes that `expected_nodes` requires. To decide whether this node may act, use `Mesh::lead`, or without it
     /// [`View::lease`].
     pub fn leads_for(&self) -> Option<Duration> {
         let me = self.me()?;
         let is_rival = |member: &Member| {
             !member.is_local
+                && member.confirmed
                 && !member.rejects_this_node
                 && matches!(member.status, Status::Alive | Status::Suspect)
                 && member.record.is_rival_of(&me.record)

@@ -346,3 +346,26 @@ async fn the_task_can_make_its_own_member_leave() {
     timeout(TIMEOUT, lead).await.expect("it ends");
     assert!(mesh.node().view().left);
 }
+
+#[tokio::test]
+async fn an_instance_that_publishes_a_wrong_port_does_not_stop_the_task() {
+    let (said, mut says) = mpsc::unbounded_channel();
+    let first = join_with("first", None, Duration::ZERO).await;
+    lead(&first, "first", &said);
+    timeout(TIMEOUT, says.recv()).await.expect("it leads");
+
+    let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
+    let any_port = (Ipv4Addr::LOCALHOST, 0).into();
+    closed.bind(any_port).expect("a free port");
+    let url = closed.local_addr().expect("it has an address").into();
+    let config = Config {
+        seeds: vec![first.me().url().clone()],
+        gossip_interval: Duration::from_millis(50),
+        stable_after: Duration::ZERO,
+        ..Config::default()
+    };
+    let hidden = serve("hidden", |me| Mesh::builder(config, Identity { url, ..me })).await;
+    lead(&hidden, "hidden", &said);
+    eventually("it learns of it", || hidden.node().view().is_unreached()).await;
+    assert_eq!(says.try_recv().ok(), None);
+}

@@ -254,6 +254,18 @@ MECHANISMS = [
      "client::late_binding::runtimes", "a_held_slot_expires_after_the_end_of_the_runtime_that_has_granted_it"),
     ("broken connections to dead members", "tokio/breaker.rs", "break_connection", "return;",
      "busy", "requests_to_a_frozen_member_end_when_it_is_dead"),
+    ("unreached: no rival of the leader", "election/voting.rs", "is_rival",
+     "if !member.is_confirmed() { return member.stated().is_rival_of(&self.local.record); }",
+     "small_networks", "three_members_from_the_start"),
+    ("unreached: reported", "node/reachability.rs", "check_reachability", "return;",
+     "unreached", "an_instance_that_nobody_reaches_learns_of_it_once_each_time"),
+    ("unreached: time for slower members", "node/reachability.rs", "slower_interval", "return self.config.gossip_interval;",
+     "unreached", "a_member_that_gossips_seldom_is_not_taken_for_a_firewall"),
+    ("updates: a pair keeps a leader", "merge/removal.rs", "note_refusal", "return;",
+     "merge_policy::rejection", "the_old_half_of_a_pair_leads_while_the_other_has_a_new_schema"),
+    ("updates: a refused leader still stops a node", "merge/removal.rs", "note_refusal",
+     "self.rejections.refused.insert(record.id.clone(), Duration::ZERO);",
+     "merge_policy::rejection", "a_banned_process_does_not_lead_when_its_fleet_is_replaced"),
 ]
 
 

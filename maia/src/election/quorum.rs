@@ -74,7 +74,7 @@ impl Node {
             || self.alive_members().filter(is_running).count() >= count
     }
 
-    pub(super) fn alive_members(&self) -> impl Iterator<Item = &MemberState> {
+    pub(crate) fn alive_members(&self) -> impl Iterator<Item = &MemberState> {
         let members = self.table.present();
         members.filter(|member| member.status == Status::Alive)
     }

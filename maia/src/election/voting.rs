@@ -182,15 +182,18 @@ impl Node {
         }
     }
 
-    /// Whether this node is the leader, and no member that may be alive claims the same. A member
-    /// that rejects this node is no rival, because it would never yield.
+    /// Whether this node is the leader, and no member that may be alive claims the same.
     fn is_only_leader(&self) -> bool {
-        let claims = |member: &MemberState| {
-            matches!(member.status, Status::Alive | Status::Suspect)
-                && !member.rejects_this_node
-                && member.stated().is_rival_of(&self.local.record)
-        };
-        self.leadership.leader() == Some(self.local.id()) && !self.table.iter().any(claims)
+        self.leadership.leader() == Some(self.local.id())
+            && !self.table.iter().any(|member| self.is_rival(member))
+    }
+
+    /// Whether `member` has a claim that an election will settle. A member that rejects this node
+    /// would never yield. Nor would one that nobody reaches, which is no candidate here.
+    fn is_rival(&self, member: &MemberState) -> bool {
+        member.is_present()
+            && !member.rejects_this_node
+            && member.stated().is_rival_of(&self.local.record)
     }
 
     /// Gives up the lease and the votes. True if members may have voted for this node.

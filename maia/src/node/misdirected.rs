@@ -19,13 +19,7 @@ impl Node {
         caller: &Caller,
         request: &MeshRequest,
     ) -> Result<(), MeshRejection> {
-        let is_between_nodes = !matches!(
-            request,
-            MeshRequest::State
-                | MeshRequest::Rejoin
-                | MeshRequest::Leave(_)
-                | MeshRequest::Election
-        );
+        let is_between_nodes = request.is_between_nodes();
         if is_between_nodes && !self.config.mesh.share_a_name(&caller.mesh) {
             let address = caller.address.map(|address| address.to_string());
             self.report_other_mesh(&caller.mesh, address.unwrap_or_default());

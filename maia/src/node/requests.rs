@@ -9,6 +9,7 @@ use crate::node::{Node, RequestId};
 
 impl Node {
     pub(crate) fn receive(&mut self, call: RequestId, caller: &Caller, request: MeshRequest) {
+        self.note_call(caller, &request);
         match self.respond(call, caller, request) {
             Ok(Some(reply)) => self.reply(call, reply),
             Ok(None) => {}

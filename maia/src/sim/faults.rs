@@ -134,6 +134,13 @@ impl Sim {
         self.world.network.cut(from, to);
     }
 
+    /// Drops the requests of one machine to another, as a firewall does. Unlike with
+    /// [`Sim::cut_one_way`], `to` can still call `from`, and gets its answers.
+    pub fn block(&mut self, from: &str, to: &str) {
+        let link = (self.world.machine(from), self.world.machine(to));
+        self.world.network.blocked.insert(link);
+    }
+
     /// Restores the link from one machine to another in this direction.
     pub fn mend_one_way(&mut self, from: &str, to: &str) {
         let (from, to) = (self.world.place_of(from), self.world.place_of(to));

@@ -130,3 +130,17 @@ fn fields_of_updates(event: Event) -> Option<(NodeId, Url)> {
         _ => None,
     }
 }
+
+const _: fn(&View) -> bool = View::is_unreached;
+const _: fn(&View) -> Option<Instant> = View::last_called;
+const _: fn(&maia::Metadata) -> usize = maia::Metadata::len;
+const _: fn(&maia::Metadata) -> bool = maia::Metadata::is_empty;
+const _: fn(&Member, &Member) -> bool = PartialEq::eq;
+
+#[expect(dead_code, reason = "it only has to compile")]
+fn unreached_address(event: Event) -> Option<Url> {
+    match event {
+        Event::Unreached { url, .. } => Some(url),
+        _ => None,
+    }
+}
