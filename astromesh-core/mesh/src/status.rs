@@ -48,7 +48,7 @@ impl Membership {
                 .collect(),
             counters: counters(&view.counters),
             unreachable: self.unreachable_nodes(),
-            unreached: view.joined && self.is_unreached(&view),
+            unreached: view.joined && view.is_unreached(),
             configured: self.is_configured,
             problem: self.address_problem(&view),
             clashes: self.clashes(&view),

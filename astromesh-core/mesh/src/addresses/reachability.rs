@@ -13,9 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The gossip rounds in which a new member is called by one of the others.
-const ROUNDS: u32 = 2;
-
 /// A node that could not be reached is not checked again for so long.
 const PAUSE: Duration = Duration::from_secs(5);
 
@@ -36,42 +33,13 @@ const MAX_LISTED: usize = 256;
 pub(crate) struct Reachability {
     /// With the time of the last failed call. The node joins again and again.
     unreachable: Mutex<BTreeMap<NodeId, (UnreachableNode, Instant)>>,
-    /// When another node last called this one.
-    called: Mutex<Option<Instant>>,
-}
-
-impl Reachability {
-    /// Whether another node called this one within the last `period`.
-    pub(crate) fn was_called_within(&self, period: Duration) -> bool {
-        self.called.lock().is_some_and(|at| at.elapsed() < period)
-    }
-
-    pub(crate) fn was_ever_called(&self) -> bool {
-        self.called.lock().is_some()
-    }
 }
 
 impl Membership {
-    /// Records that another node called this one.
-    pub fn record_call(&self) {
-        *self.reachability.called.lock() = Some(Instant::now());
-    }
-
     /// Whether another node has ever called this one. A node that knows no other needs no call, and a node without seeds is
     /// known only to nodes that called it.
     pub fn has_been_reached(&self, view: &View) -> bool {
-        view.seeds.is_empty() || !others_are_alive(view) || self.reachability.was_ever_called()
-    }
-
-    /// Whether no other node called this one lately, although one has been alive for two gossip rounds: a firewall may block
-    /// the port of this node.
-    pub fn is_unreached(&self, view: &View) -> bool {
-        let (now, rounds) = (self.now(), ROUNDS * self.config.gossip_interval);
-        let should_have_called = |member: &Member| now.since(member.since) >= rounds;
-        living_others(view).any(should_have_called)
-            && !self
-                .reachability
-                .was_called_within(self.config.dead_timeout)
+        view.seeds.is_empty() || !others_are_alive(view) || view.last_called().is_some()
     }
 
     /// Whether this node looks for the others, and none of its seeds answers. It goes on looking. Former members that reject it count
@@ -185,10 +153,6 @@ impl Membership {
 }
 
 fn others_are_alive(view: &View) -> bool {
-    living_others(view).next().is_some()
-}
-
-fn living_others(view: &View) -> impl Iterator<Item = &Member> {
-    let others = view.members.iter().filter(|member| !member.is_local);
-    others.filter(|member| member.confirmed && member.status == Status::Alive)
+    let mut others = view.members.iter().filter(|member| !member.is_local);
+    others.any(|member| member.confirmed && member.status == Status::Alive)
 }

@@ -76,7 +76,7 @@ impl Membership {
 
     async fn find_seed_with_own_address(&self) -> Option<String> {
         let view = self.view();
-        if view.left || view.members.len() > 1 || self.reachability.was_ever_called() {
+        if view.left || view.members.len() > 1 || view.last_called().is_some() {
             return None;
         }
         let mut seeds = view.seeds.iter();

@@ -84,10 +84,6 @@ async fn enabled(
     if is_own {
         refuse_proxied(&head.headers)?;
     }
-    if !is_own && endpoint != Endpoint::Join {
-        // A node may join through a seed address that is not the advertised one.
-        mesh.record_call();
-    }
     if !is_local && !is_own {
         note_address(mesh, client, endpoint);
     }

@@ -103,11 +103,7 @@ fn readiness(app: &App) -> Readiness {
         Some(view) if view.joined && !has_left && !has_been_reached(view) => Condition {
             name: "mesh".to_owned(),
             ok: false,
-            detail: match app
-                .mesh
-                .as_ref()
-                .is_some_and(|mesh| mesh.is_unreached(view))
-            {
+            detail: match view.is_unreached() {
                 true => format!(
                     "joined, but no other node has reached this one at {}: open its TCP port there, or set ASTROMESH_ADVERTISE",
                     app.url()
