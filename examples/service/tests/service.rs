@@ -3,8 +3,10 @@
 mod agent;
 mod connect_info;
 mod grpc;
+mod hello;
 mod jobs;
 mod limit;
+mod shared_state;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
