@@ -23,6 +23,37 @@ part_crate() {
     # Any crate of an embedder can turn this feature on, and the nodes must still hold the same bytes.
     step 'metadata with preserve_order' \
         cargo test --locked -p astromesh-maia --features wire,serde_json/preserve_order --test metadata
+    step 'maia with the oldest tokio that it supports' oldest_tokio
+    step 'the examples of the library need no daemon' examples_without_daemon
+}
+
+# The daemon asks for a later tokio, so this needs a workspace of its own. Only the tests that use tokio run, without the
+# optimization that the simulations need.
+oldest_tokio() {
+    local version modules copy=target/oldest-tokio/source
+    version=$(sed -n 's/^tokio = { version = "\([0-9.]*\)".*optional.*/\1/p' maia/Cargo.toml)
+    if ! grep -qF "tokio $version or later" maia/README.md; then
+        echo "maia/README.md must say \"tokio $version or later\", as maia/Cargo.toml does" >&2
+        return 1
+    fi
+    rm -rf "$copy"
+    mkdir -p "$copy"
+    cp -a --parents Cargo.lock maia tests/wait "$copy"
+    sed -e '/^members = \[/,/^\]/c members = ["maia"]' -e "s/^tokio = { version = \"[^\"]*\"/tokio = { version = \"~$version\"/" \
+        Cargo.toml >"$copy/Cargo.toml"
+    cargo tree --manifest-path "$copy/Cargo.toml" --depth 0 -p tokio | grep -F "tokio v$version."
+    mapfile -t modules < <(grep -rl --include='*.rs' 'tokio::' maia/tests | sed -E 's#maia/tests/([a-z_]+).*#\1::#' | sort -u)
+    cargo test --manifest-path "$copy/Cargo.toml" --target-dir target/oldest-tokio \
+        --config profile.test.package.astromesh-maia.opt-level=0 --test maia -- "${modules[@]}"
+}
+
+examples_without_daemon() {
+    local packages
+    packages=$(cargo tree --locked --prefix none -p examples-library -p examples-frameworks)
+    if grep '^astromesh' <<<"$packages" | grep -v '^astromesh-maia '; then
+        echo 'examples/library and examples/frameworks must not depend on these packages, not even for tests' >&2
+        return 1
+    fi
 }
 
 oldest_rust() {
