@@ -365,6 +365,8 @@ async fn an_instance_that_publishes_a_wrong_port_does_not_stop_the_task() {
         ..Config::default()
     };
     let hidden = serve("hidden", |me| Mesh::builder(config, Identity { url, ..me })).await;
+    // Until then it is a mesh of its own, and may lead.
+    eventually("it has joined", || hidden.node().view().joined).await;
     lead(&hidden, "hidden", &said);
     eventually("it learns of it", || hidden.node().view().is_unreached()).await;
     assert_eq!(says.try_recv().ok(), None);
