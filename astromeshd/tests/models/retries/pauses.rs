@@ -10,7 +10,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
 async fn the_only_server_does_not_stand_idle() {
-    let streamed = WHOLE.replacen('{', r#"{"stream":true,"n":2,"#, 1);
+    // With these tools, the stream does not begin again.
+    let streamed = WHOLE.replacen('{', r#"{"stream":true,"tools":[{"type":"mcp"}],"#, 1);
     let event = format!("data: {ENGINE_DIED}\n\n");
     for layout in LAYOUTS {
         for (request, failure) in [
