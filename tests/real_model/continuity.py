@@ -62,6 +62,8 @@ def ask(node, api, place=None, end=None):
     server = response.getheader("x-astromesh-provider")
     words, usage, ids, pause, error, last = [], None, set(), 0, None, time.monotonic()
     has_end = api not in [CHAT, "/v1/completions"]
+    if place == 0:
+        end(server)
     for line in response:
         data = line.decode().removeprefix("data:").strip()
         has_end |= data == "[DONE]"
@@ -121,6 +123,9 @@ def check(node, servers, how):
             result = compare(f"{api}, broken after {place} words", answer, unbroken)
             (ends if api in servers.ends else results).append(result)
             servers.restart(answer[-1])
+    has_fixed_text = isinstance(servers, VllmServers)
+    if has_fixed_text:
+        results += check_before_first_token(node, servers)
     unbroken = ask_anew(CHAT)[0]
     answer = ask_anew(CHAT, 20, servers.stop)
     results.append(compare(f"{CHAT}, stopped as for a restart", answer, unbroken))
@@ -131,8 +136,29 @@ def check(node, servers, how):
     if set(ends) - {"ended"}:
         sys.exit(f"answers by {servers.ends} should have ended with an error")
     # A model that reads the beginning at once, instead of word by word, may later prefer another word that is as likely.
-    if results.count("equal") < 0.8 * went_on:
+    if results.count("equal") < (1 if has_fixed_text else 0.8) * went_on:
         sys.exit("more should be as unbroken")
+
+
+def check_before_first_token(node, servers):
+    """vLLM sends the status 200 before its engine has the request."""
+
+    def check_one(api, title, fail, restart):
+        def fail_and_release(name):
+            fail(name)
+            servers.hold_file.unlink()
+
+        unbroken = ask(node, api)[0]
+        servers.hold_file.touch()
+        answer = ask(node, api, 0, fail_and_release)
+        restart(answer[-1])
+        return compare(f"{api}, {title} before the first token", answer, unbroken)
+
+    def break_off(name):
+        servers.break_off(name, signal.SIGKILL)
+
+    results = [check_one(api, "broken", break_off, servers.restart) for api in BODIES]
+    return [*results, check_one(CHAT, "killed", servers.kill_engine, servers.restart_engine)]
 
 
 def compare(title, answer, unbroken):

@@ -177,11 +177,15 @@ class Relay:
 
 
 class VllmServers(LlamaServers):
-    """Two servers of vLLM, each behind a relay: they need minutes to start, so their connections break off and not they themselves."""
+    """Two servers of vLLM, each behind a relay: they need minutes to start, so their connections break off and not they themselves.
+
+    Their worker is that of `vllm_plugin`, which writes a fixed text.
+    """
 
     ends = ["/v1/messages"]
 
     def __init__(self):
+        self.hold_file = pathlib.Path(temporary_folder()) / "hold"
         # The start of one needs all cores.
         self.behind = [free_port(), free_port()]
         self.processes = [self.start(port) for port in self.behind]
@@ -189,8 +193,8 @@ class VllmServers(LlamaServers):
         self.ports = [relay.port for relay in self.relays]
 
     def start(self, port):
-        options = "--served-model-name smollm2 --max-model-len 2048 --max-num-seqs 16 --dtype float32 --enforce-eager"
-        command = [sys.executable, "-m", "vllm.entrypoints.openai.api_server", "--model", MODEL, *options.split()]
+        options = "--served-model-name smollm2 --max-model-len 2048 --max-num-seqs 16 --enforce-eager"
+        command = [sys.executable, "-m", "vllm.entrypoints.cli.main", "serve", MODEL, *options.split()]
         return start(
             [*command, "--host", "127.0.0.1", "--port", str(port)],
             port,
@@ -199,8 +203,9 @@ class VllmServers(LlamaServers):
             HF_HUB_OFFLINE="1",
             VLLM_NO_USAGE_STATS="1",
             VLLM_HOST_IP="127.0.0.1",
-            VLLM_CPU_KVCACHE_SPACE="1",
-            VLLM_CPU_OMP_THREADS_BIND="nobind",
+            VLLM_WORKER_MULTIPROC_METHOD="fork",
+            PYTHONPATH=str(ROOT / "tests/real_model/vllm_plugin"),
+            HOLD_FILE=str(self.hold_file),
             OMP_NUM_THREADS="1",
         )
 
@@ -216,3 +221,16 @@ class VllmServers(LlamaServers):
         relay.break_off()
         relay.passes.set()
         relay.begin()
+
+    def kill_engine(self, name):
+        """Kills the engine, and leaves the HTTP server to report that."""
+        import psutil  # vLLM installs it
+
+        for child in psutil.Process(self.processes[int(name[-1])].pid).children():
+            child.kill()
+
+    def restart_engine(self, name):
+        place = int(name[-1])
+        end(self.processes[place])
+        self.processes[place] = self.start(self.behind[place])
+        self.restart(name)
