@@ -11,6 +11,7 @@ pub mod json_tree;
 pub mod model_api;
 pub mod random;
 pub mod report;
+pub mod runs;
 #[cfg(feature = "schema")]
 mod schema;
 pub mod streams;

@@ -2,6 +2,7 @@
 
 use crate::client::{DaemonClient, QueryResponse, Response, StatusResponse};
 use crate::error::ClientError;
+use crate::run_response;
 use astromesh_core::api::{
     AgentList, DataToDelete, DeletionReceipt, DeletionRequest, ForgetRequest, Forgotten,
     HealthReport, History, JoinCode, JoinCodeRequest, LogLevel, MemberState, MeshHealth, ModelList,
@@ -118,8 +119,15 @@ impl DaemonClient {
         request: &RunRequest,
     ) -> Result<QueryResponse, ClientError> {
         let path = format!("/v1/agents/{}/run", utf8_percent_encode(agent, PATH));
-        self.post_query(&path, to_json(request), request.stream)
-            .await
+        if request.stream {
+            return self.post_for_stream(&path, to_json(request)).await;
+        }
+        let stream = self
+            .open_within(&path, to_json(request), self.time_left())
+            .await?;
+        Ok(QueryResponse::Whole(
+            run_response::read(self, stream).await?,
+        ))
     }
 
     /// Asks a model for the next message. The response may have any status.
@@ -129,12 +137,15 @@ impl DaemonClient {
         messages: &[Value],
         stream: bool,
     ) -> Result<QueryResponse, ClientError> {
+        let path = "/v1/chat/completions";
         let mut request = json!({"model": model, "messages": messages});
         if stream {
             request["stream"] = true.into();
+            return self.post_for_stream(path, to_json(&request)).await;
         }
-        self.post_query("/v1/chat/completions", to_json(&request), stream)
-            .await
+        Ok(QueryResponse::Whole(
+            self.post(path, to_json(&request)).await?,
+        ))
     }
 
     /// Requests what each client has used in the last `days`, today included.
@@ -276,19 +287,6 @@ impl DaemonClient {
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
         self.json(self.post(path, to_json(request)).await?)?.parse()
-    }
-
-    async fn post_query(
-        &self,
-        path: &str,
-        body: Vec<u8>,
-        stream: bool,
-    ) -> Result<QueryResponse, ClientError> {
-        if stream {
-            self.post_for_stream(path, body).await
-        } else {
-            self.post(path, body).await.map(QueryResponse::Whole)
-        }
     }
 
     fn receipt<T>(

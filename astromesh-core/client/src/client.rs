@@ -277,10 +277,20 @@ impl DaemonClient {
     /// # Errors
     /// If the response does not begin within the timeout.
     pub(crate) async fn open(&self, path: &str, body: Vec<u8>) -> Result<Stream, ClientError> {
+        self.open_within(path, body, self.timeout).await
+    }
+
+    /// As [`DaemonClient::open`], with another timeout.
+    pub(crate) async fn open_within(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Stream, ClientError> {
         let request = self.request(Method::POST, path, Some(body))?;
-        let client = self.http_client(self.timeout);
+        let client = self.http_client(timeout);
         let stream = client.open_request(self.url.address(), request).await;
-        stream.map_err(|error| self.failure(error, self.timeout))
+        stream.map_err(|error| self.failure(error, timeout))
     }
 
     /// Reads the rest of a response that is no stream.
@@ -422,7 +432,7 @@ impl DaemonClient {
         token.map(|token| (AUTHORIZATION, token.clone()))
     }
 
-    fn failure(&self, error: CallError, timeout: Duration) -> ClientError {
+    pub(crate) fn failure(&self, error: CallError, timeout: Duration) -> ClientError {
         let url = self.url.clone();
         let elapsed = self.timeout.saturating_sub(self.time_left());
         match error {
@@ -465,6 +475,11 @@ impl EventStream {
     /// Returns the URL of the daemon.
     pub fn url(&self) -> &DaemonUrl {
         &self.url
+    }
+
+    /// Returns the last event of a stream that has ended, if that lacks its line breaks.
+    pub(crate) fn finish(&mut self) -> Vec<SseEvent> {
+        self.parser.take(b"\n\n").unwrap_or_default()
     }
 
     /// Returns the next events, or `None` at the end. Comments are signs of life: they make no event, but end the silence.

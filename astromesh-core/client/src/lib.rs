@@ -14,5 +14,6 @@ pub mod error;
 pub mod events;
 pub mod member_views;
 pub mod pull;
+mod run_response;
 pub mod spreadsheet;
 pub mod status;

@@ -232,7 +232,7 @@ impl AnswerReader {
         self.text?.api.completion()
     }
 
-    /// An agent may go on after an error, so only its last event counts.
+    /// A stream of an unknown form may go on after an error, so only its last event counts.
     fn read_other_event(&mut self, event: &Value, data: &[u8]) {
         // MCP sends the errors of its callers with the status 200, too.
         if !event.is_object()

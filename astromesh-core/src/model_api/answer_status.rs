@@ -4,6 +4,7 @@ use super::answer_outcome::AnswerOutcome;
 use super::answer_reader::{AnswerReader, TextAnswer};
 use crate::http::response::Response;
 use crate::http::{Body, BoxError};
+use crate::runs::watcher::RunWatcher;
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
 use parking_lot::Mutex;
 use std::fmt;
@@ -29,31 +30,46 @@ struct Shared {
 struct ReadBody {
     body: Body,
     reader: AnswerReader,
+    /// Decides the outcome of a run, unless its form is unknown.
+    run: Option<Box<RunWatcher>>,
     status: AnswerStatus,
 }
 
 impl AnswerStatus {
     /// Returns the status of a successful response, and gives its body a reader unless it has one.
     pub fn follow(response: &mut Response, text: Option<TextAnswer>) -> Self {
+        Self::follow_with(response, text, None)
+    }
+
+    /// The same for the response to the run of an agent.
+    pub fn follow_run(response: &mut Response) -> Self {
+        let run = RunWatcher::new(response.headers()).map(Box::new);
+        Self::follow_with(response, None, run)
+    }
+
+    fn follow_with(
+        response: &mut Response,
+        text: Option<TextAnswer>,
+        run: Option<Box<RunWatcher>>,
+    ) -> Self {
         if let Some(status) = response.extensions().get::<Self>() {
             return status.clone();
         }
         let status = Self::default();
-        let mut reader = AnswerReader::new(response.headers(), text);
-        if response.body().is_end_stream() {
-            reader.end();
-            status.update(&reader);
+        let mut body = ReadBody {
+            body: take(response.body_mut()),
+            reader: AnswerReader::new(response.headers(), text),
+            run,
+            status: status.clone(),
+        };
+        if body.is_end_stream() {
+            body.read(None);
         }
         // The stream of a run is translated or continued on its way, so its outcome may differ further on.
         if text.is_some() {
             response.extensions_mut().insert(status.clone());
         }
-        let body = take(response.body_mut());
-        *response.body_mut() = Body::new(ReadBody {
-            body,
-            reader,
-            status: status.clone(),
-        });
+        *response.body_mut() = Body::new(body);
         status
     }
 
@@ -100,6 +116,20 @@ impl fmt::Debug for AnswerStatus {
     }
 }
 
+impl ReadBody {
+    fn read(&mut self, frame: Option<&Result<Frame<Bytes>, BoxError>>) {
+        let is_last = self.body.is_end_stream();
+        self.reader.read_frame(frame, is_last);
+        if let Some(run) = &mut self.run {
+            run.read_frame(frame, is_last);
+            if let Some(outcome) = run.outcome() {
+                return self.status.set(self.reader.has_output(), &outcome);
+            }
+        }
+        self.status.update(&self.reader);
+    }
+}
+
 impl hyper::body::Body for ReadBody {
     type Data = Bytes;
     type Error = BoxError;
@@ -110,9 +140,7 @@ impl hyper::body::Body for ReadBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-        this.reader
-            .read_frame(frame.as_ref(), this.body.is_end_stream());
-        this.status.update(&this.reader);
+        this.read(frame.as_ref());
         Poll::Ready(frame)
     }
 

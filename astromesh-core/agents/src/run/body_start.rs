@@ -2,11 +2,10 @@
 //! whether an answer is whole or a stream.
 
 use astromesh_core::http::{Body, BoxError, empty, peeked_body};
+use astromesh_core::runs::body::START_BYTES;
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame};
-
-const START_BYTES: usize = "data: {".len();
 
 /// Some servers keep a connection open with empty lines. After this many, the start is unknown.
 const MAX_SPACE_BYTES: usize = 16 * 1_024;

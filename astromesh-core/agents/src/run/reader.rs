@@ -1,7 +1,6 @@
-//! The one reader of the response to a run. The server of an agent may send a stream although the
-//! client asked for none, or the reverse, and other nodes forward that unchanged.
-
-mod json_end;
+//! Reads the response to a run for the entry points, and makes an outcome of the verdict of the
+//! [`RunJudge`]. The server of an agent may send a stream although the client asked for none, or the
+//! reverse, and other nodes forward that unchanged.
 
 use crate::run::body_start;
 use crate::run::error::RunError;
@@ -9,25 +8,21 @@ use crate::run::json_editor::{Edit, JsonObject};
 use crate::run::outcome::{RunEnd, RunOutcome};
 use crate::{MAX_RUN_RESPONSE_BYTES, check_encoding};
 use astromesh_core::api::{AGENT_SERVER_HEADER, RunAnswer};
-use astromesh_core::http::response::{Response, is_event_stream, is_retry_forbidden};
+use astromesh_core::http::response::{Response, is_retry_forbidden};
 use astromesh_core::http::{Body, chain, read_bounded};
 use astromesh_core::json_tree;
+use astromesh_core::model_api::error_reason::error_reason;
+use astromesh_core::runs::body::BodyFormat;
+use astromesh_core::runs::judge::{CLOSE_TIMEOUT, RunJudge, Verdict};
 use astromesh_core::streams::sse::Parser;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
-use hyper::header::CONTENT_TYPE;
 use hyper::{HeaderMap, StatusCode};
-use json_end::{find_end, find_end_line, is_clear_error, parse_error};
 use serde_json::{Value, json};
-use std::mem::take;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{timeout, timeout_at};
 
-/// How long a stream may stay open after its last event. A server may still store its history, and
-/// frameworks cancel a handler whose connection closes.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How much of that time the client waits after `[DONE]`.
+/// How much of the [`CLOSE_TIMEOUT`] the client waits after `[DONE]`.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
 /// The memory for the steps of a stream. Further steps are left out.
@@ -38,22 +33,9 @@ pub(crate) struct RunReader {
     agent: String,
     /// Whether the request may be repeated, whatever it has done.
     pub(crate) is_idempotent: bool,
-    /// The text of a stream, for a server that does not repeat it at the end. `None` if it has
-    /// become too long.
-    text: Option<String>,
-    /// The same for its steps.
+    /// The steps of a stream, for a server that does not repeat them at the end.
     steps: Vec<Value>,
     step_bytes: usize,
-    /// The outcome if the stream ends now.
-    last: Option<EndEvent>,
-}
-
-/// An event with an answer or an error. A later event may replace it.
-struct EndEvent {
-    end: RunEnd,
-    json: Bytes,
-    /// When it counts although the stream has not ended. `None` if it may only report progress.
-    deadline: Option<Instant>,
 }
 
 /// What a stream has before its end.
@@ -67,10 +49,8 @@ impl RunReader {
         Self {
             agent: agent.to_owned(),
             is_idempotent,
-            text: Some(String::new()),
             steps: Vec::new(),
             step_bytes: 0,
-            last: None,
         }
     }
 
@@ -94,11 +74,10 @@ impl RunReader {
             return self.incomplete(head.headers, &format!("it {reason}"));
         }
         let (start, body) = body_start::peek(body).await;
-        let has_event = start.starts_with(b"data: {") || start.starts_with(b"data:{");
-        let is_called_stream = is_event_stream(&head.headers) && !start.starts_with(b"{");
-        if has_event || is_called_stream {
-            return match self.read_events(body, report).await {
-                Ok((end, json)) => RunOutcome::from_json(end, head.headers, json),
+        if BodyFormat::of(&head.headers, &start) == BodyFormat::Events {
+            let verdict = self.read_events(body, report).await;
+            return match verdict.and_then(to_end) {
+                Ok((end, json)) => self.with_steps(end, head.headers, json),
                 Err(reason) => self.incomplete(head.headers, &reason),
             };
         }
@@ -140,16 +119,17 @@ impl RunReader {
         RunOutcome::from_error(error, headers)
     }
 
-    /// Returns the end of a stream with its JSON, or why it has none.
+    /// Returns the verdict on a stream, or why it cannot be read.
     async fn read_events(
         &mut self,
         mut body: Body,
         report: &mut (dyn FnMut(Progress<'_>) + Send),
-    ) -> Result<(RunEnd, Bytes), String> {
+    ) -> Result<Verdict, String> {
+        let mut judge = RunJudge::default();
         let mut parser = Parser::default();
         let mut is_open = true;
         while is_open {
-            let deadline = self.last.as_ref().and_then(|last| last.deadline);
+            let deadline = judge.deadline();
             let frame = match deadline {
                 Some(deadline) => timeout_at(deadline, body.frame()).await.unwrap_or(None),
                 None => body.frame().await,
@@ -171,95 +151,30 @@ impl RunReader {
                 report(Progress::KeepAlive(data));
             }
             for event in events {
-                if event.data != "[DONE]" {
-                    self.read_event(event.data, report)?;
-                    continue;
-                }
-                if is_open {
-                    close(body).await;
-                }
-                if self.last.is_none() {
-                    let text = self.text.take().ok_or("the answer is too long")?;
-                    if text.is_empty() {
-                        return Err("the stream ended without an answer".to_owned());
+                let mut json = judge.read_event(event.data.as_bytes());
+                if judge.is_decided() {
+                    if is_open {
+                        close(body).await;
                     }
-                    self.read_event(json!({ "answer": text }).to_string(), report)?;
+                    return Ok(judge.verdict());
                 }
-                return self.take_end();
+                if let Some(delta) = json["delta"].as_str()
+                    && !delta.is_empty()
+                {
+                    report(Progress::Text(delta));
+                }
+                if json["step"].is_object() && self.step_bytes < MAX_STEP_BYTES {
+                    self.step_bytes +=
+                        event.data.len() + json_tree::overhead(event.data.as_bytes());
+                    self.steps.push(json["step"].take());
+                }
             }
         }
-        self.take_end()
+        Ok(judge.verdict())
     }
 
-    fn read_event(
-        &mut self,
-        data: String,
-        report: &mut (dyn FnMut(Progress<'_>) + Send),
-    ) -> Result<(), String> {
-        let mut json = json_tree::outline_lossy(data.as_bytes()).unwrap_or_default();
-        if let Some(delta) = json["delta"].as_str()
-            && !delta.is_empty()
-        {
-            report(Progress::Text(delta));
-            self.last.take_if(|last| last.deadline.is_none());
-            if let Some(text) = &mut self.text {
-                text.push_str(delta);
-            }
-            self.text
-                .take_if(|text| text.len() > MAX_RUN_RESPONSE_BYTES);
-        }
-        if json["step"].is_object() && self.step_bytes < MAX_STEP_BYTES {
-            self.step_bytes += data.len() + json_tree::overhead(data.as_bytes());
-            self.steps.push(json["step"].take());
-        }
-        let Some(end) = find_end(&json, data.as_bytes()) else {
-            return Ok(());
-        };
-        let earlier = match self.last.as_ref().map(|last| &last.end) {
-            Some(RunEnd::Answered(run)) => run.answer.as_str(),
-            _ => "",
-        };
-        let may_be_progress = match &end {
-            RunEnd::Answered(run) => run.answer.is_empty(),
-            _ => !is_clear_error(&json),
-        };
-        let has_deadline = self
-            .last
-            .as_ref()
-            .is_some_and(|last| last.deadline.is_some());
-        if may_be_progress && (has_deadline || !earlier.is_empty()) {
-            return Ok(());
-        }
-        let mut is_final = !may_be_progress;
-        if let RunEnd::Answered(run) = &end {
-            let has_failed = self
-                .last
-                .as_ref()
-                .is_some_and(|last| matches!(last.end, RunEnd::Failed(_)));
-            if has_failed && run.answer.is_empty() {
-                return Ok(());
-            }
-            if !run.answer.starts_with(earlier) {
-                return Err(
-                    "its events have different answers; send parts of the text as delta".to_owned(),
-                );
-            }
-            // An answer that grows is complete only at the end of its stream.
-            is_final &= earlier.is_empty();
-        }
-        self.last = Some(EndEvent {
-            end,
-            json: data.into(),
-            deadline: is_final.then(|| Instant::now() + CLOSE_TIMEOUT),
-        });
-        Ok(())
-    }
-
-    /// Returns the end of a stream that has no more events, with the steps of that stream.
-    fn take_end(&mut self) -> Result<(RunEnd, Bytes), String> {
-        let Some(EndEvent { mut end, json, .. }) = self.last.take() else {
-            return Err("the stream broke off before its last event".to_owned());
-        };
+    /// The outcome of a stream. It gets the steps of that stream if the last event has none.
+    fn with_steps(self, mut end: RunEnd, headers: HeaderMap, json: Bytes) -> RunOutcome {
         if let RunEnd::Answered(RunAnswer { steps, .. }) | RunEnd::Failed(RunError { steps, .. }) =
             &mut end
             && steps.is_empty()
@@ -267,10 +182,39 @@ impl RunReader {
             && let Ok(object) = JsonObject::parse(&json)
         {
             let edited = object.edit(&[Edit::fill("steps", &json!(self.steps).to_string())]);
-            *steps = take(&mut self.steps);
-            return Ok((end, edited.into()));
+            *steps = self.steps;
+            return RunOutcome::from_json(end, headers, edited.into());
         }
-        Ok((end, json))
+        RunOutcome::from_json(end, headers, json)
+    }
+}
+
+/// Returns the answer or the error of the server with its JSON, or why there is neither.
+fn to_end(verdict: Verdict) -> Result<(RunEnd, Bytes), String> {
+    match verdict {
+        Verdict::Answer(json) => {
+            let answer = RunAnswer::find(&json).ok_or("its answer is not valid JSON")?;
+            Ok((RunEnd::Answered(answer), json))
+        }
+        Verdict::Failure(failure) | Verdict::UnknownForm(failure) => {
+            let json = failure.json.ok_or(failure.reason)?;
+            let outline = json_tree::outline_lossy(&json).unwrap_or_default();
+            let error = parse_error(StatusCode::BAD_GATEWAY, &outline, &json);
+            Ok((RunEnd::Failed(error), json))
+        }
+    }
+}
+
+fn parse_error(status: StatusCode, outline: &Value, text: &[u8]) -> RunError {
+    let detail = match outline["detail"].as_str() {
+        Some(detail) => detail.to_owned(),
+        None => error_reason(text),
+    };
+    RunError {
+        may_have_acted: outline["may_have_acted"] == true,
+        session_id: outline["session_id"].as_str().map(str::to_owned),
+        steps: outline["steps"].as_array().cloned().unwrap_or_default(),
+        ..RunError::new(status, detail)
     }
 }
 
@@ -284,19 +228,15 @@ async fn close(body: Body) {
 
 /// Reads the body of a success: JSON, JSON Lines or plain text.
 fn read_whole(status: StatusCode, headers: HeaderMap, body: Bytes) -> RunOutcome {
-    let is_text = match headers.get(CONTENT_TYPE) {
-        Some(kind) => kind.as_bytes().starts_with(b"text/plain"),
-        None => !matches!(body.trim_ascii_start(), [] | [b'{', ..]),
-    };
-    match find_end_line(&body, is_text) {
-        Some((end @ RunEnd::Answered(_), line)) => {
-            let outcome = RunOutcome::from_json(end, headers, line);
-            return RunOutcome { status, ..outcome };
+    let format = BodyFormat::of(&headers, &body);
+    if let Ok((end, json)) = to_end(format.judge(&body)) {
+        let mut outcome = RunOutcome::from_json(end, headers, json);
+        if outcome.status.is_success() {
+            outcome.status = status;
         }
-        Some((end, line)) => return RunOutcome::from_json(end, headers, line),
-        None => {}
+        return outcome;
     }
-    let end = if is_text {
+    let end = if format == BodyFormat::Text {
         let answer = String::from_utf8_lossy(&body).into_owned();
         RunEnd::Answered(RunAnswer {
             answer,
@@ -318,6 +258,7 @@ mod tests {
     use super::*;
     use astromesh_core::http::response::event_stream;
     use futures_util::{StreamExt, stream};
+    use hyper::header::CONTENT_TYPE;
     use tokio::time::sleep;
 
     #[tokio::test]

@@ -88,6 +88,8 @@ impl RequestCount {
                 Stage::Declined
             } else if self.client_uri.is_some() && matches!(status.as_u16(), 404 | 429 | 500..) {
                 Stage::Error(status, Vec::new())
+            } else if status.is_success() && self.route.is_some_and(Route::is_agent_run) {
+                Stage::Answering(status, AnswerStatus::follow_run(&mut response))
             } else if status.is_success() && self.route.is_some_and(Route::is_traced) {
                 Stage::Answering(status, AnswerStatus::follow(&mut response, None))
             } else {

@@ -375,6 +375,11 @@ impl Route {
         is_run && self.methods.ends_with("POST")
     }
 
+    /// Whether its response is the unchanged response to the run of an agent.
+    pub(crate) fn is_agent_run(&self) -> bool {
+        self.path == "/v1/agents/{name}/run"
+    }
+
     /// Whether its requests need the name of their client.
     pub(crate) fn names_client(&self) -> bool {
         self.is_traced() || self.kind == Kind::Batches

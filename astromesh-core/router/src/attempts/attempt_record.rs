@@ -6,12 +6,12 @@ use crate::attempts::outcome::Outcome;
 use crate::attempts::retry_log::id_text;
 use crate::forwarding::headers;
 use crate::queueing::send_ahead::WindowSlot;
+use crate::target::Job;
 use astromesh_core::api::{PROVIDER_HEADER, REQUEST_ID_HEADER};
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
-use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_mesh::Phase;
 use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
@@ -21,6 +21,7 @@ use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::header::{HeaderMap, HeaderValue};
 use maia::NodeId;
 use maia::selector::{self, MemberLoad, ReplicaRequest};
+use maia::view::Capability;
 use std::mem::{replace, take};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -98,12 +99,15 @@ impl AttemptRecord {
     }
 
     /// Records the outcome when the body of `response` has ended, unless there is one already. The span ends with the body.
-    pub(crate) fn end_with(mut self, mut response: Response, text: Option<TextAnswer>) -> Response {
+    pub(crate) fn end_with(mut self, mut response: Response, job: &Job<'_>) -> Response {
         self.run = ReplicaRun::take(&mut response);
         if self.has_ended {
             return take(&mut self.span).end_with(response);
         }
-        let status = AnswerStatus::follow(&mut response, text);
+        let status = match job.capability {
+            Capability::Agent(_) => AnswerStatus::follow_run(&mut response),
+            _ => AnswerStatus::follow(&mut response, job.text_answer),
+        };
         response.map(|body| {
             Body::new(RecordedBody {
                 body,

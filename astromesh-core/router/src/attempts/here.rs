@@ -63,7 +63,7 @@ impl<T: Target> Attempts<'_, T> {
             Ok(mut response) => {
                 self.responded(&mut record, &node.name, &response, waited);
                 headers::add_queue_time(response.headers_mut(), queued);
-                let response = record.end_with(guarded(response, in_flight), self.job.text_answer);
+                let response = record.end_with(guarded(response, in_flight), self.job);
                 AttemptEnd::Responded(Routed {
                     waited,
                     ..self.ran_here(response)

@@ -301,7 +301,7 @@ impl<T: Target> Attempts<'_, T> {
         self.responded(&mut record, node.name(), &response, waited);
         let name = || header_text(node.name().as_str());
         AttemptEnd::Responded(Routed {
-            response: record.end_with(response, self.job.text_answer),
+            response: record.end_with(response, self.job),
             node: Some(node.id().clone()),
             lost: None,
             failed_runs: self.failed_runs,

@@ -57,7 +57,7 @@ fn a_completion_needs_a_reason_for_each_choice_or_the_last_event() {
 }
 
 #[test]
-fn only_the_last_event_of_an_agent_counts() {
+fn only_the_last_event_of_an_unknown_form_counts() {
     let error = r#"{"error":{"message":"it took too long"}}"#;
     assert_outcome(None, &[error, "[DONE]"], "Failed");
     assert_outcome(None, &[r#"{"detail":"the run has failed"}"#], "Failed");

@@ -10,6 +10,8 @@ use astromesh_core::api::{
     AGENT_SERVER_HEADER, AgentList, ROUTED_TO_HEADER, RunAnswer, RunRequest,
 };
 use astromesh_core::report::mesh_summary::count;
+use astromesh_core::runs::body::BodyFormat;
+use astromesh_core::runs::judge::Verdict;
 use astromesh_core::text::{excerpt, one_line, printable};
 use percent_encoding::percent_decode;
 use serde::de::IgnoredAny;
@@ -152,7 +154,7 @@ fn why_no_model(answer: &CommandResult) -> Option<String> {
     }
 }
 
-/// Reads a response that is no stream.
+/// Reads a response that has arrived whole.
 fn read_whole(
     answer: Response,
     daemon: &DaemonClient,
@@ -160,11 +162,19 @@ fn read_whole(
 ) -> Result<StreamedAnswer, CommandError> {
     // The server of an agent chooses its status and its format. Without this header, the response is not from a node.
     let is_of_agent = answer.headers.contains_key(ROUTED_TO_HEADER);
+    let format = BodyFormat::of(&answer.headers, &answer.body);
     let body = match answer.status {
         200..=299 if is_of_agent => answer.body,
         _ => daemon.success(answer)?,
     };
-    let run = match RunAnswer::find(&body) {
+    let run = match format.judge(&body) {
+        Verdict::Answer(json) => RunAnswer::find(&json),
+        Verdict::Failure(failure) if is_of_agent => {
+            return Err(ClientError::StreamFailed(excerpt(&failure.reason)).into());
+        }
+        Verdict::Failure(_) | Verdict::UnknownForm(_) => None,
+    };
+    let run = match run {
         Some(run) => run,
         None if is_of_agent => RunAnswer {
             answer: daemon.text(&body)?,

@@ -1,0 +1,156 @@
+//! Has a run judged while its body passes, without holding the answer.
+
+use super::body::{BodyFormat, START_BYTES, lines};
+use super::judge::{RunJudge, Verdict};
+use crate::http::response::is_json;
+use crate::http::{BoxError, chain};
+use crate::model_api::answer_outcome::AnswerOutcome;
+use crate::streams::event_splitter::{Delimiter, EventSplitter, SplitEvents};
+use crate::streams::sse::Parser;
+use hyper::body::{Bytes, Frame};
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap};
+use memchr::memmem;
+use std::mem::take;
+use tokio::time::Instant;
+
+/// Reads the body of a successful response to a run.
+#[derive(Debug)]
+pub struct RunWatcher {
+    stage: Stage,
+    judge: RunJudge,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The format is not known yet: the type of the body, and its first bytes.
+    Starting(HeaderMap, Vec<u8>),
+    Reading(Delimiter, EventSplitter),
+    /// The body has ended, or is not judged.
+    Ended(Option<AnswerOutcome>),
+}
+
+impl RunWatcher {
+    /// Returns `None` for a compressed body, and for JSON, which the node of the agent has checked before it chose the status.
+    pub fn new(headers: &HeaderMap) -> Option<Self> {
+        let encoding = headers.get(CONTENT_ENCODING);
+        if is_json(headers) || encoding.is_some_and(|name| name != "identity") {
+            return None;
+        }
+        let kind = headers
+            .get(CONTENT_TYPE)
+            .map(|kind| (CONTENT_TYPE, kind.clone()));
+        Some(Self {
+            stage: Stage::Starting(HeaderMap::from_iter(kind), Vec::new()),
+            judge: RunJudge::without_answer(),
+        })
+    }
+
+    /// Reads the next part of the body.
+    pub fn read(&mut self, part: &Bytes) {
+        match &mut self.stage {
+            Stage::Starting(_, start) => {
+                start.extend_from_slice(if start.is_empty() {
+                    part.trim_ascii_start()
+                } else {
+                    part
+                });
+                if start.len() >= START_BYTES {
+                    self.choose_format();
+                }
+            }
+            Stage::Reading(delimiter, splitter) => {
+                let SplitEvents { long, whole } = splitter.take(part.clone());
+                if !long.is_empty() {
+                    self.judge
+                        .skip_event(memmem::find(&long, b"\"answer\"").is_some());
+                }
+                match delimiter {
+                    Delimiter::Newline => lines(&whole).for_each(|line| self.judge.read_line(line)),
+                    Delimiter::EmptyLine => self.read_events(&whole),
+                }
+            }
+            Stage::Ended(_) => {}
+        }
+    }
+
+    /// The [deadline](RunJudge::deadline) of a stream in a known form.
+    pub fn deadline(&self) -> Option<Instant> {
+        let is_inside_event =
+            matches!(&self.stage, Stage::Reading(_, splitter) if splitter.is_inside_event());
+        if is_inside_event || self.judge.is_unknown_form() {
+            return None;
+        }
+        self.judge.deadline()
+    }
+
+    /// Reads what a body has returned. `is_last` is its `is_end_stream`.
+    pub(crate) fn read_frame(
+        &mut self,
+        frame: Option<&Result<Frame<Bytes>, BoxError>>,
+        is_last: bool,
+    ) {
+        match frame {
+            Some(Ok(frame)) => {
+                if let Some(part) = frame.data_ref() {
+                    self.read(part);
+                }
+            }
+            Some(Err(error)) => {
+                self.stage = Stage::Ended(match self.outcome() {
+                    Some(AnswerOutcome::Abandoned) => Some(AnswerOutcome::CutOff(chain(&**error))),
+                    outcome => outcome,
+                });
+            }
+            None => {}
+        }
+        if is_last || frame.is_none() {
+            self.choose_format();
+            if matches!(self.stage, Stage::Reading(..)) {
+                // The last event may lack its line breaks.
+                self.read(&Bytes::from_static(b"\n\n"));
+                self.stage = Stage::Ended(self.final_outcome());
+            }
+        }
+    }
+
+    /// The outcome if nobody reads on. `None` for an unknown form.
+    pub(crate) fn outcome(&self) -> Option<AnswerOutcome> {
+        match &self.stage {
+            Stage::Ended(outcome) => outcome.clone(),
+            _ if self.judge.is_unknown_form() => None,
+            _ if self.deadline().is_some() => self.final_outcome(),
+            _ => Some(AnswerOutcome::Abandoned),
+        }
+    }
+
+    fn final_outcome(&self) -> Option<AnswerOutcome> {
+        match self.judge.verdict() {
+            Verdict::Answer(_) => Some(AnswerOutcome::Complete),
+            Verdict::Failure(failure) => Some(AnswerOutcome::Failed(failure.reason.into())),
+            Verdict::UnknownForm(_) => None,
+        }
+    }
+
+    fn choose_format(&mut self) {
+        let Stage::Starting(headers, start) = &mut self.stage else {
+            return;
+        };
+        let start = Bytes::from(take(start));
+        let reading = |delimiter| Stage::Reading(delimiter, EventSplitter::new(delimiter));
+        self.stage = match BodyFormat::of(headers, &start) {
+            BodyFormat::Events => reading(Delimiter::EmptyLine),
+            BodyFormat::Json => reading(Delimiter::Newline),
+            BodyFormat::Text | BodyFormat::Other => Stage::Ended(None),
+        };
+        self.read(&start);
+    }
+
+    fn read_events(&mut self, whole: &[u8]) {
+        let Ok(events) = Parser::default().take(whole) else {
+            return self.judge.skip_event(false);
+        };
+        for event in events {
+            self.judge.read_event(event.data.as_bytes());
+        }
+    }
+}
