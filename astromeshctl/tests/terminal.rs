@@ -1,6 +1,7 @@
 //! What the program does on a terminal, and not in a pipe.
 
 use crate::stage::{CliOutput, EVENTS, FakeDaemon, delta, ejected, five_nodes, program};
+use lab::run_streams::{Expected, RunStream};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use std::fs::File;
@@ -275,6 +276,57 @@ fn run_shows_a_stream_in_another_form_as_it_is() {
     let output = run_on_terminal(&daemon, "", |_| {});
     let expected = "{\"token\":\"Hel\"}\n{\"token\":\"lo\"}\n";
     assert_eq!((output.code, &*output.stdout), (0, expected));
+}
+
+/// The tests of the daemon send the same streams through its entry points, and show that `/run` forwards them unchanged.
+#[test]
+fn run_comes_to_the_result_of_a_chat_wherever_a_stream_ends() {
+    let mut wrong = Vec::new();
+    for stream in RunStream::all() {
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nx-astromesh-routed-to: mini\r\ncontent-type: {}\r\ncontent-length: {}\r\n\r\n{}",
+            stream.content_type,
+            stream.body.len(),
+            stream.body
+        );
+        let daemon = FakeDaemon::new(move |_| response.clone().into_bytes());
+        for (place, output) in [
+            ("terminal", run_on_terminal(&daemon, "", |_| {})),
+            ("pipe", daemon.run_cli("run m hello")),
+        ] {
+            let (code, text) = (output.code, output.stdout.trim_end());
+            let is_right = match (stream.expected, place) {
+                (Expected::Answer(answer), _) => code == 0 && text == answer,
+                (Expected::Failure, "pipe") => code == 1 && text.is_empty(),
+                (Expected::Failure, _) => code == 1,
+                (Expected::UnknownForm, "pipe") => code == 0 && text == stream.body.trim_end(),
+                (Expected::UnknownForm, _) => code == 0 && text.contains("Lisbon"),
+            };
+            if !is_right {
+                wrong.push(format!("{place}: {stream:?}: {output:?}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn run_ends_if_a_stream_stays_open_after_its_last_event() {
+    std::thread::scope(|threads| {
+        for (events, code) in [
+            ("data: {\"answer\":\"Lisbon\"}\n\n", 0),
+            ("data: {\"detail\":\"no credit\"}\n\n", 1),
+        ] {
+            threads.spawn(move || {
+                let output = run_on_terminal(&with_agent(events), "", |_| {});
+                assert_eq!(output.code, code, "{output:?}");
+            });
+            threads.spawn(move || {
+                let output = with_agent(events).run_cli("run m hello");
+                assert_eq!(output.code, code, "{output:?}");
+            });
+        }
+    });
 }
 
 /// Types a line whenever the program shows its prompt. Returns what the terminal showed, and the other output.

@@ -2,6 +2,7 @@
 
 mod formats;
 mod repetition;
+mod streams;
 mod table;
 
 use super::protocol::Reply;

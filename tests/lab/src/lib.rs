@@ -9,6 +9,7 @@ mod link;
 mod members;
 mod ollama;
 mod request_load;
+pub mod run_streams;
 mod seed;
 pub mod servers;
 mod sockets;

@@ -30,7 +30,7 @@ const REST: &str =
 const FAILURE: &str = "data: {\"detail\": \"no credit\", \"cost\": 7}\n\n";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Entry {
+pub(super) enum Entry {
     Run,
     StreamedRun,
     Chat,
@@ -41,7 +41,7 @@ enum Entry {
     Background,
 }
 
-const ENTRIES: [Entry; 8] = [
+pub(super) const ENTRIES: [Entry; 8] = [
     Entry::Run,
     Entry::StreamedRun,
     Entry::Chat,
@@ -53,7 +53,7 @@ const ENTRIES: [Entry; 8] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Kind {
+pub(super) enum Kind {
     Echo,
     Server,
     IdempotentServer,
@@ -70,8 +70,8 @@ enum End {
 
 /// What a client has got.
 #[derive(Debug, Default)]
-struct Seen {
-    answer: Option<String>,
+pub(super) struct Seen {
+    pub(super) answer: Option<String>,
     /// The object with the answer or the error.
     fields: Value,
     status: Option<u16>,
@@ -80,10 +80,10 @@ struct Seen {
     is_cut: bool,
 }
 
-struct Mesh {
+pub(super) struct Mesh {
     agent: &'static str,
-    gateway: Daemon,
-    worker: Daemon,
+    pub(super) gateway: Daemon,
+    pub(super) worker: Daemon,
     /// The server of the agent, or its model.
     server: MockServer,
     shop: MockServer,
@@ -92,7 +92,10 @@ struct Mesh {
 }
 
 impl Mesh {
-    async fn start(kind: Kind, script: fn(&ReceivedRequest) -> Reply) -> Self {
+    pub(super) async fn start(
+        kind: Kind,
+        script: impl Fn(&ReceivedRequest) -> Reply + Send + Sync + 'static,
+    ) -> Self {
         let shop = server(|_| reply(200, "text/plain", "placed")).await;
         let callback = server(|_| reply(200, "text/plain", "")).await;
         let server = server(script).await;
@@ -141,7 +144,7 @@ impl Mesh {
         }
     }
 
-    async fn ask(&self, entry: Entry) -> Seen {
+    pub(super) async fn ask(&self, entry: Entry) -> Seen {
         let gateway = &self.gateway;
         let path = format!("/v1/agents/{}/run", self.agent);
         let is_stream = matches!(entry, Entry::StreamedRun | Entry::StreamedChat);
@@ -172,9 +175,10 @@ impl Mesh {
                 seen
             }
             Entry::Callback => {
+                let calls = count_posts(&self.callback);
                 assert_eq!(send(gateway, "later", &run).await.status, 202);
                 eventually("the callback is called", || {
-                    count_posts(&self.callback) == 1
+                    count_posts(&self.callback) == calls + 1
                 })
                 .await;
                 let sent = last_post(&self.callback).json();
@@ -207,7 +211,7 @@ impl Mesh {
         json!({"id": 1, "method": "tools/call", "params": params})
     }
 
-    async fn last_record(&self) -> Value {
+    pub(super) async fn last_record(&self) -> Value {
         // Records are sorted by their time, so the next request must begin later.
         sleep(Duration::from_millis(10)).await;
         let list: Value = get(&self.gateway, "/v1/mesh/requests")
