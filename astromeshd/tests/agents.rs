@@ -8,6 +8,7 @@ mod https;
 mod key_order;
 mod llm;
 mod mcp;
+mod mcp_keep_alive;
 mod message_order;
 mod model_runs;
 mod offer;

@@ -1,14 +1,14 @@
 //! `POST /mcp`: the agents of the mesh as tools for clients of the Model Context Protocol.
 
 mod cancel;
+mod keep_alive;
 mod messages;
 
 use crate::Agents;
-use crate::run::event_stream::drive;
 use crate::run::reader::RunReader;
 use crate::run::run_request;
 use crate::tools::mcp::{VERSION_HEADER, WITH_BATCHES};
-use astromesh_core::http::response::{HandlerResult, Response, error_response, event_stream, json};
+use astromesh_core::http::response::{HandlerResult, Response, error_response, json};
 use astromesh_core::http::{Body, read_bounded};
 use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_core::json_tree;
@@ -20,15 +20,11 @@ use hyper::body::Bytes;
 use hyper::header::{ACCEPT, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
+use keep_alive::KeepAlive;
 use messages::{McpCall, McpRequest, accepted, list_tools};
-use serde_json::json as value;
+use serde_json::Value;
 use serde_json::value::RawValue;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::timeout;
-
-/// How often a client that asks for progress hears that its call is still running. Many give up after 60 s without a word.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The most requests in a batch.
 const MAX_BATCH: usize = 32;
@@ -50,7 +46,12 @@ impl Agents {
         let may_be_batch = version.is_none_or(|version| version == WITH_BATCHES);
         let batch = may_be_batch.then(|| json_tree::parse_shallow::<Vec<Box<RawValue>>>(&body));
         Ok(match batch {
-            Some(Ok(batch)) if !batch.is_empty() => self.answer_batch(client, &head, &batch).await,
+            Some(Ok(batch)) if !batch.is_empty() => {
+                let keep_alive = self.keep_alive(&head, None);
+                let (agents, client) = (Arc::clone(self), client.clone());
+                let answer = async move { agents.answer_batch(&client, &head, &batch).await };
+                keep_alive.respond(answer.boxed()).await
+            }
             _ => self.answer_message(client, head, body).await,
         })
     }
@@ -106,7 +107,7 @@ impl Agents {
         }
     }
 
-    /// Answers a call of a tool. If that takes long, a client that accepts events gets signs of progress.
+    /// Answers a call of a tool. If that takes long, a client that accepts events gets keep-alives.
     async fn answer_call(
         self: &Arc<Self>,
         client: &HeaderValue,
@@ -117,13 +118,10 @@ impl Agents {
         if let Some(trace) = &call.trace {
             trace.adopt(&mut head);
         }
-        let accept = head.headers.get_all(ACCEPT).iter();
-        let mut accept = accept.filter_map(|accept| accept.to_str().ok());
-        let accepts_events = accept.any(|accept| accept.contains("text/event-stream"));
-        let progress_token = call.progress_token.clone().filter(|_| accepts_events);
+        let keep_alive = self.keep_alive(&head, call.progress_token.clone());
         let cancelled = self.mcp_calls.begin(caller, call.id.clone());
         let (agents, client) = (Arc::clone(self), client.clone());
-        let mut answer = async move {
+        let answer = async move {
             let run = async {
                 let (reader, response) = match agents.of_tool(&call.tool).await {
                     Some(agent) => {
@@ -142,39 +140,12 @@ impl Agents {
                 // The client expects no answer any more.
                 () = cancelled.notified() => accepted(),
             }
-        }
-        .boxed();
-        let Some(token) = progress_token else {
-            return answer.await;
         };
-        if let Ok(answer) = timeout(PROGRESS_INTERVAL, &mut answer).await {
-            return answer;
-        }
-        let status = AnswerStatus::default();
-        status.set(true, &AnswerOutcome::Abandoned);
-        let recorded = status.clone();
-        let mut response = event_stream(drive(|events| async move {
-            for count in 1_u64.. {
-                let progress = value!({
-                    "jsonrpc": "2.0", "method": "notifications/progress",
-                    "params": {"progressToken": token, "progress": count, "message": "the agent is at work"},
-                });
-                drop(events.send(event(progress.to_string().as_bytes())));
-                if let Ok(answer) = timeout(PROGRESS_INTERVAL, &mut answer).await {
-                    copy_outcome(&answer, &status);
-                    let answer = read_bounded(answer.into_body(), MAX_RESPONSE_BYTES).await;
-                    // A cancelled call has no answer.
-                    if let Ok(answer) = answer
-                        && !answer.is_empty()
-                    {
-                        drop(events.send(event(&answer)));
-                    }
-                    return;
-                }
-            }
-        }));
-        response.extensions_mut().insert(recorded);
-        response
+        keep_alive.respond(answer.boxed()).await
+    }
+
+    fn keep_alive(&self, head: &Parts, token: Option<Value>) -> KeepAlive {
+        KeepAlive::new(&head.headers, token, self.context.settings.api.keep_alive)
     }
 }
 
@@ -186,11 +157,4 @@ fn copy_outcome(answer: &Response, status: &AnswerStatus) {
     {
         status.set(true, &call.outcome());
     }
-}
-
-/// A message as an event. JSON has no line breaks here.
-fn event(message: &[u8]) -> Bytes {
-    [b"event: message\ndata: ", message, b"\n\n"]
-        .concat()
-        .into()
 }
