@@ -2,6 +2,7 @@
 
 mod answers;
 mod channels;
+mod chat_history;
 mod conversations;
 mod health_checks;
 mod https;

@@ -1,5 +1,6 @@
 //! An agent that a model runs, with a system prompt, the history of the session, and tools.
 
+mod chat_history;
 mod deadline;
 mod model_answer;
 mod model_call;
@@ -15,8 +16,10 @@ use crate::run::error::RunError;
 use crate::run::event_stream::{self, EventSender};
 use crate::run::question::Question;
 use crate::sessions::attempt::Attempt;
-use crate::sessions::deleted_turns;
+use crate::sessions::history_limit::trim_like_session;
 use crate::sessions::memory::{AgentMemory, StoredSession, removal};
+use crate::sessions::turn_list::Turn;
+use crate::sessions::deleted_turns;
 use crate::tools::ConfiguredTools;
 use crate::tools::call_context::ToolCaller;
 use crate::tools::mcp::session_pool::Conversation;
@@ -25,7 +28,6 @@ use astromesh_core::config::agent::{Agent, Llm};
 use astromesh_core::config::settings::{Environment, Settings};
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::session_id::is_minted;
-use std::collections::VecDeque;
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,9 +92,7 @@ impl ModelAgent {
 
     async fn answer(&self, mut run: Run, events: EventSender) -> Result<RunAnswer, RunError> {
         let deadline = Deadline::after(self.spec.orchestration.timeout.unwrap_or(TIMEOUT));
-        let question = Question::new(&run.body.request, take(&mut run.body.parts));
-        // The question has a copy of it, and the run may wait for long.
-        run.body.request.context = None;
+        let (chat_turns, question) = take_question(&mut run);
         // Without tools, nothing has happened if it begins again.
         let id = run.headers.get(RUN_ID);
         let id = id.filter(|_| !self.tools.is_empty() && !run.has_local_client);
@@ -117,12 +117,10 @@ impl ModelAgent {
         let has_called_tools = log.begins_again || !logged.is_empty();
         let (session, tools) =
             prepared.map_err(|error| error.acted_if(has_called_tools && !run.is_idempotent))?;
+        let max_bytes = self.spec.orchestration.history_bytes;
         let (stored_turns, history) = match &session {
-            Some(session) => (
-                session.turns.len(),
-                session.history(self.spec.orchestration.history_bytes),
-            ),
-            None => (0, VecDeque::new()),
+            Some(session) => (session.turns.len(), session.history(max_bytes)),
+            None => (chat_turns.len(), trim_like_session(chat_turns, max_bytes)),
         };
         let is_lost = stored_turns == 0 && session_id.is_some_and(is_minted);
         let too_long = stored_turns - history.len();
@@ -230,4 +228,17 @@ impl ModelAgent {
         }
         tool_loop.fail(error)
     }
+}
+
+/// Takes the question out of a run, and the earlier turns if it is a chat.
+fn take_question(run: &mut Run) -> (Vec<Turn>, Question) {
+    if run.chat_user().is_some()
+        && let Some(chat) = chat_history::take_chat(&mut run.body)
+    {
+        return chat;
+    }
+    let question = Question::new(&run.body.request, take(&mut run.body.parts));
+    // The question has a copy of it, and the run may wait for long.
+    run.body.request.context = None;
+    (Vec::new(), question)
 }

@@ -5,7 +5,7 @@ pub(crate) mod attempt;
 pub(crate) mod copies;
 pub(crate) mod deleted_turns;
 pub(crate) mod file;
-mod history_limit;
+pub(crate) mod history_limit;
 mod last_use;
 pub(crate) mod memory;
 pub(crate) mod redis_store;

@@ -94,16 +94,14 @@ async fn a_model_gets_pictures_as_pictures() {
     ];
     let (status, body) = node.chat("ana", &chat).await;
     assert_eq!(status, 200, "{body}");
-    let content = &node.seen()[0]["content"];
+    let seen = node.seen();
+    assert_eq!(seen[0]["content"], "What is this?\n[picture]");
+    assert_eq!(seen[1]["content"], "A museum.");
+    let content = &seen[2]["content"];
     let url = json!({"url": "https://pictures.example/7.png"});
     assert_eq!(content[0], text("Is it this one?"));
     assert_eq!(content[1], json!({"type": "image_url", "image_url": url}));
-    let context = content[2]["text"].as_str().unwrap();
-    assert!(
-        context.contains("A museum.") && context.contains("[picture]"),
-        "{context}"
-    );
-    assert!(!context.contains(PICTURE), "{context}");
+    assert_eq!(content[2], text("\n\nFrom earlier messages:\n[picture]"));
     assert_eq!(content[3], old);
     assert_eq!(content[4], Value::Null);
     let alone = [user(std::slice::from_ref(&old))];

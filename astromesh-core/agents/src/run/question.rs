@@ -41,6 +41,10 @@ const MISSING: &str = "\n\n(These pictures and files are not available any more.
 /// A question with its context.
 #[derive(Debug)]
 pub(crate) struct Question {
+    /// The system messages of a chat.
+    pub(crate) instructions: String,
+    /// What the user of a chat has written between the last answer and the query.
+    pub(crate) unanswered: String,
     /// The parts of the query.
     query: Vec<Value>,
     /// The text after it, with a note in place of each attachment.
@@ -57,6 +61,8 @@ impl Question {
         let context = request.context.as_deref().map(take_attachments);
         let (context, earlier) = context.unwrap_or_default();
         Self {
+            instructions: String::new(),
+            unanswered: String::new(),
             query: match parts.is_empty() {
                 true => vec![text_part(&request.query)],
                 false => parts.into_iter().map(for_chat_completions).collect(),
@@ -65,6 +71,14 @@ impl Question {
             earlier,
             lacks_earlier: false,
         }
+    }
+
+    /// Sets the attachments of the earlier messages of a chat, which has no other context.
+    pub(crate) fn set_earlier(&mut self, attachments: Vec<Value>) {
+        if !attachments.is_empty() {
+            self.context = format!("\n\nFrom earlier messages:\n{}", text(&attachments));
+        }
+        self.earlier = attachments;
     }
 
     /// The message for the model, with this text at its end.
@@ -76,11 +90,20 @@ impl Question {
         }
         let missing = if self.lacks_earlier { MISSING } else { "" };
         let more = [&self.context, missing, end].concat();
-        if !self.has_attachments() && self.earlier.is_empty() {
-            return HistoryMessage::text("user", &(text(&self.query) + &more));
+        let mut before = self.unanswered.clone();
+        if !before.is_empty() {
+            before.push_str("\n\n");
         }
+        if !self.has_attachments() && self.earlier.is_empty() {
+            return HistoryMessage::text("user", &(before + &text(&self.query) + &more));
+        }
+        let before = (!before.is_empty()).then(|| text_part(&before));
         let more = (!more.is_empty()).then(|| text_part(&more));
-        let content = self.query.iter().chain(&more).chain(&self.earlier);
+        let content = before
+            .iter()
+            .chain(&self.query)
+            .chain(&more)
+            .chain(&self.earlier);
         HistoryMessage::new(&Message {
             role: "user",
             content: content.collect(),
@@ -143,6 +166,16 @@ pub(crate) fn for_each_attachment(json: &mut Value, visit: &mut impl FnMut(&mut 
     }
 }
 
+/// Puts a note in place of each attachment, and returns the attachments.
+pub(crate) fn replace_attachments(json: &mut Value) -> Vec<Value> {
+    let mut attachments = Vec::new();
+    for_each_attachment(json, &mut |part| {
+        let note = text_part(&note(part));
+        attachments.push(for_chat_completions(std::mem::replace(part, note)));
+    });
+    attachments
+}
+
 /// What takes the place of an attachment.
 fn note(attachment: &Value) -> String {
     format!("[{}]", kind(attachment).unwrap_or("file"))
@@ -168,10 +201,7 @@ fn take_attachments(context: &RawValue) -> (String, Vec<Value>) {
         .any(|(name, _)| context.get().contains(name))
     {
         let mut json: Value = json_tree::parse(context.get().as_bytes()).unwrap_or_default();
-        for_each_attachment(&mut json, &mut |part| {
-            let note = text_part(&note(part));
-            attachments.push(for_chat_completions(std::mem::replace(part, note)));
-        });
+        attachments = replace_attachments(&mut json);
         if !attachments.is_empty() {
             return (format!("{HEADER}{json}"), attachments);
         }

@@ -1,6 +1,7 @@
 //! What the model gets of a run, and what is left out if its server rejects that.
 
 use super::{ToolLoop, ToolUse};
+use crate::model_agent::chat_history::add_paragraph;
 use crate::model_agent::model_answer::{Completion, MAX_CALLS};
 use crate::run::error::{ModelRejection, RunError};
 use crate::run::event_stream::EventSender;
@@ -21,6 +22,9 @@ const LONG_BYTES: usize = 16 * 1_024;
 
 /// Results of tools are not cut to less than half of this.
 const SHORT_RESULT_BYTES: usize = 1_024;
+
+/// Takes the place of the messages of a chat that got no answer.
+const LEFT_OUT: &str = "[An earlier message is left out, because it is too long.]";
 
 const PLAN_PROMPT: &str = "\n\nFirst make a plan: numbered steps, short, each with what it is to find out or to do. \
                            Do not carry it out yet, and call no tools.";
@@ -136,8 +140,6 @@ impl ToolLoop<'_> {
         // OpenAI rejects this parameter without tools.
         let parameters =
             parameters.filter(|(name, _)| !tools.is_empty() || *name != "parallel_tool_calls");
-        let system_prompt = self.spec.system_prompt.iter();
-        let system_prompt = system_prompt.map(|prompt| HistoryMessage::text("system", prompt));
         let is_streaming = self.events.is_streaming();
         let history = self.history.iter().flatten().cloned();
         let messages = history.chain(self.asked()).chain(self.messages());
@@ -147,7 +149,7 @@ impl ToolLoop<'_> {
                 .map(|(name, value)| (name.as_str(), value))
                 .collect(),
             model: &self.spec.model,
-            messages: system_prompt.chain(messages).collect(),
+            messages: self.system_message().into_iter().chain(messages).collect(),
             tool_choice: is_forbidden.then_some("none"),
             tools,
             response_format: form,
@@ -158,6 +160,15 @@ impl ToolLoop<'_> {
         let json = json.expect("text keys and finite numbers always make JSON");
         // The request may wait for long, and the buffer has up to twice its length.
         json.into_boxed_slice().into()
+    }
+
+    /// The prompt of the agent, and then that of a chat. Strict templates accept only one.
+    fn system_message(&self) -> Option<HistoryMessage> {
+        let mut prompt = self.spec.system_prompt.clone();
+        if !self.question.instructions.is_empty() {
+            add_paragraph(prompt.get_or_insert_default(), &self.question.instructions);
+        }
+        Some(HistoryMessage::text("system", &prompt?))
     }
 
     /// The answers of the model and the results of its tools, as the model gets them.
@@ -227,7 +238,7 @@ impl ToolLoop<'_> {
         }
     }
 
-    /// Halves the history or the longest tool result, whichever is longer. Does nothing if both have at most `min_bytes`.
+    /// Halves the history or the longest tool result, whichever is longer. What has at most `min_bytes` stays.
     fn halve(&mut self, min_bytes: usize, reason: &str) -> bool {
         let history = text_bytes(self.history.iter().flatten());
         let answers = self.answers.iter();
@@ -238,7 +249,14 @@ impl ToolLoop<'_> {
             self.max_result_bytes = longest / 2;
         } else if history > min_bytes {
             let turns = self.history.len();
-            self.history.drain(..turns.div_ceil(2));
+            // A chat is halved anew for each question. With whole blocks, the next few questions
+            // get the same cut, and hit the cache of the model server.
+            let block = turns.next_power_of_two().div_ceil(8);
+            self.history.drain(..turns.div_ceil(2) / block * block);
+        } else if self.question.unanswered.len() > min_bytes.max(LEFT_OUT.len()) {
+            // A chat program sends a message that was too long again with each later question.
+            // It goes last, because it can also be the document that the question is about.
+            LEFT_OUT.clone_into(&mut self.question.unanswered);
         } else {
             return false;
         }
