@@ -4,6 +4,7 @@
 //! the session with each request. One shared session lists the tools, and a conversation calls them
 //! in a session of its own.
 
+mod cookies;
 mod header_parameters;
 mod transport;
 
@@ -11,6 +12,7 @@ use super::{LATEST, VERSION_HEADER, WITH_HANDSHAKE, header_value, program};
 use crate::tools::call_context::ToolCallContext;
 use crate::tools::endpoint::ToolEndpoint;
 use astromesh_core::text::excerpt;
+use cookies::CookieJar;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde_json::{Map, Value, json as value};
@@ -111,20 +113,26 @@ impl McpTool {
 /// How the server is called: the header fields with the revision of the protocol, which is unknown before the answer to `initialize`, and
 /// with the id of the session, if the server has opened one. The latest revision has no sessions.
 #[derive(Debug, Default)]
-struct McpSession(HeaderMap);
+struct McpSession {
+    headers: HeaderMap,
+    cookies: CookieJar,
+}
 
 impl McpSession {
     fn latest() -> Self {
         let version = (VERSION_HEADER, HeaderValue::from_static(LATEST));
-        Self([version].into_iter().collect())
+        Self {
+            headers: [version].into_iter().collect(),
+            cookies: CookieJar::default(),
+        }
     }
 
     fn id(&self) -> Option<&HeaderValue> {
-        self.0.get(SESSION_HEADER)
+        self.headers.get(SESSION_HEADER)
     }
 
     fn is_latest(&self) -> bool {
-        matches!(self.0.get(VERSION_HEADER), Some(version) if version == LATEST)
+        matches!(self.headers.get(VERSION_HEADER), Some(version) if version == LATEST)
     }
 }
 
@@ -383,9 +391,9 @@ impl McpServer {
         let version = result["protocolVersion"].as_str().map(header_value);
         let id = headers.get(SESSION_HEADER).cloned();
         session
-            .0
+            .headers
             .extend(version.map(|version| (VERSION_HEADER, version)));
-        session.0.extend(id.map(|id| (SESSION_HEADER, id)));
+        session.headers.extend(id.map(|id| (SESSION_HEADER, id)));
         let (method, params) = ("notifications/initialized", value!({}));
         // The response to a notification has no content.
         drop(self.send(&session, method, &params, None).await);

@@ -115,6 +115,12 @@ impl McpServer {
         let response = self.endpoint.post(headers, message.to_string(), call).await;
         let response = response.map_err(failed)?;
         let (status, headers) = (response.status(), response.headers().clone());
+        // Without a session, all conversations would share the cookies.
+        let opens_session =
+            message["method"] == "initialize" && headers.contains_key(SESSION_HEADER);
+        if opens_session || session.id().is_some() {
+            session.cookies.store(&headers);
+        }
         let progress = call.map(|call| &call.progress);
         let reason = match self.read_reply(session, response, id, progress).await {
             Ok(reply) if !reply["error"].is_null() => match reply["error"]["message"].as_str() {
@@ -134,7 +140,7 @@ impl McpServer {
             Err(reason) => return Err(failed(reason)),
         };
         let is_unknown = is_unknown_session(status);
-        Err(match is_unknown && session.0.contains_key(SESSION_HEADER) {
+        Err(match is_unknown && session.id().is_some() {
             true => McpError::SessionEnded(reason),
             false => McpError::Rejected(reason),
         })
@@ -162,7 +168,8 @@ impl McpServer {
         let mut headers = self.endpoint.headers.clone();
         let accept = HeaderValue::from_static("application/json, text/event-stream");
         headers.insert(ACCEPT, accept);
-        headers.extend(session.0.clone());
+        headers.extend(session.headers.clone());
+        session.cookies.write(&mut headers);
         headers
     }
 
