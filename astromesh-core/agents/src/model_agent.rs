@@ -19,7 +19,7 @@ use crate::sessions::attempt::Attempt;
 use crate::sessions::history_limit::trim_like_session;
 use crate::sessions::memory::{AgentMemory, StoredSession, removal};
 use crate::sessions::turn_list::Turn;
-use crate::sessions::deleted_turns;
+use crate::sessions::{chat_user, deleted_turns};
 use crate::tools::ConfiguredTools;
 use crate::tools::call_context::ToolCaller;
 use crate::tools::mcp::session_pool::Conversation;
@@ -105,10 +105,11 @@ impl ModelAgent {
         let session_id = run.body.request.session_id.as_deref();
         let session = self.read_session(&run);
         let conversation = self.conversation(&run);
+        let is_named = session_id.is_some() || chat_user::named(&run.headers).is_some();
         let tools = async {
             Ok(self
                 .tools
-                .available(caller, &conversation, self.repeats_calls)
+                .available(caller, &conversation, is_named, self.repeats_calls)
                 .await)
         };
         let prepared = deadline

@@ -4,6 +4,7 @@
 pub(crate) mod request_body;
 mod resumed_stream;
 mod retry_advice;
+mod selector;
 mod session_placement;
 pub(crate) mod target;
 
@@ -142,7 +143,7 @@ impl Agents {
 
     /// Finds the session of a client's request, and gives the run its id.
     pub(crate) async fn prepare(
-        &self,
+        self: &Arc<Self>,
         agent: &Label,
         mut request: Request<Body>,
     ) -> Result<PreparedRun, Response> {

@@ -2,6 +2,7 @@
 //! the `replicated_store`, with `copies` on other nodes and a `file`, or the `redis_store`.
 
 pub(crate) mod attempt;
+pub(crate) mod chat_user;
 pub(crate) mod copies;
 pub(crate) mod deleted_turns;
 pub(crate) mod file;

@@ -210,6 +210,11 @@ impl ConfiguredTools {
         self.servers.iter().map(|entry| &entry.list)
     }
 
+    /// Whether conversations may have state at one of its MCP servers.
+    pub(crate) fn may_have_sessions(&self) -> bool {
+        self.lists().any(|list| list.may_have_sessions())
+    }
+
     /// Closes the MCP sessions of all conversations.
     pub(crate) async fn close_sessions(&self) {
         let mut closing = Vec::new();
@@ -224,13 +229,17 @@ impl ConfiguredTools {
         &self,
         caller: ToolCaller,
         conversation: &Conversation,
+        is_named: bool,
         repeats_calls: bool,
     ) -> Tools {
         let mut servers = Vec::new();
         for entry in &self.servers {
             servers.push(Arc::new(LeasedServer {
                 entry: Arc::clone(entry),
-                lease: entry.sessions.as_ref().map(|pool| pool.lease(conversation)),
+                lease: entry
+                    .sessions
+                    .as_ref()
+                    .map(|pool| pool.lease(conversation, is_named)),
             }));
         }
         let lists = join_all(self.servers.iter().map(|entry| entry.list.get())).await;
@@ -492,21 +501,18 @@ impl LeasedServer {
     ) -> Result<String, String> {
         let server = &self.entry.server;
         let own = self.lease.as_ref().map(|lease| &*lease.session);
+        let call = self.entry.list.begin_call();
         let mut result = server.call(own, tool, arguments, context).await;
         if matches!(result, Err(CallError::NoSession(_)))
             && let Some(pool) = &self.entry.sessions
-            && pool.close_one_idle().await
+            && pool.make_room().await
         {
             result = server.call(own, tool, arguments, context).await;
         }
-        let result = match result {
-            Ok(text) => Ok(text),
-            Err(CallError::Tool(text)) => Err(text),
-            Err(CallError::Server(text) | CallError::NoSession(text)) => {
-                self.entry.list.request_check();
-                Err(text)
-            }
-        };
+        call.end(matches!(result, Ok(_) | Err(CallError::Tool(_))));
+        let result = result.map_err(|error| match error {
+            CallError::Tool(text) | CallError::Server(text) | CallError::NoSession(text) => text,
+        });
         server.endpoint.for_model(result)
     }
 }

@@ -124,6 +124,9 @@ pub struct AgentServer {
     /// Whether another of its MCP servers lists its tools meanwhile.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_other_tool_server: bool,
+    /// Whether conversations may have sessions at one of its MCP servers. A server that has been failing for 30 s does not count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_tool_sessions: bool,
     /// How many of its runs the node does at once: its slots. Absent for nodes of earlier releases, which take no reservations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<usize>,

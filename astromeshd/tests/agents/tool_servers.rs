@@ -1,5 +1,6 @@
 //! MCP servers of agents: whose sessions they have, and what happens when they fail.
 
+mod affinity;
 mod cookies;
 mod health;
 mod sessions;

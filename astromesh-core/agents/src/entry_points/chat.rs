@@ -6,11 +6,10 @@ mod completion;
 
 use crate::run::outcome::with_run_headers;
 use crate::run::question::{self, is_text};
-use crate::run::{CHAT_USER, run_request};
+use crate::run::run_request;
+use crate::sessions::chat_user;
 use crate::{Agents, MAX_BODY};
 use astromesh_core::http::response::Response;
-use astromesh_core::identity::client_name::ClientName;
-use astromesh_core::identity::session_owner::hmac_digits;
 use astromesh_core::json_tree;
 use astromesh_core::text::excerpt;
 use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};
@@ -82,13 +81,8 @@ impl Agents {
         if run["query"].as_str().is_some_and(is_background_task) {
             return completion.nothing();
         }
-        let user = hmac_digits(
-            ClientName::of_request(&head.headers).as_str().as_bytes(),
-            &user.into_bytes(),
-        );
-        let user = HeaderValue::from_str(&user).expect("digits are visible ASCII");
         let mut request = run_request::for_agent(head, &agent, into_body(run));
-        request.headers_mut().insert(CHAT_USER, user);
+        chat_user::write(request.headers_mut(), &user);
         let (reader, response) = self.begin_run(client, &agent, request).await;
         let headers = response.headers().clone();
         with_run_headers(completion.translate(reader, response).await, headers)

@@ -275,6 +275,7 @@ impl RegisteredAgent {
             failing_tool_servers,
             has_other_tool_server: failing_tool_servers
                 .is_some_and(|failing| failing < tool_servers),
+            has_tool_sessions: self.tools().is_some_and(ConfiguredTools::may_have_sessions),
         }
     }
 

@@ -3,14 +3,18 @@
 //! Other gateways may have had the earlier runs, so a gateway that does not know the session asks the nodes.
 
 use crate::Agents;
+use crate::routing::target::{AgentRun, RunAttempt};
 use crate::run::session_key::SessionKey;
 use crate::sessions::copies::{HistoryQuery, SESSION_PATH};
+use astromesh_core::api::AgentServer;
+use astromesh_core::identity::session_id::is_minted;
 use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_router::{Session, SessionQuestion, json_post};
 use hyper::HeaderMap;
 use maia::Label;
 use maia::selector::Candidates;
 use maia::view::Member;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a run waits for the answer of an ejected node.
@@ -25,7 +29,7 @@ const MAX_ANSWER_BYTES: usize = 64;
 impl Agents {
     /// Returns the session with this `name` of the client whose run has these headers, and its node among `nodes`.
     pub(crate) async fn place_session(
-        &self,
+        self: &Arc<Self>,
         agent: &Label,
         name: &str,
         headers: &HeaderMap,
@@ -42,7 +46,23 @@ impl Agents {
             // Few runs get here, and the others need no memory for this.
             Box::pin(self.ask_about(node, session, question))
         };
-        self.router.session(key, name, nodes, ask).await
+        let mut session = self.router.session(key, name, nodes, &ask).await;
+        // A replica keeps its sessions through an outage of tools, but a new one has nothing to lose.
+        let run = AgentRun::new(self, agent, RunAttempt::Only);
+        let has_outage = |server: &AgentServer| {
+            server.failing_tool_servers.is_some() && server.has_tool_sessions
+        };
+        let holder = nodes
+            .iter()
+            .find(|node| Some(node.id()) == session.node.as_ref());
+        if let Some(holder) = holder
+            && run.has_replica(&holder, has_outage)
+            && !is_minted(name)
+            && !ask(holder.member.clone(), SessionQuestion::HasHistory).await
+        {
+            session.node = None;
+        }
+        session
     }
 
     /// A node that does not answer may have the history, but is not known to have run the session.

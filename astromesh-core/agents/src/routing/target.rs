@@ -4,8 +4,10 @@ use crate::MAX_BODY;
 use crate::model_agent::run_log::RUN_ID;
 use crate::routing::request_body::SESSION_LOOKUP;
 use crate::routing::retry_advice::{self, is_unknown};
+use crate::routing::selector::RunSelector;
 use crate::run::LocalClient;
 use crate::service::Agents;
+use crate::sessions::chat_user;
 use astromesh_core::api::{
     AgentServer, HOPS_HEADER, IDEMPOTENCY_KEY, NodeServers, ReplicaState, SlotTarget,
 };
@@ -20,8 +22,8 @@ use astromesh_router::{
 };
 use http_body_util::BodyExt;
 use hyper::header::HeaderValue;
-use hyper::{Request, StatusCode};
-use maia::selector::Candidate;
+use hyper::{HeaderMap, Request, StatusCode};
+use maia::selector::{Candidate, Selector};
 use maia::view::Capability;
 use maia::{Label, NodeId};
 use std::sync::Arc;
@@ -44,6 +46,7 @@ pub(crate) struct AgentRun<'a> {
     attempt: RunAttempt,
     /// The node that has the session of the run.
     session_node: Option<NodeId>,
+    selector: RunSelector,
 }
 
 /// What happens to a run if its node dies.
@@ -64,6 +67,7 @@ impl<'a> AgentRun<'a> {
             agent,
             attempt,
             session_node: None,
+            selector: RunSelector::default(),
         }
     }
 
@@ -78,13 +82,22 @@ impl<'a> AgentRun<'a> {
         let router = &self.agents.router;
         let hosted = self.agents.hosted.agent(self.agent);
         let own_limit = hosted.as_ref().and_then(|agent| agent.limit.as_ref());
+        let mut selector = self.selector;
+        let mut affinity = session.clone();
+        if session.is_none()
+            && !origin.is_node()
+            && let Some(chat) = self.chat_affinity(request.headers())
+        {
+            affinity = Some(chat);
+            selector = RunSelector::for_chat(self.attempt != RunAttempt::Only);
+        }
         let job = Job {
             kind: self.description(),
             text_answer: None,
             wants_tokens: false,
             capability: Capability::Agent(self.agent),
             service: Service::Agents,
-            session,
+            session: affinity,
             body_limit: MAX_BODY,
             replay_bytes: SESSION_LOOKUP.bytes,
             is_local: hosted.is_some(),
@@ -104,6 +117,7 @@ impl<'a> AgentRun<'a> {
                 .session
                 .as_ref()
                 .and_then(|session| session.node.clone()),
+            selector,
             ..*self
         };
         let mut routed = router.route(origin, client, &job, &target, request).await;
@@ -113,10 +127,25 @@ impl<'a> AgentRun<'a> {
         if !is_forwarded {
             routed.response = retry_advice::replace_status(routed.response).await;
         }
-        if let (Some(session), Some(node)) = (&job.session, routed.answered_by()) {
+        if let (Some(session), Some(node)) = (&session, routed.answered_by()) {
             router.remember_session(session, node.clone());
         }
         routed
+    }
+
+    /// The key that leads the chats of one user to one node, if they may have MCP sessions there.
+    /// Only its hash decides, so all gateways agree, and a chat returns after it has run elsewhere.
+    fn chat_affinity(&self, headers: &HeaderMap) -> Option<Session> {
+        let mesh = self.agents.context.mesh.as_ref()?;
+        let user = chat_user::named(headers)?;
+        let nodes = mesh.routing.candidates(Capability::Agent(self.agent));
+        let has_state = nodes
+            .iter()
+            .any(|node| self.has_replica(&node, |server| server.has_tool_sessions));
+        has_state.then(|| Session {
+            key: format!("{}/{user}", self.agent).into(),
+            node: None,
+        })
     }
 
     /// Whether the agent allows the repetition of a request, with or without an `Idempotency-Key`.
@@ -158,8 +187,11 @@ impl<'a> AgentRun<'a> {
             return;
         };
         // A node that resumes no runs makes no copies, so its session would lose the history.
-        // A session that moves also loses its state at the tool servers that still work.
-        let loses_nothing = |server: &AgentServer| server.resumes && !server.has_other_tool_server;
+        // A session that moves also loses its state at the tool servers that still work, or that
+        // may be back in a moment.
+        let loses_nothing = |server: &AgentServer| {
+            server.resumes && !server.has_other_tool_server && !server.has_tool_sessions
+        };
         if self.session_node.as_ref() == Some(member.id())
             && !self.has_replica(member, loses_nothing)
         {
@@ -180,7 +212,7 @@ impl<'a> AgentRun<'a> {
     }
 
     /// Whether a member has a replica of the agent that meets `condition`.
-    fn has_replica(
+    pub(super) fn has_replica(
         &self,
         member: &Candidate<'_>,
         condition: impl Fn(&AgentServer) -> bool,
@@ -227,6 +259,10 @@ impl Target for AgentRun<'_> {
 }
 
 impl Ranking for AgentRun<'_> {
+    fn selector(&self) -> impl Selector {
+        self.selector
+    }
+
     fn suits(&self, member: &mut Candidate<'_>) -> bool {
         let is_resumed = self.attempt == RunAttempt::Resumed;
         let count = |slots: usize| u32::try_from(slots).unwrap_or(u32::MAX);

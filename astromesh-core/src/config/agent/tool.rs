@@ -11,9 +11,6 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The default of `idle_sessions`. A session can be a whole browser.
-const IDLE_SESSIONS: usize = 16;
-
 /// One tool, or a server that has several.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ToolSpec {
@@ -52,8 +49,8 @@ pub enum ToolKind {
         headers_env: Vec<(HeaderName, String)>,
         /// Whether all conversations use one session of the server.
         shared_session: bool,
-        /// Otherwise, how many sessions stay open while no run uses them.
-        idle_sessions: usize,
+        /// Otherwise, how many sessions stay open while no run uses them. `None`: the node decides.
+        idle_sessions: Option<usize>,
     },
 }
 
@@ -84,7 +81,8 @@ pub(super) struct ToolSection {
     /// there. By default each conversation has its own.
     shared_session: Option<bool>,
     /// How many sessions of conversations stay open at the MCP server while no run uses them, for
-    /// each node. 16 by default.
+    /// each node. By default 256, of which 16 may belong to runs without a `session_id` or `user`.
+    /// Set a low number if each session is a browser.
     idle_sessions: Option<usize>,
     /// Time for one call. By default 30 s, which begin again with each report of progress by an MCP server.
     #[serde(default, deserialize_with = "optional_duration")]
@@ -137,7 +135,7 @@ pub(super) fn check(
                 url: url.0,
                 headers_env: headers(index, tool.headers_env.unwrap_or_default(), file)?,
                 shared_session: tool.shared_session.unwrap_or(false),
-                idle_sessions: tool.idle_sessions.unwrap_or(IDLE_SESSIONS),
+                idle_sessions: tool.idle_sessions,
             },
             _ if is_mcp => {
                 return Err(error("expected url, and optionally headers_env, shared_session, idle_sessions and timeout_seconds, for type mcp"));

@@ -4,7 +4,7 @@ use super::{agent, ask, model, result};
 use crate::agents::protocol::{last_post, node};
 use crate::support::agent_nodes::gateway;
 use crate::support::{
-    STEADY, eventually, folder_with_agent, get, run, settings_with, wait_for_members,
+    STEADY, eventually, folder_with_agent, get, open, run, settings_with, wait_for_members,
 };
 use astromesh_core::api::{MeshHealth, RunAnswer, ServiceHealth, ServiceState};
 use astromeshd::Daemon;
@@ -206,4 +206,41 @@ async fn a_partial_first_list_is_reported_and_soon_completed() {
     is_up.store(true, Ordering::SeqCst);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(ask(&node, "a", "1").await, "added");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_server_is_failing_unless_an_earlier_call_still_has_time() {
+    let model = model().await;
+    for (keys, state) in [
+        ("", ServiceState::Degraded),
+        ("timeout_seconds: 100", ServiceState::Healthy),
+    ] {
+        let is_silent = AtomicBool::new(false);
+        let shop = MockServer::new(move |request, _| {
+            let is_call = request.json()["method"] == "tools/call";
+            if is_silent.fetch_or(is_call, Ordering::SeqCst) || is_call {
+                return None;
+            }
+            result(request, "")
+        })
+        .await;
+        let (node, _folder) = node(&model, &[("ana", &agent(&shop, keys))], &[]).await;
+        let meanwhile = async {
+            sleep(Duration::from_secs(16)).await;
+            ask(&node, "b", "hello").await;
+            sleep(Duration::from_secs(35)).await;
+            assert_eq!(health(&node).await.state, state, "{keys}");
+        };
+        tokio::join!(
+            open(&node, "/v1/agents/ana/run", r#"{"query":"1"}"#),
+            meanwhile
+        );
+        // The timeout of the call has the server checked.
+        sleep(Duration::from_secs(35)).await;
+        let reason = health(&node).await.reason.unwrap();
+        assert!(
+            reason.contains("did not list its tools within 30s"),
+            "{reason}"
+        );
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::{agent, ask, model, result};
 use crate::agents::protocol::node;
-use crate::support::{client, eventually, post_with};
+use crate::support::{client, eventually, post_with, run};
 use hyper::{HeaderMap, Method};
 use lab::servers::scripted::{MockServer, reply, reply_json};
 use maia::key::{Key, Keys, Scope};
@@ -214,4 +214,44 @@ async fn idle_sessions_do_not_keep_new_conversations_out_of_a_full_server() {
     }
     shop.expect(&["aa", "d"]).await;
     assert_eq!(ask(&node, "b", "1").await, "1 (lost)");
+}
+
+#[tokio::test(start_paused = true)]
+async fn named_conversations_keep_many_sessions_unless_the_file_has_a_number() {
+    let model = model().await;
+    for (keys, after_runs, cart, at_most) in [
+        ("", 17, "12", 256),
+        ("idle_sessions: 20", 20, "2 (lost)", 20),
+    ] {
+        let shop = Shop::start(404).await;
+        let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, keys))], &[]).await;
+        ask(&node, "a", "1").await;
+        for _ in 0..30 {
+            run(&node, "ana", "1").await;
+        }
+        shop.expect(&vec!["1"; after_runs]).await;
+        sleep(Duration::from_secs(3_600)).await;
+        assert_eq!(ask(&node, "a", "2").await, cart);
+        for person in 0..at_most + 10 {
+            ask(&node, &person.to_string(), "1").await;
+        }
+        let is_at_limit = || shop.carts.lock().unwrap().len() == 1 + at_most;
+        eventually("the oldest are closed", is_at_limit).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_filled_a_server_leaves_room_for_others() {
+    let model = model().await;
+    let shop = Shop::with_limit(404, 60, "Too many open sessions").await;
+    let mut nodes = Vec::new();
+    for count in 1..=3 {
+        let (node, folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+        for person in 0..70 {
+            assert_eq!(ask(&node, &person.to_string(), "1").await, "1");
+        }
+        let has_room = || shop.carts.lock().unwrap().len() == count * 17;
+        eventually("each node keeps 16 and the one for its list", has_room).await;
+        nodes.push((node, folder));
+    }
 }

@@ -68,6 +68,8 @@ pub(super) struct Listing {
     pub(super) tools: Vec<Arc<McpTool>>,
     /// Why some pages are missing.
     pub(super) page_error: Option<String>,
+    /// Whether the server has opened a session for the list.
+    pub(super) has_session: bool,
 }
 
 /// Why a call has failed, as text for the model.
@@ -312,6 +314,7 @@ impl McpServer {
         let mut listing = Listing {
             tools: Vec::new(),
             page_error: None,
+            has_session: session.id().is_some(),
         };
         let mut cursor = self.read_page(session, &value!({}), &mut listing).await?;
         let mut seen = Vec::new();

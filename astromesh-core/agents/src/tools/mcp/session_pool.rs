@@ -1,6 +1,7 @@
 //! The sessions that an agent has at one MCP server, one for each conversation.
 //!
-//! A session can be a whole browser, so few idle ones are kept. A session in use is never closed.
+//! A session can be a whole browser, and most runs without a name are never continued, so few of
+//! their sessions are kept. Named conversations keep many. A session in use is never closed.
 
 use crate::run::session_key::SessionKey;
 use crate::tools::mcp::client::{McpServer, OwnSession};
@@ -13,7 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
+
+/// The default of `idle_sessions`.
+const MANY_IDLE: usize = 256;
+
+/// The default for conversations without a name, and for all at a server that limits its sessions.
+const FEW_IDLE: usize = 16;
 
 /// How long a continued conversation has priority after its last run. Without an end, abandoned
 /// ones would fill the pool, and no new one would last until its second run.
@@ -37,7 +45,10 @@ pub(crate) enum Conversation {
 #[derive(Debug)]
 pub(crate) struct SessionPool {
     server: Arc<McpServer>,
-    max_idle: usize,
+    /// The `idle_sessions` of the agent file.
+    max_idle: Option<usize>,
+    /// Whether the server was full while this pool had more than [`FEW_IDLE`] idle sessions.
+    is_server_limited: AtomicBool,
     entries: Mutex<HashMap<Conversation, PoolEntry>>,
 }
 
@@ -45,6 +56,8 @@ pub(crate) struct SessionPool {
 struct PoolEntry {
     session: Arc<OwnSession>,
     active_runs: usize,
+    /// Whether a client has named the conversation, by a `session_id` or a `user`.
+    is_named: bool,
     is_continued: bool,
     last_use: Instant,
 }
@@ -61,16 +74,21 @@ pub(crate) struct SessionLease {
 }
 
 impl SessionPool {
-    pub(crate) fn new(server: Arc<McpServer>, max_idle: usize) -> Self {
+    pub(crate) fn new(server: Arc<McpServer>, max_idle: Option<usize>) -> Self {
         Self {
             server,
             max_idle,
+            is_server_limited: AtomicBool::new(false),
             entries: Mutex::default(),
         }
     }
 
     /// Begins a run. That sends nothing: the first call of a tool opens the session.
-    pub(crate) fn lease(self: &Arc<Self>, conversation: &Conversation) -> SessionLease {
+    pub(crate) fn lease(
+        self: &Arc<Self>,
+        conversation: &Conversation,
+        is_named: bool,
+    ) -> SessionLease {
         let mut entries = self.entries.lock();
         let entry = entries
             .entry(conversation.clone())
@@ -78,10 +96,12 @@ impl SessionPool {
             .or_insert_with(|| PoolEntry {
                 session: Arc::default(),
                 active_runs: 0,
+                is_named,
                 is_continued: false,
                 last_use: Instant::now(),
             });
         entry.active_runs += 1;
+        entry.is_named |= is_named;
         SessionLease {
             pool: Arc::clone(self),
             conversation: conversation.clone(),
@@ -102,17 +122,49 @@ impl SessionPool {
         .await;
     }
 
-    /// Closes one idle session to make room at a full server. Returns whether it has.
-    pub(crate) async fn close_one_idle(&self) -> bool {
+    /// Closes at least one idle session at a full server. Returns whether it has.
+    pub(crate) async fn make_room(&self) -> bool {
         let Some((owner, entry)) = self.remove_one_idle() else {
             return false;
         };
         if self.server.try_close_own(&entry.session).await {
+            self.lower_default().await;
             return true;
         }
         // A server that refuses every request is not full, and may still have the state.
         self.entries.lock().entry(owner).or_insert(entry);
         false
+    }
+
+    /// Other nodes and programs cannot close the sessions of this pool, so it must not keep a
+    /// server full.
+    async fn lower_default(&self) {
+        if self.max_idle.is_some() {
+            return;
+        }
+        let excess = remove_excess(&mut self.entries.lock(), FEW_IDLE, None, |_| true);
+        if !excess.is_empty() && !self.is_server_limited.swap(true, Ordering::Relaxed) {
+            let warning = format!(
+                "refused a session, so the node now keeps only {FEW_IDLE} idle ones there; to keep more, set idle_sessions in the agent file"
+            );
+            log::warn!("{}", self.server.describe(warning));
+        }
+        // The tasks go on if the call that waits for them is dropped.
+        join_all(
+            excess
+                .into_iter()
+                .filter_map(|session| self.close_later(session)),
+        )
+        .await;
+    }
+
+    /// How many idle sessions stay open: in all, and of conversations without a name.
+    fn limits(&self) -> (usize, usize) {
+        match self.max_idle {
+            Some(limit) => (limit, limit),
+            None if self.is_server_limited.load(Ordering::Relaxed) => (FEW_IDLE, FEW_IDLE),
+            None => (MANY_IDLE, FEW_IDLE),
+        }
     }
 
     fn remove_one_idle(&self) -> Option<(Conversation, PoolEntry)> {
@@ -134,25 +186,43 @@ impl SessionPool {
             entries.remove(conversation);
             return;
         }
-        let idle = entries.iter().filter(|(_, entry)| entry.active_runs == 0);
-        if idle.clone().count() <= self.max_idle {
-            return;
-        }
-        // The conversation that has just run has had no chance to be continued.
-        let first = idle.min_by_key(|(owner, entry)| {
-            (*owner == conversation, entry.has_priority(), entry.last_use)
-        });
-        if let Some(owner) = first.map(|(owner, _)| owner.clone())
-            && let Some(entry) = entries.remove(&owner)
-        {
-            self.close_later(entry.session);
+        let (max_all, max_unnamed) = self.limits();
+        let newest = Some(conversation);
+        let mut excess = remove_excess(&mut entries, max_unnamed, newest, |entry| !entry.is_named);
+        excess.extend(remove_excess(&mut entries, max_all, newest, |_| true));
+        for session in excess {
+            self.close_later(session);
         }
     }
 
-    fn close_later(&self, session: Arc<OwnSession>) {
-        if let Ok(runtime) = Handle::try_current() {
-            let server = Arc::clone(&self.server);
-            runtime.spawn(async move { server.close_own(&session).await });
+    fn close_later(&self, session: Arc<OwnSession>) -> Option<JoinHandle<()>> {
+        let runtime = Handle::try_current().ok()?;
+        let server = Arc::clone(&self.server);
+        Some(runtime.spawn(async move { server.close_own(&session).await }))
+    }
+}
+
+/// Removes idle sessions of one kind until `limit` are left. The `newest` conversation goes last,
+/// because it has had no chance to be continued.
+fn remove_excess(
+    entries: &mut HashMap<Conversation, PoolEntry>,
+    limit: usize,
+    newest: Option<&Conversation>,
+    is_of_kind: fn(&PoolEntry) -> bool,
+) -> Vec<Arc<OwnSession>> {
+    let mut removed = Vec::new();
+    loop {
+        let idle = entries
+            .iter()
+            .filter(|(_, entry)| entry.active_runs == 0 && is_of_kind(entry));
+        if idle.clone().count() <= limit {
+            return removed;
+        }
+        let first = idle.min_by_key(|(owner, entry)| {
+            (Some(*owner) == newest, entry.has_priority(), entry.last_use)
+        });
+        if let Some(owner) = first.map(|(owner, _)| owner.clone()) {
+            removed.extend(entries.remove(&owner).map(|entry| entry.session));
         }
     }
 }

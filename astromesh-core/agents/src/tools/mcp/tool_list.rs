@@ -21,6 +21,9 @@ const REFRESH_WAIT: Duration = Duration::from_secs(1);
 /// How long a listing goes on. Some servers do one thing at a time.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// After an outage of this length, the sessions at a server count as lost, so conversations move.
+const LONG_OUTAGE: Duration = Duration::from_secs(30);
+
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The tools of one server of an agent.
@@ -43,9 +46,54 @@ struct ListState {
     listing_since: Option<Instant>,
     /// Whether a listing has ended since the start, and since the last failed call.
     is_checked: bool,
-    is_failing: bool,
+    health: ServerHealth,
+    /// Whether the last good list came in a session.
+    has_sessions: bool,
+    active_calls: usize,
+    /// Whether calls explain why the listing in flight is slow: the last call that ended meanwhile
+    /// had a result, or none has ended and an earlier one still runs.
+    is_busy: bool,
     /// It stays after a recovery.
     last_error: Option<String>,
+}
+
+/// What the listings say about a server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum ServerHealth {
+    #[default]
+    Working,
+    /// It has been failing since then, and may come back with its sessions.
+    Interrupted(Instant),
+    /// It is failing, and has no sessions that are worth waiting for.
+    Down,
+}
+
+impl ListState {
+    fn is_failing(&self) -> bool {
+        self.health != ServerHealth::Working
+    }
+}
+
+/// A call in flight. If it is dropped without a result, as after a timeout, the server is checked.
+pub(crate) struct ActiveCall<'a> {
+    list: &'a ToolList,
+    has_result: bool,
+}
+
+impl ActiveCall<'_> {
+    pub(crate) fn end(mut self, has_result: bool) {
+        self.has_result = has_result;
+    }
+}
+
+impl Drop for ActiveCall<'_> {
+    fn drop(&mut self) {
+        self.list.state.send_modify(|state| {
+            state.active_calls -= 1;
+            state.is_busy = self.has_result;
+            state.is_checked &= self.has_result;
+        });
+    }
 }
 
 /// What has begun a listing.
@@ -94,7 +142,7 @@ impl ToolList {
 
     /// Whether the last listing has failed.
     pub(crate) fn is_failing(&self) -> bool {
-        self.state.borrow().is_failing
+        self.state.borrow().is_failing()
     }
 
     /// Why it is failing, or was so last.
@@ -102,9 +150,19 @@ impl ToolList {
         self.state.borrow().last_error.clone()
     }
 
-    /// Has the server checked, because a call got no result.
-    pub(crate) fn request_check(&self) {
-        self.state.send_modify(|state| state.is_checked = false);
+    /// Whether conversations may have state at the server. Before the first listing, they may.
+    pub(crate) fn may_have_sessions(&self) -> bool {
+        let state = self.state.borrow();
+        state.health != ServerHealth::Down && (state.has_sessions || state.tools.is_none())
+    }
+
+    /// Counts a call of a tool until the result is dropped.
+    pub(crate) fn begin_call(&self) -> ActiveCall<'_> {
+        self.state.send_modify(|state| state.active_calls += 1);
+        ActiveCall {
+            list: self,
+            has_result: false,
+        }
     }
 
     /// Lists the tools whenever the server is not known to work. Never ends.
@@ -113,11 +171,11 @@ impl ToolList {
         loop {
             // The pause comes first, because the server may start together with the node.
             sleep(pause).await;
-            self.wait_until(|state| state.is_failing || !state.is_checked)
+            self.wait_until(|state| state.is_failing() || !state.is_checked)
                 .await;
             self.begin_listing(Trigger::HealthCheck);
             self.wait_until(|state| state.listing_since.is_none()).await;
-            pause = if self.is_failing() {
+            pause = if self.state.borrow().health == ServerHealth::Down {
                 LIST_TTL.min(2 * pause)
             } else {
                 FIRST_PAUSE
@@ -136,6 +194,7 @@ impl ToolList {
             Some(since) => began = since,
             None => {
                 state.listing_since = Some(began);
+                state.is_busy = state.active_calls > 0;
                 tokio::spawn(Arc::clone(self).list(trigger));
             }
         });
@@ -149,11 +208,10 @@ impl ToolList {
             match result {
                 Ok(Ok(listing)) => self.record_success(state, listing),
                 Ok(Err(error)) => self.record_failure(state, error, trigger),
-                // The server may only be busy, and runs have their tools.
-                Err(_) if state.tools.is_some() => {}
+                Err(_) if state.is_busy => {}
                 Err(_) => self.record_failure(state, self.describe_timeout(LIST_TIMEOUT), trigger),
             }
-            if state.is_failing || state.page_error.is_some() {
+            if state.is_failing() || state.page_error.is_some() {
                 // A server that fails at once may only restart, and costs a run no time.
                 state.fresh_until = Some(Instant::now() + LIST_TTL.min(3 * began.elapsed()));
             } else if trigger == Trigger::Run {
@@ -181,18 +239,19 @@ impl ToolList {
         }
         tools.truncate(MAX_TOOLS);
         state.tools = Some(tools);
-        if state.is_failing {
+        if state.is_failing() {
             log::info!(
                 "agent {}: {}",
                 self.agent,
                 self.server.describe("lists its tools again")
             );
         }
-        state.is_failing = false;
+        state.health = ServerHealth::Working;
+        state.has_sessions = listing.has_session;
     }
 
     fn record_failure(&self, state: &mut ListState, error: String, trigger: Trigger) {
-        if !state.is_failing {
+        if !state.is_failing() {
             log::warn!(
                 "agent {} cannot reach its tools: {}",
                 self.agent,
@@ -200,10 +259,16 @@ impl ToolList {
             );
         }
         // Each new text makes all nodes request the list of this one, so runs do not change it.
-        if !state.is_failing || trigger == Trigger::HealthCheck {
+        if !state.is_failing() || trigger == Trigger::HealthCheck {
             state.last_error = Some(error);
         }
-        state.is_failing = true;
+        state.health = match state.health {
+            ServerHealth::Working if state.has_sessions => {
+                ServerHealth::Interrupted(Instant::now())
+            }
+            ServerHealth::Interrupted(since) if since.elapsed() < LONG_OUTAGE => state.health,
+            _ => ServerHealth::Down,
+        };
     }
 
     fn describe_timeout(&self, limit: Duration) -> String {

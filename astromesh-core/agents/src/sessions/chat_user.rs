@@ -1,0 +1,31 @@
+//! The person to whom a chat belongs. A chat has no session id, so this is its only name.
+
+use crate::run::CHAT_USER;
+use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::identity::session_owner::hmac_digits;
+use hyper::HeaderMap;
+use hyper::header::HeaderValue;
+
+/// The values of the field `user`, as JSON, that name nobody.
+const NOBODY: [&str; 2] = ["null", r#""""#];
+
+/// Marks a run as that of a chat. `user` is the field of the request, as JSON.
+pub(crate) fn write(headers: &mut HeaderMap, user: &str) {
+    let digits = hash(&ClientName::of_request(headers), user);
+    let value = HeaderValue::from_str(&digits).expect("digits are visible ASCII");
+    headers.insert(CHAT_USER, value);
+}
+
+/// The hash of the person, if this is the run of a chat whose request or client names one.
+pub(crate) fn named(headers: &HeaderMap) -> Option<&str> {
+    let digits = headers.get(CHAT_USER)?.to_str().ok()?;
+    let client = ClientName::of_request(headers);
+    // A client with the scope `users` is named `TOKEN/USER`.
+    let is_person = client.as_str().contains('/') && !client.is_batch();
+    let has_user = NOBODY.iter().all(|user| hash(&client, user) != digits);
+    (is_person || has_user).then_some(digits)
+}
+
+fn hash(client: &ClientName, user: &str) -> String {
+    hmac_digits(client.as_str().as_bytes(), user.as_bytes())
+}

@@ -1,0 +1,149 @@
+//! A conversation stays on the worker that has its MCP session, unless that does harm.
+
+use super::{agent, ask, model, result};
+use crate::support::agent_nodes::gateway;
+use crate::support::{STEADY, folder_with_agent, post, settings_with, wait_for_members};
+use astromeshd::Daemon;
+use lab::servers::scripted::{MockServer, reply};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+/// Two workers with one slot each. The MCP server of each answers with the name of its worker.
+struct Mesh {
+    gateway: Daemon,
+    /// The worker whose server answers 502.
+    failing: Arc<Mutex<String>>,
+    _workers: Vec<(Daemon, MockServer, TempDir)>,
+    _model: MockServer,
+}
+
+impl Mesh {
+    async fn start(has_sessions: bool) -> Self {
+        let (model, gateway) = (model().await, gateway().await);
+        let spec = format!(
+            "providers: [{{name: p, base_url: '{}', models: [m]}}]\nmesh: {{enabled: true, {STEADY}, seeds: [{}]}}",
+            model.url("/v1"),
+            gateway.url()
+        );
+        let failing = Arc::new(Mutex::new(String::new()));
+        let mut workers = Vec::new();
+        for name in ["one", "two"] {
+            let failing = Arc::clone(&failing);
+            let shop = MockServer::new(move |request, before| {
+                if *failing.lock().unwrap() == name {
+                    return reply(502, "text/plain", "");
+                }
+                let is_latest = request.headers.contains_key("mcp-method");
+                if has_sessions && is_latest || request.method == "DELETE" {
+                    return reply(400, "text/plain", "");
+                }
+                if request.json()["params"]["arguments"]["item"] == "hang" {
+                    return None;
+                }
+                let mut response = result(request, name)?;
+                if request.json()["method"] == "initialize" {
+                    response
+                        .headers_mut()
+                        .insert("mcp-session-id", before.into());
+                }
+                Some(response)
+            })
+            .await;
+            let file = agent(&shop, "timeout_seconds: 10") + "\n  parallel: 1";
+            let folder = folder_with_agent("ana", &file);
+            let worker = Daemon::start(settings_with(&folder, name, &spec, &[])).await;
+            workers.push((worker.unwrap(), shop, folder));
+        }
+        wait_for_members(&[&gateway, &workers[0].0, &workers[1].0]).await;
+        sleep(Duration::from_secs(8)).await;
+        Self {
+            gateway,
+            failing,
+            _workers: workers,
+            _model: model,
+        }
+    }
+
+    fn set_failing(&self, worker: &str) {
+        worker.clone_into(&mut self.failing.lock().unwrap());
+    }
+
+    async fn chat(&self, user: Option<&str>, text: &str) -> String {
+        let messages = json!([{"role": "user", "content": text}]);
+        let body = json!({"model": "agent/ana", "user": user, "messages": messages});
+        let answer = post(&self.gateway, "/v1/chat/completions", &body.to_string()).await;
+        let answer: Value = answer.json().unwrap();
+        answer["choices"][0]["message"]["content"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    }
+}
+
+fn other(worker: &str) -> &'static str {
+    if worker == "one" { "two" } else { "one" }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_long_outage_moves_a_session() {
+    let mesh = Mesh::start(true).await;
+    let home = ask(&mesh.gateway, "a", "1").await;
+    for (seconds, expected) in [
+        (9, home.clone()),
+        (20, home.clone()),
+        (45, format!("{} (lost)", other(&home))),
+    ] {
+        mesh.set_failing(&home);
+        ask(&mesh.gateway, "a", "1").await;
+        sleep(Duration::from_secs(seconds)).await;
+        for number in 0..8 {
+            let new = format!("{seconds}-{number}");
+            assert_eq!(ask(&mesh.gateway, &new, "1").await, other(&home));
+        }
+        mesh.set_failing("");
+        assert_eq!(ask(&mesh.gateway, "a", "1").await, expected, "{seconds} s");
+        sleep(Duration::from_secs(8)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn chats_spread_unless_they_have_a_user_and_mcp_sessions() {
+    for has_sessions in [true, false] {
+        let mesh = Mesh::start(has_sessions).await;
+        for (user, is_named) in [(Some("eve"), true), (Some(""), false), (None, false)] {
+            let mut workers = BTreeSet::new();
+            for _ in 0..24 {
+                workers.insert(mesh.chat(user, "1").await);
+            }
+            assert_eq!(
+                workers.len() == 1,
+                is_named && has_sessions,
+                "{user:?}: {workers:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chat_goes_elsewhere_while_its_worker_is_full_or_lacks_its_tools() {
+    let mesh = Mesh::start(true).await;
+    let user = Some("eve");
+    let home = mesh.chat(user, "1").await;
+    let expect = async |worker: &str| {
+        sleep(Duration::from_secs(8)).await;
+        for _ in 0..6 {
+            assert_eq!(mesh.chat(user, "1").await, worker);
+        }
+    };
+    tokio::join!(mesh.chat(user, "hang"), expect(other(&home)));
+    expect(&home).await;
+    mesh.set_failing(&home);
+    mesh.chat(user, "1").await;
+    expect(other(&home)).await;
+    mesh.set_failing("");
+    expect(&home).await;
+}
