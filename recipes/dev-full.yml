@@ -112,7 +112,13 @@ services:
 
   prometheus:
     image: ${PROMETHEUS_IMAGE:-prom/prometheus:v2.53.4}
-    command: [--config.file=/etc/prometheus/prometheus.yml, --storage.tsdb.path=/prometheus, --storage.tsdb.retention.time=7d]
+    command:
+      - --config.file=/etc/prometheus/prometheus.yml
+      - --storage.tsdb.path=/prometheus
+      - --storage.tsdb.retention.time=7d
+      # Prometheus stops with the nodes, so it never marks their series as stale. With the default of 5m, the leader from before a
+      # restart would raise AstromeshSplit.
+      - --query.lookback-delta=30s
     restart: unless-stopped
     # For this machine only. PROMETHEUS_PUBLISH=0.0.0.0:9090 lets every host that can reach this machine read the metrics.
     ports: ["${PROMETHEUS_PUBLISH:-127.0.0.1:9090}:9090"]
