@@ -294,9 +294,12 @@ pub struct RoutingStatus {
     /// is healthy, or ejected as a whole.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ejected_for: Vec<String>,
+    /// Whether it is still ejected only because no request has tested it for a minute. That is no problem.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub untested: bool,
     /// The number of failed requests to it.
     pub failures: u64,
-    /// How many recent requests failed, and why. Absent if it is ejected, or if there were not several failures.
+    /// How many recent requests failed, and why. Absent if it is ejected, if there were not several failures, or none in the last minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing: Option<String>,
 }

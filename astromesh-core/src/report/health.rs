@@ -212,7 +212,8 @@ fn service(kind: ServiceKind, name: &str, mut replicas: Vec<ReplicaHealth>) -> S
         ServiceState::Down
     } else if count(ReplicaState::is_problem) > 0 {
         ServiceState::Degraded
-    } else if healthy_replicas == 0 {
+    } else if healthy_replicas == 0 || count(|state| state == ReplicaState::Unknown) > 0 {
+        // Requests avoid a broken server, so the age of its last failure says nothing about a repair.
         ServiceState::Unknown
     } else {
         ServiceState::Healthy

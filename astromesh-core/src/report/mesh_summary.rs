@@ -18,6 +18,10 @@ use crate::report::health::text::{self as health_text, some_of};
 use crate::report::request_kind::named_service;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// For how long a failure is a problem unless it happens again. An idle mesh has no request that could show a recovery.
+pub const CURRENT: Duration = Duration::from_secs(60);
 
 /// How long the recovery of an ejected node is reported, in seconds.
 const RECENT: f64 = 600.0;
@@ -132,7 +136,12 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
     let lost = mesh.lost.iter().map(|answers| {
         let (from, reason, age) = (&answers.from, &answers.reason, age(answers.since_seconds));
         let lost = count(answers.count, "answer");
-        warning(format!("{lost} of {from} lost, {age} ago: {reason}"))
+        let text = format!("{lost} of {from} lost, {age} ago: {reason}");
+        if answers.since_seconds < CURRENT.as_secs_f64() {
+            warning(text)
+        } else {
+            resolved(text)
+        }
     });
     let single = mesh.single_copies.iter();
     let single = single.map(|(machine, models)| single_copies(machine, models));
@@ -478,6 +487,7 @@ fn is_ejected(member: &MemberStatus) -> bool {
     member.status == MemberState::Alive
         && routing.state == RoutingState::Ejected
         && routing.ejected_for.is_empty()
+        && !routing.untested
 }
 
 /// A problem for each name that several members have. One without a heartbeat in the last rounds may be a container that has returned
@@ -538,6 +548,13 @@ fn routing_problem(member: &MemberStatus, unhealthy: &[ServiceHealth]) -> Option
     }
     let since = routing.since_seconds?;
     let (reason, age) = (routing.reason.as_ref()?, age(since));
+    if routing.untested {
+        let text = format!(
+            "{name} has been avoided for {age} ({reason}); further requests show whether it has recovered"
+        );
+        let is_new = routing.ejected_for.is_empty() || !routing.ejected_for.iter().all(is_said);
+        return is_new.then(|| intended(text));
+    }
     if is_ejected(member) {
         let text = format!("{name} ejected for {age}: {reason}; tested until it recovers");
         return Some(warning(text));

@@ -267,6 +267,7 @@ pub fn ejected(name: &str, reason: &str) -> MemberStatus {
             since_seconds: Some(12.0),
             reason: Some(reason.to_owned()),
             ejected_for: Vec::new(),
+            untested: false,
             failures: 5,
             failing: None,
         },

@@ -2,6 +2,7 @@
 
 use crate::Router;
 use astromesh_core::api::{RoutingState, RoutingStatus};
+use astromesh_core::report::mesh_summary::CURRENT;
 use maia::NodeId;
 use maia::selector::Health;
 use parking_lot::Mutex;
@@ -17,7 +18,11 @@ const MAX_KINDS: usize = 8;
 
 /// The nodes that are or were ejected. All others are healthy.
 #[derive(Debug, Default)]
-pub(crate) struct Ejections(Mutex<BTreeMap<NodeId, Ejection>>);
+pub(crate) struct Ejections {
+    nodes: Mutex<BTreeMap<NodeId, Ejection>>,
+    /// How many requests have failed at each node, and when that number last grew.
+    failures: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
+}
 
 /// Why a node is not healthy.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +30,10 @@ pub(crate) struct Cause {
     reason: String,
     /// The kinds of requests that it does not get. Empty if it gets none at all.
     kinds: Vec<String>,
+    /// How many of its ejections are in their pause. Each failed test begins a new one.
+    pauses: usize,
+    /// Health checks test that all the time.
+    is_unreachable: bool,
 }
 
 #[derive(Debug)]
@@ -32,6 +41,8 @@ struct Ejection {
     /// The last one, which stays when the ejection has ended.
     cause: Cause,
     start: Instant,
+    /// When a request or a health check last showed the cause.
+    confirmed: Instant,
     end: Option<Instant>,
     is_logged: bool,
     warned: Option<Instant>,
@@ -47,9 +58,27 @@ enum Change {
 }
 
 impl Ejections {
+    /// Takes in how many requests have failed at each node so far.
+    fn count_failures(&self, totals: impl Iterator<Item = (NodeId, u64)>, now: Instant) {
+        let mut known = self.failures.lock();
+        let before = std::mem::take(&mut *known);
+        for (id, total) in totals {
+            let unchanged = before.get(&id).filter(|(last, _)| *last == total);
+            known.insert(id, unchanged.copied().unwrap_or((total, now)));
+        }
+    }
+
+    /// Whether the last of the `total` failures of a node is still a problem.
+    fn has_current_failure(&self, id: &NodeId, total: u64) -> bool {
+        match self.failures.lock().get(id) {
+            Some((known, at)) if *known == total => at.elapsed() < CURRENT,
+            _ => total > 0,
+        }
+    }
+
     /// The kinds of requests for which a node was last ejected. Empty if it was ejected as a whole.
     fn kinds(&self, id: &NodeId) -> Vec<String> {
-        let nodes = self.0.lock();
+        let nodes = self.nodes.lock();
         let kinds = nodes.get(id).map(|ejection| ejection.cause.kinds.clone());
         kinds.unwrap_or_default()
     }
@@ -61,15 +90,19 @@ impl Ejections {
         is_known: impl Fn(&NodeId) -> bool,
         now: Instant,
     ) -> Vec<(NodeId, Change)> {
-        let mut nodes = self.0.lock();
+        let mut nodes = self.nodes.lock();
         for (id, cause) in unhealthy {
             let mut last = nodes.get_mut(id);
             if let Some(lasting) = last.take_if(|last| last.end.is_none()) {
+                if cause.is_unreachable || cause.pauses > lasting.cause.pauses {
+                    lasting.confirmed = now;
+                }
                 lasting.cause.clone_from(cause);
             } else {
                 let ejection = Ejection {
                     cause: cause.clone(),
                     start: now,
+                    confirmed: now,
                     end: None,
                     is_logged: false,
                     warned: last.and_then(|last| last.warned),
@@ -112,6 +145,7 @@ impl Router {
         let replicas = self.context.loads.failing_replicas().into_iter();
         for replica in replicas.filter(|replica| replica.health != Health::Healthy) {
             let cause = nodes.entry(replica.member).or_default();
+            cause.pauses += usize::from(replica.health == Health::Ejected);
             if cause.kinds.len() < MAX_KINDS {
                 let separator = if cause.kinds.is_empty() { "" } else { "; " };
                 let reason = replica.failures.ejection.unwrap_or_default();
@@ -120,9 +154,14 @@ impl Router {
             }
         }
         for id in self.context.loads.unhealthy() {
-            let reason = self.context.loads.member(&id).failures().ejection;
-            let (reason, kinds) = (reason.unwrap_or_default(), Vec::new());
-            nodes.insert(id, Cause { reason, kinds });
+            let load = self.context.loads.member(&id);
+            let cause = Cause {
+                reason: load.failures().ejection.unwrap_or_default(),
+                kinds: Vec::new(),
+                pauses: usize::from(load.health() == Health::Ejected),
+                is_unreachable: load.health() == Health::Unreachable,
+            };
+            nodes.insert(id, cause);
         }
         nodes
     }
@@ -130,12 +169,13 @@ impl Router {
     /// Returns whether this node sends requests to another one, and why not.
     pub fn routing_status(&self, id: &NodeId) -> RoutingStatus {
         let failures = self.context.loads.member(id).failures();
+        let has_current_failure = self.ejections.has_current_failure(id, failures.total);
         let failing = failures.recent().or_else(|| {
             let replicas = self.context.loads.failing_replicas().into_iter();
             let mut replicas = replicas.filter(|replica| replica.member == *id);
             replicas.find_map(|it| Some(format!("{}: {}", it.kind, it.failures.recent()?)))
         });
-        let nodes = self.ejections.0.lock();
+        let nodes = self.ejections.nodes.lock();
         let ejection = nodes.get(id);
         let is_ejected = ejection.is_some_and(|ejection| ejection.end.is_none());
         let since = ejection.map(|ejection| ejection.end.unwrap_or(ejection.start));
@@ -146,7 +186,10 @@ impl Router {
                 RoutingState::Healthy
             },
             since_seconds: since.map(|since| since.elapsed().as_secs_f64()),
-            failing: failing.filter(|_| !is_ejected),
+            failing: failing.filter(|_| !is_ejected && has_current_failure),
+            untested: is_ejected
+                && !has_current_failure
+                && ejection.is_some_and(|ejection| ejection.confirmed.elapsed() >= CURRENT),
             reason: ejection.map(|ejection| ejection.cause.reason.clone()),
             ejected_for: ejection
                 .filter(|_| is_ejected)
@@ -158,19 +201,23 @@ impl Router {
 
     /// Returns the names of the nodes that are ejected.
     pub fn ejected(&self) -> Vec<String> {
-        let nodes = self.ejections.0.lock();
+        let nodes = self.ejections.nodes.lock();
         let ejected = nodes.iter().filter(|(_, ejection)| ejection.end.is_none());
         ejected.filter_map(|(id, _)| self.name_of(id)).collect()
     }
 
     /// Logs which nodes were ejected or readmitted since the last call.
     pub(crate) fn report_ejections(&self, unhealthy: &BTreeMap<NodeId, Cause>) {
+        let failures = self.context.loads.failures().into_iter();
+        let totals = failures.map(|(id, failures)| (id, failures.total));
+        self.ejections.count_failures(totals, Instant::now());
         let is_known = |id: &NodeId| self.name_of(id).is_some();
         for (id, change) in self.ejections.review(unhealthy, is_known, Instant::now()) {
             let name = self.name_of(&id).unwrap_or_default();
             let (kind, message, reason) = match change {
                 Change::Ejected => {
-                    let Cause { reason, kinds } = unhealthy.get(&id).cloned().unwrap_or_default();
+                    let Cause { reason, kinds, .. } =
+                        unhealthy.get(&id).cloned().unwrap_or_default();
                     // The only replica of an agent or a model still gets all its requests.
                     let message = match kinds.is_empty() {
                         true => format!("ejected, gets no requests: {reason}"),

@@ -33,7 +33,7 @@ fn mesh(members: Vec<MemberStatus>) -> MeshStatus {
 fn a_service_has_the_state_that_follows_from_its_replicas() {
     for (replicas, expected, is_failing) in [
         (&[Healthy, Healthy][..], ServiceState::Healthy, false),
-        (&[Healthy, Unknown], ServiceState::Healthy, false),
+        (&[Healthy, Unknown], ServiceState::Unknown, false),
         (&[Healthy, Failing], ServiceState::Degraded, false),
         (&[Degraded], ServiceState::Degraded, false),
         (&[Unknown, Failing], ServiceState::Degraded, false),
