@@ -28,6 +28,15 @@ impl Models {
         servers.any(lists_it)
     }
 
+    /// Whether some server may answer a request for the model `name`, also with another model.
+    pub async fn may_answer(&self, name: &str) -> bool {
+        let providers = self.providers_here();
+        let nodes = self.nodes(RequestOrigin::Client, &providers, Need::Routing);
+        let (nodes, is_complete) = nodes.await;
+        let mut servers = nodes.iter().flat_map(|node| &node.models);
+        !is_complete || servers.any(|server| names::find(server, name).is_some())
+    }
+
     /// Returns the models of this node and, unless another node asks, those of all others.
     pub async fn list(&self, wanted: &ListRequest) -> ModelList {
         let providers = self.providers_for(wanted.sender.is_local);

@@ -8,8 +8,9 @@ use crate::app::App;
 use astromesh_core::clock;
 use astromesh_core::text::text_file;
 use astromesh_models::LastNames;
+use astromesh_router::LastList;
 use file::State;
-use format::{MeshIdentity, Stored, StoredMember, StoredProvider, start_of_day};
+use format::{MeshIdentity, Stored, StoredMember, StoredProvider, end_of_hour, start_of_day};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -80,7 +81,8 @@ pub(crate) async fn store(app: &App) {
             return;
         }
         let others = app.router.inventory.others();
-        source = Some((others.version(), start_of_day(clock::unix_time().as_secs())));
+        let seen = end_of_hour(clock::unix_time().as_secs());
+        source = Some((others.version(), seen));
         next.dead = mesh.dead_members();
         if source == state.source
             && next.dead == state.written.dead
@@ -89,7 +91,9 @@ pub(crate) async fn store(app: &App) {
             return;
         }
         next.mesh = MeshIdentity::new(&app.settings);
-        next.members = others.last_lists().map(StoredMember::from_list).collect();
+        let present = others.present_lists().map(|list| LastList { seen, ..list });
+        let lists = others.former_lists().cloned().chain(present);
+        next.members = lists.map(StoredMember::from_list).collect();
     }
     if next != state.written {
         let text = serde_json::to_string(&next).expect("texts and numbers always make JSON");

@@ -2,11 +2,13 @@
 
 use crate::support::chats::CHAT;
 use crate::support::{
-    QUICK, eventually, get, post, run, settings_in, wait_for_members, write_agent,
+    QUICK, eventually, get, post, post_with, run, settings_in, wait_for_members, write_agent,
 };
+use astromesh_core::api::CLIENT_HEADER;
 use astromesh_core::clock;
 use astromesh_core::config::settings::Environment;
 use astromeshd::Daemon;
+use hyper::HeaderMap;
 use lab::servers::scripted::{MockServer, reply_json};
 use serde_json::{Value, json};
 use std::fs;
@@ -17,7 +19,9 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 const GATEWAY: &str = "services: {agents: false, inference: false}";
-const DAY: u64 = 24 * 60 * 60;
+const SAMPLE: &str = include_str!("../../../tests/released/0.1.7/node/last_seen.json");
+const HOUR: u64 = 60 * 60;
+const DAY: u64 = 24 * HOUR;
 
 /// A machine with a folder, on which nodes are started.
 struct Machine {
@@ -192,6 +196,9 @@ async fn no_other_model_answers_for_a_stopped_member_also_through_a_new_gateway(
     for node in [&node, &gateway] {
         assert_answer(node, "wanted", "503").await;
         assert_answer(node, "never-listed", "other").await;
+        let error = post(node, CHAT, r#"{"model": "wanted"}"#).await.body;
+        let error = String::from_utf8(error).unwrap();
+        assert!(error.contains("mesh forget desk on attic"), "{error}");
     }
 
     // It returns without its folder, and its server is not ready.
@@ -271,7 +278,6 @@ async fn a_member_returns_at_a_new_address_and_its_namesake_does_not_stand_in() 
 
 #[tokio::test(start_paused = true)]
 async fn a_released_file_keeps_the_dead_for_a_day_and_names_for_30_days() {
-    const SAMPLE: &str = include_str!("../../../tests/released/0.1.7/node/last_seen.json");
     let (loading, other) = (Llama::start("own").await, Llama::start("other").await);
     *loading.model.lock().unwrap() = None;
     for (age, is_dead, answer) in [
@@ -292,6 +298,71 @@ async fn a_released_file_keeps_the_dead_for_a_day_and_names_for_30_days() {
         for model in ["own", "wanted", "its-alias"] {
             assert_answer(&node, model, answer).await;
         }
+    }
+}
+
+/// The file of a node that remembers ten pods with the agent `coder` and the model `wanted`. `pod-0` was the last one, at `seen`.
+fn file_with_pods(seen: u64) -> String {
+    let pods = (0..10).map(|number| {
+        let (name, server) = (format!("pod-{number}"), json!({"name": "p", "models": ["wanted"]}));
+        json!({"node_id": format!("id-{number}"), "name": name, "seen": seen - 2 * number, "agents": ["coder"], "servers": [server]})
+    });
+    let mut file: Value = serde_json::from_str(SAMPLE).unwrap();
+    json!({"mesh": file["mesh"].take(), "members": Value::from_iter(pods)}).to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_day_a_name_is_not_found_unless_another_model_would_answer() {
+    const RUN: &str = "/v1/agents/coder/run";
+    let llama = Llama::start("other").await;
+    for (age, servers, expected) in [
+        (23 * HOUR, &[][..], [503, 503, 503]),
+        (25 * HOUR, &[], [404, 404, 404]),
+        (25 * HOUR, &[&llama], [404, 503, 503]),
+    ] {
+        let machine = Machine::member("attic", &[], &providers(servers));
+        // An odd time is not midnight, which stands for a whole day.
+        machine.store(&file_with_pods((clock::unix_time().as_secs() - age) | 1));
+        let node = machine.restart(machine.start().await).await;
+        let of_cli = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/0.1.7".parse().unwrap())]);
+        let answers = [
+            run(&node, "coder", "hi").await,
+            post_with(&node.url(), RUN, r#"{"query": "hi"}"#, of_cli).await,
+            post(&node, CHAT, r#"{"model": "wanted"}"#).await,
+        ];
+        for (answer, status) in answers.into_iter().zip(expected) {
+            let text = String::from_utf8(answer.body).unwrap();
+            assert_eq!(answer.status, status, "{age}: {text}");
+            let advice = if status == 404 {
+                "last seen 1d ago on pod-0"
+            } else {
+                "mesh forget pod-0 on attic"
+            };
+            assert!(
+                text.contains(advice) && text.contains("7 more") && !text.contains("pod-3"),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_time_that_a_release_has_rounded_down_does_not_shorten_the_day() {
+    let machine = Machine::member("attic", &[], "");
+    machine.store(&file_with_pods(
+        ((clock::unix_time().as_secs() + HOUR) / DAY - 1) * DAY,
+    ));
+    assert_eq!(run(&machine.start().await, "coder", "hi").await.status, 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn former_members_that_shared_an_address_can_each_be_forgotten() {
+    let machine = Machine::member("attic", &[], "");
+    let url = format!(r#""url":"http://{}","agents""#, lab::free_address());
+    machine.store(&file_with_pods(clock::unix_time().as_secs()).replace(r#""agents""#, &url));
+    let node = machine.start().await;
+    for name in ["pod-0", "pod-1"] {
+        forget(&node, name).await;
     }
 }
 

@@ -4,10 +4,11 @@ use crate::call::ModelCall;
 use crate::fit::ServerFit;
 use crate::names::NameMatch;
 use crate::request::Wanted;
-use crate::{ApiFormat, Models};
+use crate::{ApiFormat, ModelRequest, Models, Providers};
+use astromesh_core::api::{ModelServer, NodeServers};
 use astromesh_core::http::response::Response;
 use astromesh_core::text::excerpt;
-use astromesh_router::Need;
+use astromesh_router::{FormerMembers, Need};
 use std::time::Duration;
 
 /// When a client may ask again if servers that may have its model are absent.
@@ -30,12 +31,12 @@ impl ModelCall {
         if servers.any(|server| ServerFit::of(server, &wanted).is_some()) {
             return Ok(());
         }
-        let mut reasons = models.unavailable_nodes(&wanted);
+        let mut reasons = models.unavailable_nodes(FormerMembers::Expected, &wanted);
         if !is_complete {
             reasons.push("some nodes have not sent the lists of their models yet".to_owned());
         }
         if reasons.is_empty() {
-            return Err(request.not_found(&models.names(&providers)));
+            return Err(models.not_found(request, &providers));
         }
         let (model, reasons) = (excerpt(&request.model), reasons.join("; "));
         let message = format!("no available node has the model {model:?} ({reasons}): ask again");
@@ -45,14 +46,31 @@ impl ModelCall {
 
 impl Models {
     /// The other nodes that list the model or did so, each with the reason why it cannot run it now.
-    pub(crate) fn unavailable_nodes(&self, wanted: &Wanted) -> Vec<String> {
-        self.router.unavailable_nodes(|_, list| {
-            let mut servers = list.models.iter();
-            let server = servers.find(|server| {
-                let fit = ServerFit::of(server, wanted);
-                fit.is_some_and(|fit| fit.name != NameMatch::Unlisted)
-            })?;
-            Some(server.trouble.clone())
+    pub(crate) fn unavailable_nodes(&self, former: FormerMembers, wanted: &Wanted) -> Vec<String> {
+        self.router.unavailable_nodes(former, |_, list| {
+            Some(listing_server(list, wanted)?.trouble.clone())
         })
     }
+
+    /// The response if neither these `providers` nor another node has the model of `request`.
+    pub(crate) fn not_found(&self, request: &ModelRequest, providers: &Providers) -> Response {
+        let (names, wanted) = (self.names(providers), request.wanted());
+        let known: Vec<&str> = names.iter().map(String::as_str).collect();
+        let last_seen = self
+            .router
+            .last_seen(|list| listing_server(list, &wanted).is_some());
+        ApiFormat::of(request.api).model_not_found(
+            &request.model,
+            request.provider.as_deref(),
+            last_seen.as_deref(),
+            &known,
+        )
+    }
+}
+
+/// A server of the `node` that lists the model.
+fn listing_server<'a>(node: &'a NodeServers, wanted: &Wanted) -> Option<&'a ModelServer> {
+    node.models.iter().find(|server| {
+        ServerFit::of(server, wanted).is_some_and(|fit| fit.name != NameMatch::Unlisted)
+    })
 }

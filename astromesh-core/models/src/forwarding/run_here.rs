@@ -11,7 +11,8 @@ use astromesh_core::api::{
 use astromesh_core::http::Body;
 use astromesh_core::http::response::Response;
 use astromesh_router::{
-    Admission, FailedRuns, FindQueues, LocalRunner, NotRun, Rejection, Target, queue_time,
+    Admission, ErrorResponses, FailedRuns, FindQueues, LocalRunner, NotRun, Rejection, Target,
+    queue_time,
 };
 use astromesh_telemetry::metrics::ObservedRequest;
 use astromesh_telemetry::requests::Recorder;
@@ -145,9 +146,17 @@ impl ModelTarget<'_> {
                 Err(NoProvider::Rejected(rejection))
                     if self.is_of_other_node && rejection.status == StatusCode::NOT_FOUND =>
                 {
+                    let mut reasons = self.unavailable();
+                    if reasons.is_empty() {
+                        if self.best_present_name().is_none() {
+                            return Err(NotRun::Rejected(rejection));
+                        }
+                        reasons.push("the node that had it is missing".to_owned());
+                    }
                     let reason = format!(
-                        "No available node provides {} (the node that had it is missing)",
-                        self.description()
+                        "No available node provides {} ({})",
+                        self.description(),
+                        reasons.join("; ")
                     );
                     return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, reason)
                         .with_retry_after(RETRY_AFTER)

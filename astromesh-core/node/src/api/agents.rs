@@ -6,10 +6,12 @@ use crate::api::recorded_request::NotCounted;
 use crate::app::App;
 use astromesh_agents::{RunReply, agent_name};
 use astromesh_core::api::{CLIENT_HEADER, ROUTED_TO_HEADER, ServiceKind};
-use astromesh_core::http::response::{json, not_found};
+use astromesh_core::http::response::{Response, json, not_found, unavailable};
 use astromesh_models::ECHO;
+use astromesh_router::FormerMembers;
 use astromesh_telemetry::requests::Recorder;
 use hyper::StatusCode;
+use std::time::Duration;
 
 /// `POST /v1/agents/{name}/run`
 pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
@@ -49,9 +51,31 @@ pub(crate) async fn run(call: Call<'_>) -> HandlerResult {
         && response.status() == StatusCode::NOT_FOUND
         && !response.headers().contains_key(ROUTED_TO_HEADER)
     {
+        Box::pin(refuse_model_for_former_agent(app, agent.as_str())).await?;
         response.extensions_mut().insert(NotCounted);
     }
     Ok(response)
+}
+
+/// Returns 503 if a former member had the agent `name`, and a model would answer `astromeshctl run` in its place.
+async fn refuse_model_for_former_agent(app: &App, name: &str) -> Result<(), Response> {
+    if !is_known_agent(app, name) {
+        return Ok(());
+    }
+    let reasons = app
+        .router
+        .unavailable_nodes(FormerMembers::Remembered, |_, list| {
+            list.agents
+                .iter()
+                .any(|agent| agent.name == name)
+                .then_some(None)
+        });
+    if reasons.is_empty() || !app.models.may_answer(name).await {
+        return Ok(());
+    }
+    let reasons = reasons.join("; ");
+    let detail = format!("No available node provides agent {name:?} ({reasons})");
+    Err(unavailable(&detail, Duration::from_secs(2)))
 }
 
 /// Whether this node is in no mesh, knows a model `name`, and has never known such an agent. Until it has found its mesh, and while

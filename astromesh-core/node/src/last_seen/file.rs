@@ -19,7 +19,7 @@ pub(crate) struct LastSeen {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) written: Stored,
-    /// The version of the members' lists in `written`, and the day. Thousands of names are
+    /// The version of the members' lists in `written`, and the hour. Thousands of names are
     /// compared only if one of the two has changed.
     pub(super) source: Option<(u64, u64)>,
     pub(super) is_failing: bool,

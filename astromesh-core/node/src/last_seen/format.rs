@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+const HOUR: u64 = 60 * 60;
+const DAY: u64 = 24 * HOUR;
+
 #[derive(Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Stored {
@@ -57,9 +60,14 @@ pub(super) struct StoredProvider {
     pub(super) models: Vec<String>,
 }
 
-/// Rounds a time down, so that a mesh without changes causes one write a day.
+/// Rounds a time down, so that a provider without changes causes one write a day.
 pub(super) fn start_of_day(seconds: u64) -> u64 {
-    seconds - seconds % (24 * 60 * 60)
+    seconds - seconds % DAY
+}
+
+/// Rounds a time up to the last second of its hour. If this node is killed, it has seen its members until then at the latest.
+pub(super) fn end_of_hour(seconds: u64) -> u64 {
+    seconds - seconds % HOUR + (HOUR - 1)
 }
 
 impl MeshIdentity {
@@ -88,7 +96,7 @@ impl StoredMember {
             name: list.servers.node.clone(),
             url: list.url,
             namesakes: list.namesakes,
-            seen: start_of_day(list.seen),
+            seen: list.seen,
             agents: list
                 .servers
                 .agents
@@ -116,11 +124,16 @@ impl StoredMember {
             models: self.servers.iter().map(StoredServer::to_server).collect(),
             ..NodeServers::default()
         };
+        let mut seen = self.seen;
+        if seen == start_of_day(seen) {
+            // Release 0.1.7 stores only the day.
+            seen = seen.saturating_add(DAY - 1);
+        }
         LastList {
             node_id: self.node_id.clone(),
             url: self.url.clone(),
             namesakes: self.namesakes,
-            seen: self.seen,
+            seen,
             servers: Arc::new(servers),
         }
     }

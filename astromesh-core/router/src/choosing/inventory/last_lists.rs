@@ -1,5 +1,5 @@
-//! The last lists of nodes that are no members any more. Their agents and models are not unknown,
-//! only away: clients get 503, and no server that takes any name answers in their place.
+//! The last lists of nodes that are no members any more. For a day, their agents and models are only away, and clients get 503. For
+//! 30 days, no other model answers in their place.
 
 use super::{Inventory, Need, OtherNode, OtherNodes};
 use crate::Router;
@@ -21,7 +21,7 @@ pub struct LastList {
     pub url: String,
     /// How many other members of its name were alive together with it.
     pub namesakes: usize,
-    /// When it was last a member, in Unix seconds.
+    /// When it was last a member at the latest, in Unix seconds.
     pub seen: u64,
     /// Its name, its agents and its model servers.
     pub servers: Arc<NodeServers>,
@@ -76,6 +76,8 @@ impl Inventory {
     pub fn review(&self, mesh: &Membership) {
         let view = mesh.view();
         let has_left = mesh.has_left_members_behind();
+        let is_forgotten =
+            |list: &LastList| Url::new(&list.url).is_ok_and(|url| view.is_forgotten(&url));
         let is_over = |list: &LastList| {
             let is_asleep = || {
                 mesh.machines
@@ -83,8 +85,7 @@ impl Inventory {
                     .iter()
                     .any(|(_, machine)| machine.name == list.servers.node)
             };
-            let is_forgotten = Url::new(&list.url).is_ok_and(|url| view.is_forgotten(&url));
-            has_left || is_forgotten || (are_names_expired(list.seen) && !is_asleep())
+            has_left || is_forgotten(list) || (are_names_expired(list.seen) && !is_asleep())
         };
         let known = self.others();
         let has_new_namesake = known
@@ -92,6 +93,10 @@ impl Inventory {
             .iter()
             .any(|(id, node)| mesh.namesakes(id) > node.namesakes);
         if has_new_namesake || known.removed.iter().any(|(list, _)| is_over(list)) {
+            // Containers inherit addresses, so one command can end several lists. Those for the other names must succeed too.
+            for list in known.former_lists().filter(|list| is_forgotten(list)) {
+                mesh.add_forgotten(&list.node_id, &list.servers.node);
+            }
             self.change(|others| {
                 others.removed.retain(|(list, _)| !is_over(list));
                 for (id, node) in &mut others.nodes {
@@ -117,7 +122,7 @@ impl Router {
         // The member may have been removed just now.
         self.request_servers(Need::Routing);
         let known = self.inventory.others();
-        let lists = known.removed.iter().map(|(list, _)| list);
+        let lists = known.former_lists();
         let with_id = lists.clone().find(|list| list.node_id == who);
         // An earlier start of the node may have left a list too.
         let is_meant = |list: &LastList| match with_id {
@@ -139,16 +144,16 @@ impl OtherNodes {
         self.removed.iter().map(|(list, _)| &list.servers)
     }
 
-    /// The last lists of former and present members, for [`Inventory::remember`] at the next start.
-    pub fn last_lists(&self) -> impl Iterator<Item = LastList> {
-        let present = self
-            .nodes
+    /// The same with what is known of their nodes.
+    pub fn former_lists(&self) -> impl Iterator<Item = &LastList> + Clone {
+        self.removed.iter().map(|(list, _)| list)
+    }
+
+    /// The lists of the present members, for [`Inventory::remember`] at the next start.
+    pub fn present_lists(&self) -> impl Iterator<Item = LastList> {
+        self.nodes
             .iter()
-            .filter_map(|(id, node)| node.last_list(id));
-        self.removed
-            .iter()
-            .map(|(list, _)| list.clone())
-            .chain(present)
+            .filter_map(|(id, node)| node.last_list(id))
     }
 
     /// Keeps the list of a node that no longer exists, in place of an earlier one of the same node.
