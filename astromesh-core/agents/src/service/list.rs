@@ -6,7 +6,7 @@ use astromesh_core::api::{
     AgentList, AgentServer, AgentStatus, Carrier, HOPS_HEADER, MemberState, UnavailableAgent,
 };
 use astromesh_core::http::response::{Response, error_response, json};
-use astromesh_router::Need;
+use astromesh_router::{FormerMembers, Need};
 use hyper::{HeaderMap, StatusCode};
 use maia::view::Status;
 use maia::wire::NODE_ID_HEADER;
@@ -52,16 +52,17 @@ impl Agents {
 
     /// The other nodes that have the agent, or had it, and why each cannot run it now.
     pub(crate) fn unavailable_nodes(&self, agent: &Label) -> Vec<String> {
-        self.router.unavailable_nodes(|member, list| {
-            // A node does not advertise what it cannot run.
-            if member.is_some_and(|member| member.agents().contains(agent)) {
-                return Some(None);
-            }
-            let mut servers = list.agents.iter();
-            let server = servers.find(|server| server.name == agent.as_str())?;
-            let trouble = server.trouble.clone();
-            Some(trouble.or_else(|| Some("not available now".to_owned())))
-        })
+        self.router
+            .unavailable_nodes(FormerMembers::Expected, |member, list| {
+                // A node does not advertise what it cannot run.
+                if member.is_some_and(|member| member.agents().contains(agent)) {
+                    return Some(None);
+                }
+                let mut servers = list.agents.iter();
+                let server = servers.find(|server| server.name == agent.as_str())?;
+                let trouble = server.trouble.clone();
+                Some(trouble.or_else(|| Some("not available now".to_owned())))
+            })
     }
 
     /// The agents of all nodes, or of this one if another node asks with these headers.
