@@ -269,6 +269,10 @@ async fn forget_removes_dead_members_by_name_or_id() {
     }
     let unknown = run_cli_at(&url, "mesh forget eve").await;
     assert_eq!((unknown.code, unknown.stdout.as_str()), (1, ""));
+    assert!(
+        unknown.stderr.contains("repeat this command"),
+        "{unknown:?}"
+    );
     assert!(unknown.stderr.contains("no member \"eve\""), "{unknown:?}");
 
     bob.kill().await;
@@ -278,7 +282,7 @@ async fn forget_removes_dead_members_by_name_or_id() {
     assert_eq!(
         done.stdout,
         format!(
-            "{url} removed bob ({id}) from its member list; the other nodes follow within seconds\n"
+            "{url} removed bob ({id}) from its member list; if clients still get an error that names it, repeat this command on the node that the error names\n"
         )
     );
     assert_eq!(ana.view().expect("a mesh").members.len(), 1);

@@ -1,4 +1,4 @@
-//! The command `mesh forget`: takes a node that will not return off the lists of all nodes.
+//! The command `mesh forget`: takes a node that will not return off the lists.
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandOutput, CommandResult};
@@ -9,14 +9,18 @@ use astromesh_client::status::{find_departed, find_member, mesh_of};
 use astromesh_core::api::Forgotten;
 use astromesh_core::text::one_line;
 
-/// Takes a node that is dead, has left or is asleep off the lists of all nodes.
+/// Gossip does not reach a node that is off, and says nothing of an address that another member has now.
+const REPEAT: &str = "if clients still get an error that names it, repeat this command on the node that the error names";
+
+/// Takes a node that is dead, has left or is asleep off the lists.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "forget",
     help_triggers("-h", "--help"),
     example = "astromeshctl mesh forget worker-2",
-    note = "Without this command, a node that is dead or has left is listed for a day.",
+    note = "Without this command, a node that is dead or has left is listed for a day, and its agents and models give 503. For 30 days, no other model answers in their place.",
+    note = "The other nodes follow, unless they are off or another member has its address. The errors of clients then name the node on which to repeat the command.",
     note = "No member calls its address again, so the machine can join another mesh.",
     note = "A member that is still running returns. To revoke the access of a machine, use `mesh remove`.",
     note = r#"With --json, the command prints `{{"forgotten":true,"name":"…","node_id":"…","url":"…"}}`."#
@@ -38,7 +42,7 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         })
         .to_string(),
         false => format!(
-            "{url} removed {} ({}) from its member list; the other nodes follow within seconds",
+            "{url} removed {} ({}) from its member list; {REPEAT}",
             one_line(name),
             one_line(node_id)
         ),
@@ -60,7 +64,9 @@ async fn forget(who: &str, daemon: &DaemonClient) -> Result<Forgotten, ClientErr
     match daemon.forget_member(who).await {
         Err(ClientError::Refused {
             status: 400 | 404, ..
-        }) => Err(unknown),
+        }) => Err(ClientError::UnknownMember {
+            why: format!("{unknown}; {REPEAT}"),
+        }),
         result => result,
     }
 }
