@@ -329,8 +329,8 @@ fn doctor_names_each_problem_and_what_to_do() {
     let expected = "\
 ok  ready        http://here takes requests
 ok  settings     nothing is ignored, and the limits of the system are high enough
-ok  agents       0 agents
-ok  models       0 providers
+ok  agents       0 agents on this node
+ok  models       0 providers on this node
 !   address      this node advertises http://127.0.0.1:1, where it cannot be reached: connection refused; set ASTROMESH_ADVERTISE
 ok  members      2 nodes alive
 !   connections  gateway: cannot be reached from here: connection refused

@@ -136,3 +136,36 @@ async fn doctor_explains_a_seed_and_a_server_at_the_own_address() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn all_views_say_how_to_name_a_model_server_until_the_mesh_has_one() {
+    let node = start_member("one", "full", &[]).await;
+    let hints = async || {
+        let client = astromesh_core::http::Client::new(lab::PATIENCE);
+        let page = client
+            .send(
+                &node.url(),
+                "GET".parse().expect("a method"),
+                "/?view=overview",
+                None,
+            )
+            .await
+            .expect("a page");
+        let mut texts = vec![String::from_utf8(page.body).expect("text")];
+        for command in ["models", "doctor"] {
+            texts.push(run_cli_at(&local_url(&node), command).await.stdout);
+        }
+        texts
+            .iter()
+            .filter(|text| text.contains("OLLAMA_HOST"))
+            .count()
+    };
+    assert_eq!(hints().await, 3);
+    let doctor = run_cli_at(&local_url(&node), "doctor").await;
+    assert_eq!(doctor.code, 0, "{doctor:?}");
+    let server =
+        MockServer::with_list(|_, _| reply_json(200, &json!({"data": [{"id": "m"}]}))).await;
+    let variables = environment("gpu", "inference").with("OPENAI_BASE_URL", &server.url("/v1"));
+    let _gpu = start(member_settings(variables, &[&node])).await;
+    eventually("the hints are gone", async || hints().await == 0).await;
+}

@@ -8,9 +8,10 @@ use crate::error::ClientError;
 use crate::member_views::{self, MemberView};
 use crate::status;
 use astromesh_core::api::{
-    MeshStatus, MeshTimes, ModelServer, Problem, SeedState, ServerList, Topic, Withheld,
+    MeshStatus, MeshTimes, ModelServer, NodeServers, Problem, SeedState, ServerList, Topic,
+    Withheld,
 };
-use astromesh_core::report::mesh_summary::{self, count};
+use astromesh_core::report::mesh_summary::{self, count, setup};
 use http::Uri;
 use maia::{Host, Url};
 use serde::Serialize;
@@ -191,7 +192,7 @@ fn agents(seen: &StatusResponse) -> Check {
     let node = &seen.status.node;
     Check {
         name: "agents",
-        result: count(node.agents.len() as u64, "agent"),
+        result: count(node.agents.len() as u64, "agent") + " on this node",
         problems: unavailable_agents(&node.withheld),
     }
 }
@@ -222,14 +223,25 @@ fn unavailable_agents(agents: &[Withheld]) -> Vec<String> {
 
 fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
     let providers = &seen.status.providers;
-    let problems = providers.iter().filter_map(|provider| {
-        let trouble = provider.trouble.as_ref()?;
-        let mut problem = format!("{} at {}: {trouble}", provider.name, provider.url);
-        if provider.found_on_port.is_none() && provider.models == 0 && is_localhost(&provider.url) {
+    let (mut problems, mut notes) = (Vec::new(), Vec::new());
+    for provider in providers {
+        let (name, url) = (&provider.name, &provider.url);
+        let Some(trouble) = &provider.trouble else {
+            continue;
+        };
+        // The status keeps the last failure until a request succeeds, and the list of servers only while it is current.
+        if own_server(name, seen, servers).is_some_and(|server| server.trouble.is_none()) {
+            notes.push(format!("; an earlier request to {name} failed: {trouble}"));
+            continue;
+        }
+        let mut problem = format!("{name} at {url}: {trouble}");
+        let was_never_reached = provider.models == 0 && trouble.contains("cannot be reached");
+        if provider.found_on_port.is_none() && was_never_reached && is_localhost(url) {
             problem += "; if the node runs in a container, this address is that container, and its host is host.docker.internal";
         }
-        Some(problem)
-    });
+        problems.push(problem);
+    }
+    notes.extend(setup::model_server_hint(&servers.nodes).map(|hint| format!(". {hint}")));
     let different = servers.with_different_files().into_iter();
     let different = different.map(|(model, (one, other))| {
         format!("{one} and {other} have different files under the name {model}, so their answers and vectors differ: run \"ollama pull {model}\" on both")
@@ -244,12 +256,28 @@ fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
             "; {name} gets {number} requests at once, which `parallel` in spec.providers changes"
         ))
     });
-    let remarks: String = found.chain(assumed).collect();
+    let remarks: String = found.chain(assumed).chain(notes).collect();
+    problems.extend(different);
     Check {
         name: "models",
-        result: count(providers.len() as u64, "provider") + &remarks,
-        problems: problems.chain(different).collect(),
+        result: count(providers.len() as u64, "provider") + " on this node" + &remarks,
+        problems,
     }
+}
+
+/// The model server `name` of the node that was asked.
+fn own_server<'a>(
+    name: &str,
+    seen: &StatusResponse,
+    servers: &'a ServerList,
+) -> Option<&'a ModelServer> {
+    let is_own = |node: &&NodeServers| match &seen.status.mesh {
+        Some(mesh) => node.node_id == mesh.node_id,
+        // Static peers have no id.
+        None => !node.node_id.is_empty(),
+    };
+    let own = servers.nodes.iter().find(is_own)?;
+    own.models.iter().find(|server| server.name == name)
 }
 
 fn is_localhost(url: &str) -> bool {

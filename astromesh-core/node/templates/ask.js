@@ -90,5 +90,7 @@ async function ask(event) {
 // Only the overview has the form.
 if (form) {
     form.hidden = false;
+    // Only the browser knows the address and the path of a reverse proxy.
+    document.getElementById("base-url").textContent = `${root}v1`;
     form.addEventListener("submit", ask);
 }

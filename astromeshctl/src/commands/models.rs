@@ -45,6 +45,7 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
         problems(&servers, &health).join("\n"),
         single(&servers).join("\n"),
     ];
+    parts.extend(mesh_summary::setup::model_server_hint(&servers.nodes).map(str::to_owned));
     parts.push(styled(Style::new().dimmed(), &footer));
     parts.retain(|part| !part.is_empty());
     Ok(CommandOutput::done(parts.join("\n\n")))

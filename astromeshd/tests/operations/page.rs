@@ -263,6 +263,8 @@ async fn the_keyboard_leads_from_a_problem_to_its_agent_and_its_node() {
     browser
         .eventually(&format!("{} === 'No problems'", texts("h1")))
         .await;
+    let base_url = format!("{} === '{}/v1'", texts("#base-url"), gateway.url());
+    browser.eventually(&base_url).await;
 
     for _ in 0..5 {
         assert_eq!(run(&gateway, "billing", "hi").await.status, 500);

@@ -12,6 +12,13 @@ const RENEWAL_OVERDUE_SECONDS: u64 = 14 * 86_400;
 /// Each agent file can add warnings, and all nodes read the list.
 const MAX_WARNINGS: usize = 32;
 
+/// Says how to name a model server, if the `nodes` have only the built-in one. That is no problem: agents may have their own servers.
+pub fn model_server_hint(nodes: &[NodeServers]) -> Option<&'static str> {
+    const HINT: &str = "No model server: set OLLAMA_HOST, OPENAI_BASE_URL or ASTROMESH_FIND_SERVERS=true on a node with the role full or inference";
+    let mut servers = nodes.iter().flat_map(|node| &node.models);
+    (!nodes.is_empty() && servers.all(|server| server.name == "echo")).then_some(HINT)
+}
+
 /// Returns the [`NodeServers::warnings`] of a node with these warnings, and with these keys that need a restart.
 pub fn published_warnings(warnings: &[String], needs_restart: &[String]) -> Vec<String> {
     let waiting = needs_restart.iter();

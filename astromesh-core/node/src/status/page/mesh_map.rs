@@ -1,4 +1,4 @@
-//! The picture of the mesh: gateways, workers and model servers, in the order in which a request passes them.
+//! The picture of the mesh: gateways, workers and model servers.
 //!
 //! In a large mesh, only the nodes that an operator looks for have a card. The others are tiles, grouped by their role.
 

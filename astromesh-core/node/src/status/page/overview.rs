@@ -29,6 +29,7 @@ struct Overview<'a> {
     filter: &'a Filter,
     verdict: StateLabel,
     problems: ProblemList,
+    model_server_hint: Option<&'static str>,
     counts: [Counts; 3],
     /// The client requests of the whole mesh. Their error count has the colour of the problem that reports these errors.
     traffic: Figures,
@@ -94,6 +95,7 @@ pub(super) async fn render(app: &App, snapshot: &Snapshot, filter: &Filter) -> S
         filter,
         verdict: verdict(&problems),
         problems,
+        model_server_hint: mesh_summary::setup::model_server_hint(&snapshot.servers),
         counts: [
             Counts::new(View::Nodes, nodes.collect()),
             services(ServiceKind::Agent),

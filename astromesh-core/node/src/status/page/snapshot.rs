@@ -182,8 +182,13 @@ impl Node {
 
 impl ReplicaLink {
     fn new(service: &ServiceHealth, replica: &ReplicaHealth) -> Self {
+        let mut name = service.name.clone();
+        if name == ECHO {
+            // The built-in agent and the built-in model have one name.
+            name = format!("{name} {}", service.kind);
+        }
         Self {
-            name: service.name.clone(),
+            name,
             href: View::Service(service.kind, service.name.clone()).href(),
             state: StateLabel::of_replica(replica.state),
         }
