@@ -1,4 +1,5 @@
 //! Nobody is worse off behind a mesh than behind a plain proxy. Each scene runs twice on the paused clock, with the same links and servers.
+//! After each random scene, `signals` checks what the nodes report.
 //!
 //! `SCENE=17,40` runs only the scenes of these seeds. `TEST_SEED` decides the choices of their nodes.
 
@@ -10,6 +11,7 @@ mod networks;
 mod proxies;
 mod queues;
 mod scene;
+mod signals;
 
 use comparison::{Comparison, MAX_RATIO};
 use scene::Scene;
@@ -18,14 +20,20 @@ use tokio::runtime::Builder;
 /// How many times as long a single scene without pauses may take through a mesh.
 const MAX_SINGLE_RATIO: f64 = 2.0;
 
-fn compare(scene: &Scene) -> Comparison {
+fn compare(scene: &Scene, seed: u64) -> Comparison {
     // The end of the runtime ends all tasks of the scene.
     let runtime = Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
         .build()
         .unwrap();
-    runtime.block_on(async { Comparison::of(scene).await.0 })
+    runtime.block_on(async {
+        let (mut comparison, mesh) = Comparison::of(scene).await;
+        comparison
+            .faults
+            .extend(signals::check(scene, &mesh, seed).await);
+        comparison
+    })
 }
 
 #[test]
@@ -47,10 +55,10 @@ fn random_scenes_lose_no_request_and_take_little_longer() {
         lab::seed_scene(seed);
         let scene = Scene::random(seed);
         let is_slow = |it: &Comparison| !scene.has_pause() && it.ratio() > MAX_SINGLE_RATIO;
-        let mut comparison = compare(&scene);
+        let mut comparison = compare(&scene, seed);
         if comparison.faults.is_empty() && is_slow(&comparison) {
             // One tie can decide a scene.
-            comparison = compare(&scene);
+            comparison = compare(&scene, seed);
         }
         if let faults @ [first, ..] = &comparison.faults[..] {
             eprintln!("scene {seed} has {} faults: {first}\n{scene}", faults.len());

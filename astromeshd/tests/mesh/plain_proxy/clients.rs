@@ -155,7 +155,11 @@ pub(super) async fn play(scene: &Scene, gateways: &impl Gateways) -> Results {
     Results(tokio::join!(join_all(calls), join_all(events)).0)
 }
 
-async fn ask(gateways: &impl Gateways, name: &str, call: &Call) -> Result<Duration, Failure> {
+pub(super) async fn ask(
+    gateways: &impl Gateways,
+    name: &str,
+    call: &Call,
+) -> Result<Duration, Failure> {
     let start = Instant::now();
     let answer = timeout(
         PATIENCE,

@@ -11,6 +11,7 @@ use lab::{Link, free_address};
 use maia::key::Key;
 use std::cell::Cell;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -124,6 +125,18 @@ impl Mesh {
 
     pub(super) async fn kill(&self, node: usize) {
         self.nodes[node].daemon.take().unwrap().kill().await;
+    }
+
+    /// The names and the addresses of the daemons that run, the gateways first.
+    pub(super) fn running(&self) -> Vec<(String, SocketAddr)> {
+        let describe = |daemon: &Daemon| (daemon.name().to_string(), daemon.address());
+        let mut running: Vec<_> = self.gateways.iter().map(describe).collect();
+        for node in &self.nodes {
+            let daemon = node.daemon.take();
+            running.extend(daemon.as_ref().map(describe));
+            node.daemon.set(daemon);
+        }
+        running
     }
 
     /// The sum of the series of the first gateway that begin with `name`.

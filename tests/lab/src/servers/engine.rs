@@ -159,6 +159,12 @@ impl Engine {
         self.refusal.send_replace(Some(status));
     }
 
+    /// Ends [`fail`](Self::fail), and a refusal that no request has met.
+    pub fn repair(&self) {
+        self.fail(false);
+        self.refusal.send_replace(None);
+    }
+
     /// The name of the request that has met [`refuse_once`](Self::refuse_once).
     pub fn refused(&self) -> Option<String> {
         self.refused.borrow().clone()
