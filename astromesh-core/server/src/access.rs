@@ -111,8 +111,8 @@ pub enum Denied {
     MissingScope {
         /// The name of the client.
         client: Label,
-        /// The scope that the call needs.
-        needed: Scope,
+        /// The scopes of the token and the one that the call needs, as the argument of `--can`.
+        needed: String,
     },
     /// A client token does not make its owner a member.
     #[error(
@@ -319,7 +319,9 @@ impl AccessRules {
             return Err(Denied::RevokedInMesh(token.name));
         }
         if let Some(needed) = scope.filter(|scope| !token.scopes.contains(scope)) {
-            let client = token.name;
+            let scopes = token.scopes.iter().chain([&needed]);
+            let scopes: Vec<_> = scopes.map(ToString::to_string).collect();
+            let (client, needed) = (token.name, scopes.join(","));
             return Err(Denied::MissingScope { client, needed });
         }
         if keys.ids().last() != Some(token.key) {

@@ -242,6 +242,7 @@ fn with_cache(request: &RequestRecord, attempt: &RequestAttempt) -> String {
         && let Some(expected) = prompt
             .saturating_mul(cost.cached_bytes)
             .checked_div(request.prompt_bytes.unwrap_or_default())
+        && expected > 0
     {
         text += &format!("; about {} were expected in the cache", grouped(expected));
     }

@@ -249,7 +249,8 @@ fn read_input(file: &str, options: &Options) -> Result<Input, CommandError> {
 /// Waits until a batch has ended. A terminal shows how far it is.
 async fn wait_with_progress(daemon: &DaemonClient, batch: Batch) -> Result<Batch, ClientError> {
     if batch.is_running() {
-        let hint = "the nodes work on without this program: the same command finds the batch again";
+        let hint =
+            "the batch continues if you end this command: the same command finds the batch again";
         show(&format!("{}: {hint}\n", one_line(&batch.id)));
     }
     let is_terminal = stderr().is_terminal();

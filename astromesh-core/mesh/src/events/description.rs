@@ -40,7 +40,7 @@ pub(super) fn describe(event: &Event, name: impl Fn(&NodeId) -> String) -> MeshE
         },
         Event::Replaced { member, by } => {
             let message = format!(
-                "was replaced by {}, which now answers at {}",
+                "was replaced by a new node called {}, which now answers at {}",
                 name(by),
                 member.url
             );

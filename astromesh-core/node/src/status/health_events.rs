@@ -98,7 +98,7 @@ fn event(node: &NodeServers, subject: &Subject, state: ReplicaState, reason: &st
         ReplicaState::Failing => ("failing", format!("fails the requests for {what}")),
         ReplicaState::Degraded => ("degraded", format!("fails some requests for {what}")),
         ReplicaState::Unavailable => ("unavailable", format!("cannot use {what}")),
-        _ if subject.is_outage => ("available", format!("uses {what} again")),
+        _ if subject.is_outage => ("available", format!("can use {what} again")),
         _ => ("recovered", format!("answers requests for {what} again")),
     };
     let reason = state.is_problem().then(|| reason.to_owned());
