@@ -192,7 +192,7 @@ impl RunJudge {
         match event.ending {
             Some(Ending::Answer(text)) => self.read_answer(&text, data),
             Some(Ending::Error) => {
-                self.state = State::Failed(Failure::reported(data), close_deadline())
+                self.state = State::Failed(Failure::reported(data), close_deadline());
             }
             Some(Ending::ErrorOrProgress) if !self.has_answer_or_error() => {
                 self.state = State::MayHaveFailed(Failure::reported(data));

@@ -75,7 +75,7 @@ impl Assembled {
                 Some(Completion::ResponseEvent) => this.response(&event),
                 Some(Completion::DoneFlag) => this.ollama(api, &event),
                 Some(Completion::StopFlag) => {
-                    _ = this.add(&event["index"], &event["content"], &event["stop_type"])
+                    _ = this.add(&event["index"], &event["content"], &event["stop_type"]);
                 }
                 None => _ = this.add(&Value::Null, &event["delta"], &Value::Null),
             }

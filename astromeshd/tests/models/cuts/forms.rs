@@ -64,7 +64,7 @@ pub(super) fn of_server(kind: Kind) -> Vec<Form> {
             }
             match (kind, form.name) {
                 (Kind::OllamaImported, "text and tool call" | "limit before tool call") => {
-                    form.obstacle = NO_SERVER
+                    form.obstacle = NO_SERVER;
                 }
                 // Its template lets no client begin an answer. It matters only to answers that go on.
                 (Kind::OllamaImported, name) if name == "prefill" || form.obstacle.is_some() => {
@@ -104,7 +104,7 @@ fn of_api(api: ModelApi) -> Vec<Form> {
             name,
             body: merged(plain.clone(), more),
             obstacle,
-        })
+        });
     };
     add("plain", json!({}), None);
     if api.text().is_none() {
