@@ -57,8 +57,8 @@ need_models() {
         block yaml 'kind: Agent' >agents/helper.agent.yaml
         from_manual 'create configmap maia-agents'
     else
-        block yaml 'providers:' >agents.yaml
-        from_manual '--values agents.yaml'
+        block yaml 'providers:' >values.yaml
+        from_manual '--values values.yaml --wait'
     fi
     wait_for_mesh
 }
