@@ -80,6 +80,7 @@ spec:
       # With true, all conversations use one session of the MCP server, and see each other's state there. By default
       # each conversation has its own.
       shared_session: false
-      # How many sessions of conversations stay open at the MCP server while no run uses them, for each node. 16 by
-      # default.
+      # How many sessions of conversations stay open at the MCP server while no run uses them, for each node. By default
+      # 256, of which 16 may belong to runs without a `session_id` or `user`. Set a low number if each session is a
+      # browser.
       idle_sessions: 16
