@@ -226,6 +226,8 @@ async fn named_conversations_keep_many_sessions_unless_the_file_has_a_number() {
         let shop = Shop::start(404).await;
         let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, keys))], &[]).await;
         ask(&node, "a", "1").await;
+        // On the paused clock, all sessions could otherwise have the same age.
+        sleep(Duration::from_secs(1)).await;
         for _ in 0..30 {
             run(&node, "ana", "1").await;
         }
