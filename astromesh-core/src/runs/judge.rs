@@ -94,16 +94,18 @@ impl RunJudge {
         }
     }
 
-    /// Reads the data of the next server-sent event. Returns its [outline](json_tree::outline), or null if it is no JSON.
+    /// Reads the data of the next server-sent event. Returns its [outline](json_tree::outline), or null if it has no JSON object.
     pub fn read_event(&mut self, data: &[u8]) -> Value {
-        let outline = json_tree::outline_lossy(data).unwrap_or_default();
+        // Each node on the way judges a stream, so plain text must cost little.
+        let json = if data.contains(&b'{') { data } else { &[] };
+        let outline = json_tree::outline_lossy(json).unwrap_or_default();
         if self.is_decided() {
             return outline;
         }
         if data.trim_ascii() == b"[DONE]" {
             self.read_done();
         } else {
-            let event = RunEvent::new(&outline, data);
+            let event = RunEvent::new(&outline, json);
             self.model_failure = AnswerOutcome::failure_in(&outline);
             self.read_text(event.delta);
             self.read_ending(event, data);
