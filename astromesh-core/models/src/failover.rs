@@ -236,6 +236,7 @@ enum Ending {
 /// The search for a server that continues an answer.
 struct Search {
     start: Instant,
+    timeout: Duration,
     /// How long until the next look.
     pause: Duration,
     was_known: bool,
@@ -243,8 +244,9 @@ struct Search {
 }
 
 impl Search {
-    fn new() -> Self {
+    fn new(timeout: Duration) -> Self {
         Self {
+            timeout,
             start: Instant::now(),
             pause: FIRST_PAUSE,
             was_known: false,
@@ -268,7 +270,7 @@ impl Search {
             _ => false,
         };
         self.was_known |= may_succeed;
-        may_succeed && elapsed < PATIENCE
+        may_succeed && elapsed < self.timeout
     }
 
     async fn pause(&mut self) {
@@ -331,6 +333,26 @@ impl ModelCall {
         Ok(response)
     }
 
+    /// How long a server for `request` is looked for. Without mid-stream failover, a restart is only
+    /// a retry, and its client gets the error about as soon as from a plain proxy.
+    fn search_timeout(&self, request: &ModelRequest) -> Duration {
+        if !request.is_restart {
+            return PATIENCE;
+        }
+        let (models, mut wanted) = (&self.models, request.wanted());
+        wanted.continues = true;
+        let own = models.providers_for(self.sender.is_local).fit(&wanted);
+        let others = models
+            .nodes
+            .fits(&models.router.inventory.others(), &wanted);
+        let has_failover = own.is_some() || others.best_name.is_some();
+        if has_failover && request.continuation_obstacle.is_none() {
+            PATIENCE
+        } else {
+            LISTING
+        }
+    }
+
     /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer,
     /// and `runs` had failed before that began.
     async fn ask_for_rest(
@@ -340,7 +362,7 @@ impl ModelCall {
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Response, String> {
-        let mut search = Search::new();
+        let mut search = Search::new(self.search_timeout(request));
         // One server has broken off, and the request may be the reason. An answer with text shows
         // that it was not the reason for earlier failures.
         let runs = if request.continues.is_some() {
@@ -594,7 +616,7 @@ mod tests {
     /// With which status the search for another server ends if it gets these, the last of them again and again, and after how many
     /// seconds.
     async fn search(statuses: &[u16]) -> (u16, u64) {
-        let (mut search, mut looks) = (Search::new(), 0);
+        let (mut search, mut looks) = (Search::new(PATIENCE), 0);
         loop {
             let status = statuses[looks.min(statuses.len() - 1)];
             let code = StatusCode::from_u16(status).expect("a status");

@@ -93,6 +93,16 @@ async fn the_only_server_begins_again_when_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_server_that_continues_answers_is_waited_for() {
+    let loading = vec![answer(503, r#"{"error":{"message":"Loading model"}}"#)];
+    let runs = [vec![broken(&[])], vec![loading; 6], vec![rest()]].concat();
+    let got = ask_only_server(super::CHAT, provider, runs.clone()).await;
+    assert!(got.is_complete, "{got:?}");
+    let got = ask_only_server(super::CHAT, plain_provider, runs).await;
+    assert!(got.error.contains("Loading model"), "{got:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rest_that_is_no_stream_is_an_error() {
     let runs = vec![broken(&[]), vec![answer(200, r#"{"choices":[]}"#)]];
     let got = ask_only_server(super::CHAT, provider, runs).await;
