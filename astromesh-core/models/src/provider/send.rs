@@ -31,9 +31,10 @@ use tokio::time::Instant;
 const LONG_WAIT: Duration = Duration::from_millis(100);
 
 /// A request that is to run on a server.
-pub(crate) struct Claim {
-    /// `None` if it needs no slot.
-    pub(crate) slot: Option<Slot>,
+pub(crate) struct Claim<'a> {
+    /// `None` if it needs no slot. After a failure it is here again: a slot that is free before the
+    /// gateway knows of the failure would draw the next waiting request.
+    pub(crate) slot: &'a mut Option<Slot>,
     /// How long it has waited for slots on this node.
     pub(crate) queued: Duration,
     /// Whether its prompt is hashed and remembered.
@@ -83,7 +84,7 @@ impl Provider {
         request: &ModelRequest,
         headers: &HeaderMap,
         model_use: &mut ModelUse,
-        mut claim: Claim,
+        claim: Claim<'_>,
     ) -> Result<Response, (NextStep, NoAnswer)> {
         model_use.begin();
         let now = Instant::now();
@@ -175,6 +176,7 @@ impl Provider {
                 let verdict = Verdict::of(&no_answer.kind, request, facts);
                 self.counters.count(verdict.outcome.name());
                 end_run(run, headers, &no_answer, &verdict);
+                *claim.slot = open.slot.take();
                 open.failed(&verdict, &no_answer.reason);
                 Err((verdict.next, no_answer))
             }

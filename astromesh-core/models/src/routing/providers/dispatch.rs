@@ -429,7 +429,7 @@ impl<'a> Dispatch<'a> {
         let Chosen {
             server,
             provider,
-            slot,
+            mut slot,
         } = chosen;
         self.choices.tried.push(server.id().clone());
         let Choices {
@@ -442,7 +442,7 @@ impl<'a> Dispatch<'a> {
         let name = provider.name();
         let has_others = providers.providers.len() > 1;
         let claim = Claim {
-            slot,
+            slot: &mut slot,
             queued: self.options.queued,
             // With one server and no mesh, nothing depends on the cache.
             remembers_prompt: self.options.is_in_mesh || has_others,
