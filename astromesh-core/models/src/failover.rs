@@ -8,6 +8,7 @@ mod sent_answer;
 use crate::answer::events::body_of;
 use crate::call::ModelCall;
 use crate::endpoint::error_words::error_message;
+use crate::names::NameMatch;
 use crate::request::json_fields::JsonFields;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::AttemptOutcome;
@@ -345,7 +346,8 @@ impl ModelCall {
         let others = models
             .nodes
             .fits(&models.router.inventory.others(), &wanted);
-        let has_failover = own.is_some() || others.best_name.is_some();
+        let names = [own.map(|fit| fit.best.name), others.best_present_name];
+        let has_failover = names.iter().flatten().any(|it| *it != NameMatch::Unlisted);
         if has_failover && request.continuation_obstacle.is_none() {
             PATIENCE
         } else {
@@ -410,6 +412,12 @@ async fn reason(response: Response) -> String {
     let (head, body) = response.into_parts();
     let body = read_bounded(body, MAX_ERROR_BYTES).await;
     let message = error_message(&body.unwrap_or_default());
+    // A list of nodes that is cut short could end with half a command.
+    if message.ends_with('…')
+        && let Some((summary, _)) = message.split_once(" (")
+    {
+        return summary.to_owned();
+    }
     match message.is_empty() {
         true => head.status.to_string(),
         false => message,
