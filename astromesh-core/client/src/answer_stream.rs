@@ -123,7 +123,7 @@ impl<D: AnswerDisplay> AnswerCollector<'_, D> {
             is_open = new.is_some();
             for event in new.unwrap_or_else(|| events.finish()) {
                 let json = judge.read_event(event.data.as_bytes());
-                // The error of an event with a type is that of a step.
+                // In an event with a type, an error concerns only one step.
                 let error =
                     error_in(&json).filter(|text| !text.is_empty() && json["type"].is_null());
                 self.note_outcome(&event.data, error);

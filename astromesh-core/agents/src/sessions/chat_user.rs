@@ -1,4 +1,4 @@
-//! The person to whom a chat belongs. A chat has no session id, so this is its only name.
+//! The user of a chat. A chat has no session id, so this is its only name.
 
 use crate::run::CHAT_USER;
 use astromesh_core::identity::client_name::ClientName;
@@ -9,7 +9,7 @@ use hyper::header::HeaderValue;
 /// The values of the field `user`, as JSON, that name nobody.
 const NOBODY: [&str; 2] = ["null", r#""""#];
 
-/// Marks a run as that of a chat. `user` is the field of the request, as JSON.
+/// Marks the run of a chat. `user` is the field of the request, as JSON.
 pub(crate) fn write(headers: &mut HeaderMap, user: &str) {
     let digits = hash(&ClientName::of_request(headers), user);
     let value = HeaderValue::from_str(&digits).expect("digits are visible ASCII");
