@@ -20,7 +20,7 @@ use hyper::body::Bytes;
 use hyper::header::{ACCEPT, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
-use keep_alive::KeepAlive;
+use keep_alive::{KeepAlive, copy_outcome};
 use messages::{McpCall, McpRequest, accepted, list_tools};
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -50,7 +50,9 @@ impl Agents {
                 let keep_alive = self.keep_alive(&head, None);
                 let (agents, client) = (Arc::clone(self), client.clone());
                 let answer = async move { agents.answer_batch(&client, &head, &batch).await };
-                keep_alive.respond(answer.boxed()).await
+                keep_alive
+                    .respond(answer.boxed(), MAX_BATCH * MAX_RESPONSE_BYTES)
+                    .await
             }
             _ => self.answer_message(client, head, body).await,
         })
@@ -141,20 +143,12 @@ impl Agents {
                 () = cancelled.notified() => accepted(),
             }
         };
-        keep_alive.respond(answer.boxed()).await
+        keep_alive
+            .respond(answer.boxed(), MAX_BATCH * MAX_RESPONSE_BYTES)
+            .await
     }
 
     fn keep_alive(&self, head: &Parts, token: Option<Value>) -> KeepAlive {
         KeepAlive::new(&head.headers, token, self.context.settings.api.keep_alive)
-    }
-}
-
-/// Passes the outcome of a call to the `status` of the stream or the batch that contains its `answer`.
-/// The first failure stays.
-fn copy_outcome(answer: &Response, status: &AnswerStatus) {
-    if let Some(call) = answer.extensions().get::<AnswerStatus>()
-        && !status.outcome().is_failure()
-    {
-        status.set(true, &call.outcome());
     }
 }

@@ -1,6 +1,5 @@
 //! Turns a slow answer into a stream of events, so that proxies and clients do not end the call.
 
-use super::{MAX_BATCH, MAX_RESPONSE_BYTES, copy_outcome};
 use crate::run::event_stream::drive;
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{Response, event_stream};
@@ -40,8 +39,12 @@ impl KeepAlive {
         }
     }
 
-    /// Returns a quick `answer` as it is, and a slow one at the end of a stream.
-    pub(super) async fn respond(self, mut answer: BoxFuture<'static, Response>) -> Response {
+    /// Returns a quick `answer` as it is, and a slow one of up to `max_bytes` at the end of a stream.
+    pub(super) async fn respond(
+        self,
+        mut answer: BoxFuture<'static, Response>,
+        max_bytes: usize,
+    ) -> Response {
         if matches!(self, Self::Nothing) {
             return answer.await;
         }
@@ -56,8 +59,7 @@ impl KeepAlive {
                 drop(events.send(self.event(count)));
                 if let Ok(answer) = timeout(INTERVAL, &mut answer).await {
                     copy_outcome(&answer, &status);
-                    let body =
-                        read_bounded(answer.into_body(), MAX_BATCH * MAX_RESPONSE_BYTES).await;
+                    let body = read_bounded(answer.into_body(), max_bytes).await;
                     for event in to_events(&body.unwrap_or_default()) {
                         drop(events.send(event));
                     }
@@ -98,4 +100,14 @@ fn to_event(message: &[u8]) -> Bytes {
     [b"event: message\ndata: ", message, b"\n\n"]
         .concat()
         .into()
+}
+
+/// Passes the outcome of a call to the `status` of the stream or the batch that contains its `answer`.
+/// The first failure stays.
+pub(super) fn copy_outcome(answer: &Response, status: &AnswerStatus) {
+    if let Some(call) = answer.extensions().get::<AnswerStatus>()
+        && !status.outcome().is_failure()
+    {
+        status.set(true, &call.outcome());
+    }
 }
