@@ -55,6 +55,9 @@ const TOO_MANY: &str = "too many requests are being repeated";
 /// Why an answer cannot go on whose request was dropped.
 const NO_MEMORY: &str = "this node had no memory to keep the request (limits.all_bodies_bytes)";
 
+/// Why a stream without text does not begin again.
+const TIMED_OUT: &str = "a request is not repeated after a timeout";
+
 /// The longest error that is read for its reason.
 const MAX_ERROR_BYTES: usize = 64 * 1_024;
 
@@ -135,6 +138,7 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
         of_client,
         is_closed: false,
         reached_limit: None,
+        has_timed_out: false,
         source,
         sent,
         models: Arc::clone(&call.models),
@@ -175,6 +179,13 @@ fn source(headers: &HeaderMap) -> String {
     }
 }
 
+/// Whether a stream that has failed with `error` after a `pause` has reached a time limit. Another node only closes the connection
+/// at its `inference_idle_timeout`, so the pause has to tell. The network can make it look a little shorter here.
+fn is_timeout(error: &BoxError, pause: Duration, models: &Models) -> bool {
+    let limit = models.context.settings.limits.inference_idle_timeout;
+    matches!(error.downcast_ref(), Some(CutOff::Limit(_))) || pause >= limit - limit / 10
+}
+
 /// An answer on its way to the client, from one server after the other.
 struct ContinuedAnswer {
     body: Body,
@@ -187,6 +198,8 @@ struct ContinuedAnswer {
     is_closed: bool,
     /// Describes the timeout at which this node has cut the current stream off, if it has.
     reached_limit: Option<String>,
+    /// Whether this node or that of the server has cut the current stream off at a timeout.
+    has_timed_out: bool,
     source: String,
     sent: SentAnswer,
     models: Arc<Models>,
@@ -334,11 +347,11 @@ impl ModelCall {
         Ok(response)
     }
 
-    /// How long a server for `request` is looked for. Without mid-stream failover, a restart is only
-    /// a retry, and its client gets the error about as soon as from a plain proxy.
-    fn search_timeout(&self, request: &ModelRequest) -> Duration {
+    /// Whether sending `request` is only a retry, because no server has mid-stream failover for it. Its client then gets an
+    /// error about as soon as from a plain proxy.
+    fn is_plain_retry(&self, request: &ModelRequest) -> bool {
         if !request.is_restart {
-            return PATIENCE;
+            return false;
         }
         let (models, mut wanted) = (&self.models, request.wanted());
         wanted.continues = true;
@@ -348,11 +361,7 @@ impl ModelCall {
             .fits(&models.router.inventory.others(), &wanted);
         let names = [own.map(|fit| fit.best.name), others.best_present_name];
         let has_failover = names.iter().flatten().any(|it| *it != NameMatch::Unlisted);
-        if has_failover && request.continuation_obstacle.is_none() {
-            PATIENCE
-        } else {
-            LISTING
-        }
+        !has_failover || request.continuation_obstacle.is_some()
     }
 
     /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer,
@@ -364,7 +373,11 @@ impl ModelCall {
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Response, String> {
-        let mut search = Search::new(self.search_timeout(request));
+        let mut search = Search::new(if self.is_plain_retry(request) {
+            LISTING
+        } else {
+            PATIENCE
+        });
         // One server has broken off, and the request may be the reason. An answer with text shows
         // that it was not the reason for earlier failures.
         let runs = if request.continues.is_some() {
@@ -502,12 +515,14 @@ impl ContinuedAnswer {
                 && continuing_request::request(&call.request, &self.sent)
                     .is_ok_and(|rest| call.can_move(&rest, silent))
         };
+        let start = Instant::now();
         let frame = self.watch.next_frame(&mut self.body, can_move).await;
         self.is_closed = frame.is_none();
-        if let Some(Err(error)) = &frame
-            && let Some(CutOff::Limit(limit)) = error.downcast_ref()
-        {
-            self.reached_limit = Some(limit.clone());
+        if let Some(Err(error)) = &frame {
+            self.has_timed_out = is_timeout(error, start.elapsed(), &self.models);
+            if let Some(CutOff::Limit(limit)) = error.downcast_ref() {
+                self.reached_limit = Some(limit.clone());
+            }
         }
         frame.or_else(|| Some(Ok(Frame::data(self.sent.end_of_last_event()?))))
     }
@@ -529,6 +544,10 @@ impl ContinuedAnswer {
         let call = self.call.as_ref().ok_or(NO_MEMORY)?;
         let outcome = self.of_server.outcome();
         let mut request = continuing_request::request(&call.request, &self.sent)?;
+        // The model may be thinking in silence. It would be paid for twice, and the client would wait twice.
+        if self.has_timed_out && call.is_plain_retry(&request) {
+            return Err(TIMED_OUT.to_owned());
+        }
         if tokens == 0 && matches!(outcome, AnswerOutcome::Refused(_)) {
             // A refusal is no failed run.
             request.is_restart = false;
@@ -609,7 +628,7 @@ impl ContinuedAnswer {
         } else {
             self.failovers.breaks.push((before, self.sent.tokens));
         }
-        self.reached_limit = None;
+        (self.reached_limit, self.has_timed_out) = (None, false);
         self.of_server = AnswerStatus::follow(&mut response, self.text);
         self.is_at_seam = true;
         self.watch = StreamWatch::of(&response);

@@ -1,7 +1,7 @@
 //! Streams of speech, transcripts and images. No server can continue one, but another server can begin it again while the client has
 //! nothing of it.
 
-use super::source;
+use super::{is_timeout, source};
 use crate::answer::events::body_of;
 use crate::call::ModelCall;
 use astromesh_core::http::response::Response;
@@ -13,6 +13,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame};
 use hyper::header::CONTENT_LENGTH;
 use std::sync::Arc;
+use tokio::time::Instant;
 
 struct MediaStream {
     body: Body,
@@ -26,7 +27,7 @@ struct MediaStream {
     call: Option<Arc<ModelCall>>,
 }
 
-/// Repeats the request once if the stream fails before its first output.
+/// Repeats the request once if the stream fails before its first output, but not after a timeout.
 pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Response {
     if call.request.has_acting_tools || !call.models.context.bodies.has_room() {
         return response;
@@ -55,9 +56,11 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
 
 impl MediaStream {
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
+        let start = Instant::now();
         let mut frame = self.body.frame().await;
         if self.of_server.outcome().is_failure()
             && let Some(call) = self.call.take()
+            && !matches!(&frame, Some(Err(error)) if is_timeout(error, start.elapsed(), &call.models))
             && Box::pin(self.restart(&call)).await
         {
             frame = self.body.frame().await;

@@ -2,8 +2,8 @@
 
 use super::complete_answers::{event, mesh_of, plain_provider};
 use super::{Got, ask, last, provider, read, rest, text};
-use crate::support::open;
 use crate::support::provider_node::node;
+use crate::support::{member, open, settle};
 use lab::servers::raw::{Mock, ReceivedRequest, Responder, Step, answer, end, stream};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -100,6 +100,41 @@ async fn only_a_server_that_continues_answers_is_waited_for() {
     assert!(got.is_complete, "{got:?}");
     let got = ask_only_server(super::CHAT, plain_provider, runs).await;
     assert!(got.error.contains("Loading model"), "{got:?}");
+}
+
+/// A model that thinks in silence would be paid for twice, and its client would wait twice.
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_times_out_begins_again_only_where_answers_are_continued() {
+    const SPEECH: &str = "/v1/audio/speech";
+    for (path, continues, expected_runs) in [
+        (super::CHAT, false, 1),
+        (super::CHAT, true, 2),
+        (SPEECH, true, 1),
+    ] {
+        for is_on_gateway in [true, false] {
+            let runs = Runs::new(vec![vec![stream(), Step::Hang], rest()]);
+            let server = Mock::with(&["m"]).await;
+            server.respond_by(runs.clone());
+            let limits = "limits: {inference_idle_timeout: 6s";
+            let services = format!(
+                "inference: true}}\nproviders: [{{name: p, base_url: 'http://{}/v1', continues: {continues}}}]\n{limits}",
+                server.address
+            );
+            let worker = member("worker", &[], &services).await;
+            let services = format!("inference: false}}\n{limits}");
+            let gateway = member("gateway", &[&worker], &services).await;
+            settle(&[&gateway, &worker]).await;
+
+            let called = if is_on_gateway { &gateway } else { &worker };
+            let body = r#"{"model":"m","stream":true,"stream_format":"sse"}"#;
+            let got = read(open(called, path, body).await).await;
+            assert_eq!(
+                (runs.hosts.lock().unwrap().len(), got.is_complete),
+                (expected_runs, expected_runs == 2),
+                "{path}, continues: {continues}, gateway: {is_on_gateway}: {got:?}"
+            );
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
