@@ -143,13 +143,12 @@ async fn the_cost_causes_no_needless_loads() {
 
 #[tokio::test(start_paused = true)]
 async fn few_people_are_better_off_with_the_plainest_policy() {
-    /// One run says little about a person.
-    const SEEDS: u64 = 4;
-    let (count, most) = search_size((1, 1), (20, 11));
+    // One run says little about a person. With four, the number for all scenarios still depends on the seeds: it is between 7 and 12.
+    let (count, seeds, most) = search_size((1, 4, 1), (20, 8, 9));
     let mut better = Vec::new();
     for plan in scenarios::rare(count) {
         let (mut product, mut plainest) = (Vec::new(), Vec::new());
-        for seed in 0..SEEDS {
+        for seed in 0..seeds {
             product.extend(simulate(&plan, Policy::Product, seed).await);
             plainest.extend(simulate(&plan, Policy::Plainest, seed).await);
         }
