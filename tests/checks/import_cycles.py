@@ -15,7 +15,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-LAYERED = [Path("astromesh-core/agents/src"), Path("astromesh-core/models/src")]
+LAYERED = [Path(f"astromesh-core/{package}/src") for package in ("agents", "mesh", "models", "router")]
 
 TEST_MODULE = re.compile(r"#\[cfg\(test\)\]\s*(?:pub(?:\([^)]*\))? )?mod \w+ \{.*?^\}", re.S | re.M)
 COMMENT = re.compile(r"//.*")

@@ -1,6 +1,6 @@
 //! Whether this node accepts requests, and how it stops accepting them without losing one.
 
-pub(crate) mod drain;
+mod drain;
 
 use astromesh_core::clock;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};

@@ -1,6 +1,7 @@
 //! What this node announces of itself, and what it knows and remembers of the others.
 
 pub(crate) mod announced;
+mod announced_changes;
 pub(crate) mod departures;
 pub(crate) mod former_members;
 pub(crate) mod identity;

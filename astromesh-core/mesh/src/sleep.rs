@@ -3,11 +3,9 @@
 pub mod known_machines;
 pub mod wake_on_lan;
 
-use crate::events::{EventLog, unix_seconds};
-use crate::members::announced::{
-    ASLEEP, CARDS, asleep_since, is_alive, is_asleep, is_drained, machine_of,
-};
-use crate::{LOG, Membership};
+use crate::Membership;
+use crate::events::unix_seconds;
+use crate::members::announced::{ASLEEP, CARDS, is_alive, is_asleep, is_drained, machine_of};
 use astromesh_core::api::{DepartedNode, MemberState, NodeServers};
 use maia::view::View;
 use maia::{Command, Event, Metadata, NodeId};
@@ -118,21 +116,4 @@ pub(crate) fn is_expected_silence(event: &Event, view: &View) -> bool {
         return false;
     };
     view.member(&member.id).is_some_and(is_asleep)
-}
-
-/// Adds an event for each machine that has fallen asleep since the view `before`, or is awake again.
-pub(crate) fn report_changes(before: &View, view: &View, events: &EventLog) {
-    let changes = [(before, view, "asleep"), (view, before, "awake")];
-    for (other, asleep, kind) in changes {
-        // Most members accept requests, and are left out quickly.
-        let members = asleep.members.iter().filter(|member| member.is_draining());
-        for member in members.filter(|member| asleep_since(member).is_some()) {
-            let other = other.member(member.id());
-            if other.is_some_and(|other| asleep_since(other).is_none()) {
-                let (name, message) = (member.name().to_string(), format!("is {kind}"));
-                log::info!(target: LOG, "{name} {message}");
-                events.add_about(member.id(), name, kind, message, None);
-            }
-        }
-    }
 }

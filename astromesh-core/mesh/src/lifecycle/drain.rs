@@ -1,9 +1,8 @@
 //! Drained nodes: they accept no requests for a while, and tell the others why in their metadata.
 
-use crate::events::{EventLog, unix_seconds};
-use crate::members::announced::{ASLEEP, DRAIN_REASON, DRAINED, drain_status};
-use crate::{LOG, Membership};
-use maia::view::{Member, View};
+use crate::Membership;
+use crate::events::unix_seconds;
+use crate::members::announced::{ASLEEP, DRAIN_REASON, DRAINED};
 use maia::{Command, Invalid, Metadata};
 
 /// The space in the metadata that a reason leaves free, for the other pairs that a node writes later.
@@ -44,50 +43,5 @@ impl Membership {
         let none = Metadata::new([(DRAIN_REASON, ""), (DRAINED, ""), (ASLEEP, "")])
             .expect("the keys are valid");
         self.node.tell(Command::UpdateMetadata(none));
-    }
-}
-
-/// Adds an event for each member that was drained since the view `before`, or is no longer.
-pub(crate) fn report_changes(before: &View, view: &View, events: &EventLog) {
-    let add = |member: &Member, kind, message: String, reason| {
-        log::info!(target: LOG, "{} {message}", member.name());
-        events.add_about(
-            member.id(),
-            member.name().to_string(),
-            kind,
-            message,
-            reason,
-        );
-    };
-    let is_drained = |view: &View, member: &Member| {
-        let member = view.member(member.id());
-        member.is_some_and(|member| drain_status(member).is_some())
-    };
-    for member in view.members.iter().filter(|member| member.is_draining()) {
-        if let Some(drain) = drain_status(member).filter(|_| !is_drained(before, member)) {
-            let reason = Some(drain.reason).filter(|reason| !reason.is_empty());
-            let why = reason
-                .as_ref()
-                .map_or(String::new(), |why| format!(": {why}"));
-            add(
-                member,
-                "drained",
-                format!("drained, gets no requests{why}"),
-                reason,
-            );
-        }
-    }
-    for member in before.members.iter().filter(|member| member.is_draining()) {
-        let is_back = view
-            .member(member.id())
-            .is_some_and(|now| !now.is_draining());
-        if is_back && drain_status(member).is_some() {
-            add(
-                member,
-                "undrained",
-                "no longer drained, gets requests".to_owned(),
-                None,
-            );
-        }
     }
 }

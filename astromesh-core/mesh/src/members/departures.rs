@@ -2,11 +2,10 @@
 //! somebody who comes later sees that one is missing.
 
 use crate::events::EventLog;
-use crate::lifecycle::drain;
 use crate::members::announced::{drain_status, is_asleep};
+use crate::members::announced_changes::{report_drains, report_sleep};
 use crate::members::identity::ROLE;
 use crate::members::namesakes::{Namesakes, alive_members, has_returned};
-use crate::sleep;
 use astromesh_core::api::{DepartedNode, Forgotten, MemberState};
 use astromesh_core::clock;
 use maia::view::{Member, Status, View};
@@ -151,8 +150,8 @@ impl Departures {
             }
         }
         drop(state);
-        drain::report_changes(&before, view, events);
-        sleep::report_changes(&before, view, events);
+        report_drains(&before, view, events);
+        report_sleep(&before, view, events);
     }
 
     /// Removes the node `id`, and returns it.

@@ -3,9 +3,8 @@
 //! The next node is tried if the last one has run nothing: nothing was sent, or the node says so. If the outcome is unknown, the
 //! next node is tried only if the request may run twice, and `failed_runs` allows it.
 
-use crate::attempts::rejection::Rejection;
-use crate::forwarding::give_up::LostNode;
-use crate::routed::Routed;
+use crate::request::rejection::Rejection;
+use crate::request::routed::{LostNode, Routed};
 use maia::NodeId;
 use std::time::Duration;
 

@@ -2,11 +2,11 @@
 //! metrics.
 
 use crate::Router;
-use crate::attempts::outcome::Outcome;
-use crate::attempts::retry_log::id_text;
-use crate::forwarding::headers;
 use crate::queueing::send_ahead::WindowSlot;
-use crate::target::Job;
+use crate::request::headers;
+use crate::request::outcome::Outcome;
+use crate::request::retry_log::id_text;
+use crate::request::target::Job;
 use astromesh_core::api::{PROVIDER_HEADER, REQUEST_ID_HEADER};
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::Response;

@@ -2,9 +2,9 @@
 
 use crate::attempts::Attempts;
 use crate::attempts::attempt_end::AttemptEnd;
-use crate::attempts::rejection::Rejection;
-use crate::routed::Routed;
-use crate::target::{ErrorResponses, Target};
+use crate::request::rejection::Rejection;
+use crate::request::routed::Routed;
+use crate::request::target::{ErrorResponses, Target};
 use astromesh_core::api::SERVER_ERROR_HEADER;
 use astromesh_core::http::response::Response;
 use astromesh_core::text::excerpt;

@@ -2,16 +2,15 @@
 
 use crate::attempts::attempt_end::{AttemptEnd, UnreachableNode};
 use crate::attempts::attempt_record::{AttemptRecord, record_connect_error};
-use crate::attempts::outcome::Outcome;
-use crate::attempts::rejection::{Rejection, ran_nothing};
+use crate::attempts::open_connection::{Attempt, PATIENCE, SESSION_PATIENCE, find};
 use crate::attempts::{Attempts, RemoteChoice};
 use crate::forwarding::forward::{Forwarded, InFlight, forward};
-use crate::forwarding::give_up::LostNode;
-use crate::forwarding::headers::{self, NodeReport};
-use crate::forwarding::open_connection::{Attempt, PATIENCE, SESSION_PATIENCE, find};
-use crate::queueing::slots::{SlotRequest, is_declined};
-use crate::routed::Routed;
-use crate::target::Target;
+use crate::request::admission::{SlotRequest, is_declined};
+use crate::request::headers::{self, NodeReport};
+use crate::request::outcome::Outcome;
+use crate::request::rejection::{Rejection, ran_nothing};
+use crate::request::routed::{LostNode, Routed};
+use crate::request::target::Target;
 use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, ConnectError, PooledConnection};
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};

@@ -4,8 +4,8 @@
 //! once, and the slots and queues of the other nodes protect them. So each request has one retry outside the budget for that case.
 
 use crate::Router;
-use crate::forwarding::give_up::LostNode;
-use crate::forwarding::open_connection::PATIENCE;
+use crate::attempts::open_connection::PATIENCE;
+use crate::request::routed::LostNode;
 use astromesh_core::http::{ConnectError, HttpError};
 use maia::{NodeId, Url};
 use parking_lot::Mutex;

@@ -3,19 +3,20 @@
 use crate::Router;
 use crate::attempts::attempt_end::{AttemptEnd, UnreachableNode};
 use crate::attempts::failures::Failures;
-use crate::attempts::outcome::Outcome;
 use crate::attempts::{Attempts, Choice, RemoteChoice};
-use crate::choosing::affinity::continues;
 use crate::choosing::explanation::Wait;
-use crate::queueing::late_binding::{Grant, ReservedSlot, Waited};
-use crate::queueing::slots::SlotRequest;
-use crate::routed::Routed;
-use crate::target::{Job, Target};
+use crate::choosing::waiting::Waited;
+use crate::nodes::affinity::continues;
+use crate::queueing::late_binding::{Grant, ReservedSlot};
+use crate::request::admission::SlotRequest;
+use crate::request::outcome::Outcome;
+use crate::request::routed::Routed;
+use crate::request::target::{Job, Target};
 use astromesh_mesh::QUEUES_CLOSED;
 use hyper::StatusCode;
 use maia::NodeId;
 use maia::selector::{Candidate, Candidates, RequestInfo, Selection, Selector};
-use maia::view::{Capability, Status};
+use maia::view::Status;
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
@@ -331,17 +332,6 @@ impl<'a, S: Selector> Chooser<'a, S> {
             failures.add_unreachable(format!("{name}: {}", Outcome::SlowConnection));
         }
         (!attempts.openings.is_empty()).then_some(Choice::LastOpening)
-    }
-}
-
-impl Router {
-    /// The nodes that may run a request as of now, with their health for its kind.
-    pub fn candidates(&self, job: &Job<'_>) -> Candidates {
-        if let (Some(mesh), Capability::Agent(_)) = (&self.context.mesh, job.capability) {
-            return mesh.routing.candidates(job.capability).with_unreachable();
-        }
-        let of_service = self.nodes_with(job.service);
-        of_service.with_replicas(self.context.loads.replicas(&job.kind))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Says why a node was chosen: to the record of the request, to the log, and to a client that asks for it.
 
 use crate::attempts::Attempts;
-use crate::choosing::affinity::continues;
-use crate::target::{Reason, Target};
+use crate::nodes::affinity::continues;
+use crate::request::target::{Reason, Target};
 use astromesh_core::api::{
     AttemptOutcome, CandidateCost, CandidateStatus, ChoiceReason, RecordedChoice,
 };

@@ -2,7 +2,7 @@
 //! taken over the address rejects the call.
 
 use crate::Router;
-use crate::forwarding::headers;
+use crate::request::headers;
 use astromesh_core::api::HOPS_HEADER;
 use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, MeasuresRoundTrip, NodeLink, full, read_bounded};

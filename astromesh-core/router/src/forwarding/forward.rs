@@ -2,7 +2,7 @@
 
 use crate::Router;
 use crate::forwarding::give_up::{AskedNode, Liveness, StreamWatch};
-use crate::forwarding::headers;
+use crate::request::headers;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::{Response, is_stream};

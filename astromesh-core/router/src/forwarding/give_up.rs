@@ -5,7 +5,8 @@
 //! loses nothing by waiting.
 
 use crate::Router;
-use crate::target::{Job, Ranking};
+use crate::request::routed::LostNode;
+use crate::request::target::{Job, Ranking};
 use astromesh_core::http::local_address::is_lost;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
@@ -24,15 +25,6 @@ use std::time::Duration;
 
 /// How long a request must have been silent before a failed health check can move it. The check begins after a second of these.
 const SILENCE: Duration = Duration::from_millis(2_900);
-
-/// The node at which a request has lost its connection, and how.
-#[derive(Clone, Debug)]
-pub enum LostNode {
-    /// The connection was refused or closed.
-    Closed(NodeId),
-    /// This node has given the connection up.
-    Silent(NodeId),
-}
 
 /// What is known of a node during the silence of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 //! The window is a guess from the last answers. It closes as soon as answers stop coming, and reservations take over again.
 
 use crate::Router;
-use crate::target::{Job, Ranking};
+use crate::request::target::{Job, Ranking};
 use maia::NodeId;
 use maia::selector::Candidate;
 use parking_lot::Mutex;

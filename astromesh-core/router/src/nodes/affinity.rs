@@ -4,6 +4,7 @@
 //! for some sessions, and so does an ejection. So a gateway remembers where the recent ones ran, and asks for the others.
 
 use crate::Router;
+use crate::request::target::Session;
 use astromesh_core::identity::session_id;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
@@ -30,15 +31,6 @@ pub enum SessionQuestion {
     HasRun,
     /// Whether it has that or a copy of the turns.
     HasHistory,
-}
-
-/// The session of a request.
-#[derive(Clone, Debug)]
-pub struct Session {
-    /// Identifies the session among those of all agents.
-    pub key: Arc<str>,
-    /// The node that should run the request, if one is better than others.
-    pub node: Option<NodeId>,
 }
 
 /// Where the recent sessions ran, by a hash of the session's key: clients choose the keys, so their length must not matter. The

@@ -1,10 +1,9 @@
 //! What the router needs to know of a request. A [`Job`] has what is known before the first attempt, and a [`Target`] answers the questions
 //! whose answers can change while the request is on its way.
 
-use crate::attempts::failed_runs::FailedRuns;
-use crate::attempts::rejection::{NotRun, Rejection};
-use crate::choosing::affinity::Session;
-use crate::queueing::slots::{Admission, SlotQueues};
+use crate::request::admission::{Admission, SlotQueues};
+use crate::request::failed_runs::FailedRuns;
+use crate::request::rejection::{NotRun, Rejection};
 use astromesh_core::api::{SlotReservation, SlotTarget};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::Body;
@@ -54,6 +53,15 @@ pub struct Job<'a> {
     pub is_rest: bool,
     /// Its earlier failures at model servers.
     pub failed_runs: FailedRuns,
+}
+
+/// The session of a request.
+#[derive(Clone, Debug)]
+pub struct Session {
+    /// Identifies the session among those of all agents.
+    pub key: Arc<str>,
+    /// The node that should run the request, if one is better than others.
+    pub node: Option<NodeId>,
 }
 
 /// Why a node or a model server was chosen.

@@ -2,8 +2,8 @@
 //! them, and their number does not grow with the load.
 
 use crate::Router;
-use crate::attempts::retry_log::log_decision;
 use crate::forwarding::ask::timed_post;
+use crate::request::retry_log::log_decision;
 use astromesh_core::api::{PromptQuote, QuoteRequest};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

@@ -1,6 +1,6 @@
 //! Why a node has run nothing. It stays a value while other nodes are tried, and becomes a response only if the client gets it.
 
-use crate::attempts::outcome::Outcome;
+use crate::request::outcome::Outcome;
 use astromesh_core::api::{NODE_HEADER, PROVIDER_HEADER, ROUTED_TO_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::{Response, retry_after};
 use astromesh_core::http::{Body, full, peeked_body};

@@ -1,6 +1,6 @@
 //! Header fields that the router adds, reads and removes.
 
-use crate::queueing::slots::is_declined;
+use crate::request::admission::is_declined;
 use astromesh_core::api::{
     ACTIVE_HEADER, ATTEMPTS_HEADER, HOPS_HEADER, IDEMPOTENT_HEADER, NODE_HEADER, OVERHEAD_HEADER,
     PROVIDER_HEADER, QUEUE_HEADER, REQUEST_ID_HEADER, ROUTED_TO_HEADER,

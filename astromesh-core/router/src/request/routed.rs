@@ -1,7 +1,6 @@
 //! How a request has ended.
 
-use crate::attempts::failed_runs::FailedRuns;
-use crate::forwarding::give_up::LostNode;
+use crate::request::failed_runs::FailedRuns;
 use astromesh_core::http::response::Response;
 use hyper::header::HeaderValue;
 use maia::NodeId;
@@ -9,6 +8,15 @@ use std::time::Duration;
 
 /// The outcome of requests that this node ran itself.
 pub(crate) const LOCAL: &str = "local";
+
+/// The node at which a request has lost its connection, and how.
+#[derive(Clone, Debug)]
+pub enum LostNode {
+    /// The connection was refused or closed.
+    Closed(NodeId),
+    /// This node has given the connection up.
+    Silent(NodeId),
+}
 
 /// How a request ended.
 #[derive(Debug)]

@@ -6,11 +6,11 @@
 
 use crate::Router;
 use crate::attempts::attempt_record::{AttemptRecord, record_connect_error};
-use crate::attempts::outcome::Outcome;
 use crate::forwarding::forward::InFlight;
 use crate::health::health_check::DEAD_AFTER;
 use crate::queueing::overload::LagMonitor;
-use crate::queueing::slots::SlotRequest;
+use crate::request::admission::SlotRequest;
+use crate::request::outcome::Outcome;
 use astromesh_core::http::{ConnectError, PooledConnection};
 use astromesh_telemetry::traces::TraceHeaders;
 use maia::selector::{Candidate, Candidates};
