@@ -27,8 +27,8 @@ use astromesh_core::http::response::{forbid_retry, header_text};
 use astromesh_core::http::unforwarded_fields::remove_fields;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{
-    FailedRuns, Job, Need, Routed, RunFailure, Session, can_take_over, is_server_error,
-    log_decision,
+    FailedRuns, Job, Need, RouteOutcome, Routed, RunFailure, Session, can_take_over,
+    is_server_error, log_decision,
 };
 use hyper::Request;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue, TE};
@@ -58,7 +58,7 @@ impl ModelCall {
             Ok(target) => target,
             Err(obstacle) => {
                 let response = ApiFormat::of(request.api).invalid_request("model", &obstacle);
-                return Routed::rejected(models.reject(response), "refused");
+                return Routed::rejected(models.reject(response), RouteOutcome::Refused);
             }
         };
         let (request, mut head) = (&target.request, self.head.clone());

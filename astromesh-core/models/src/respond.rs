@@ -11,7 +11,7 @@ use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_core::model_api::{ModelApi, SentText};
-use astromesh_router::{FailedRuns, RequestOrigin, Routed, WAKE_LIMIT, pin_in_place};
+use astromesh_router::{FailedRuns, RequestOrigin, RouteOutcome, Routed, WAKE_LIMIT, pin_in_place};
 use futures_util::future::BoxFuture;
 use hyper::{Method, Request, StatusCode, Uri};
 use std::sync::Arc;
@@ -145,7 +145,7 @@ impl ModelCall {
             let format = ApiFormat::of(request.api);
             let mut response = format.error(StatusCode::SERVICE_UNAVAILABLE, &reason);
             forbid_retry(&mut response);
-            return Routed::rejected(response, "unavailable");
+            return Routed::rejected(response, RouteOutcome::Unavailable);
         }
         // Its model server may need longer than its node.
         let awake = Instant::now();

@@ -3,7 +3,7 @@
 use crate::attempts::Attempts;
 use crate::attempts::attempt_end::AttemptEnd;
 use crate::request::rejection::Rejection;
-use crate::request::routed::Routed;
+use crate::request::routed::{RouteOutcome, Routed};
 use crate::request::target::{ErrorResponses, Target};
 use astromesh_core::api::SERVER_ERROR_HEADER;
 use astromesh_core::http::response::Response;
@@ -88,7 +88,10 @@ impl Failures {
             AttemptEnd::Rejected(node, rejection, waited) => Routed {
                 node: Some(node),
                 waited,
-                ..Routed::rejected(response(*rejection, attempts.target), "forwarded")
+                ..Routed::rejected(
+                    response(*rejection, attempts.target),
+                    RouteOutcome::Forwarded,
+                )
             },
             end => {
                 self.add(end);
@@ -110,15 +113,15 @@ impl Failures {
             // A node that could not be reached may be able to run it.
             Some(rejection) if self.unreachable.is_empty() || rejection.is_server_error() => {
                 let outcome = match rejection.status {
-                    StatusCode::NOT_FOUND => "not_found",
-                    StatusCode::TOO_MANY_REQUESTS => "overloaded",
-                    _ if rejection.is_refusal() => "refused",
-                    _ => "unavailable",
+                    StatusCode::NOT_FOUND => RouteOutcome::NotFound,
+                    StatusCode::TOO_MANY_REQUESTS => RouteOutcome::Overloaded,
+                    _ if rejection.is_refusal() => RouteOutcome::Refused,
+                    _ => RouteOutcome::Unavailable,
                 };
                 Routed::rejected(response(*rejection, attempts.target), outcome)
             }
             None if self.unreachable.is_empty() && !is_known => {
-                Routed::rejected(attempts.target.not_found(), "not_found")
+                Routed::rejected(attempts.target.not_found(), RouteOutcome::NotFound)
             }
             _ => {
                 let mut detail = format!(

@@ -9,7 +9,7 @@ use crate::request::admission::SlotRequest;
 use crate::request::headers;
 use crate::request::outcome::Outcome;
 use crate::request::rejection::NotRun;
-use crate::request::routed::{LOCAL, Routed};
+use crate::request::routed::{RouteOutcome, Routed};
 use crate::request::target::Target;
 use astromesh_core::http::response::Response;
 use astromesh_mesh::QUEUES_CLOSED;
@@ -144,7 +144,7 @@ impl<T: Target> Attempts<'_, T> {
         self.end(record, &self.router.context.node.name, outcome);
         AttemptEnd::Responded(match response.status() {
             // Another node may get the whole body.
-            StatusCode::REQUEST_TIMEOUT => Routed::rejected(response, LOCAL),
+            StatusCode::REQUEST_TIMEOUT => Routed::rejected(response, RouteOutcome::Local),
             _ => self.ran_here(response),
         })
     }
@@ -154,7 +154,7 @@ impl<T: Target> Attempts<'_, T> {
         Routed {
             node: Some(node.id.clone()),
             ran_by: Some(node.name_value.clone()),
-            ..Routed::rejected(response, LOCAL)
+            ..Routed::rejected(response, RouteOutcome::Local)
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::request::admission::{SlotRequest, is_declined};
 use crate::request::headers::{self, NodeReport};
 use crate::request::outcome::Outcome;
 use crate::request::rejection::{Rejection, ran_nothing};
-use crate::request::routed::{LostNode, Routed};
+use crate::request::routed::{LostNode, RouteOutcome, Routed};
 use crate::request::target::Target;
 use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, ConnectError, PooledConnection};
@@ -187,7 +187,7 @@ impl<T: Target> Attempts<'_, T> {
                 }
                 self.end(&mut record, node.name(), Outcome::Silent);
                 let response = self.target.error(StatusCode::BAD_GATEWAY, detail);
-                AttemptEnd::Silent(id, Routed::rejected(response, "broken"))
+                AttemptEnd::Silent(id, Routed::rejected(response, RouteOutcome::Broken))
             }
             Forwarded::NotSent(cause) => {
                 record_connect_error(node.load, &cause);
@@ -248,7 +248,7 @@ impl<T: Target> Attempts<'_, T> {
         let runs = self.runs_after_loss(node.id());
         self.end(&mut record, node.name(), outcome);
         drop(record);
-        let mut unknown = Routed::rejected(self.target.error(status, detail), "broken");
+        let mut unknown = Routed::rejected(self.target.error(status, detail), RouteOutcome::Broken);
         if status != StatusCode::BAD_GATEWAY {
             return AttemptEnd::Responded(unknown);
         }
@@ -307,7 +307,7 @@ impl<T: Target> Attempts<'_, T> {
             // A node that forwards requests itself names the one that ran this one.
             ran_by: Some(report.ran_by.unwrap_or_else(name)),
             waited,
-            outcome: "forwarded",
+            outcome: RouteOutcome::Forwarded,
         })
     }
 

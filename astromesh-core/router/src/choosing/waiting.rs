@@ -2,7 +2,7 @@
 
 use crate::Router;
 use crate::attempts::Attempts;
-use crate::queueing::late_binding::{Grant, Reserver};
+use crate::queueing::late_binding::{Grant, QueueId, Reserver};
 use crate::request::rejection::Rejection;
 use crate::request::target::Target;
 use astromesh_core::api::SlotTarget;
@@ -40,15 +40,14 @@ pub(crate) enum Waited {
     Closed,
 }
 
-/// Names the requests that can use each other's slots. The first line says all that they need, and the rest is the agent or the model.
-fn queue_name<T: Target>(target: &SlotTarget, attempts: &Attempts<'_, T>) -> String {
-    let name = match target {
-        SlotTarget::Agent(name) => name,
-        SlotTarget::Model(model) => &model.name,
+/// The name of the queue in which a request waits for a slot for `target`.
+fn queue_name<T: Target>(target: SlotTarget, attempts: &Attempts<'_, T>) -> String {
+    let queue = QueueId {
+        target,
+        may_use_local_servers: attempts.job.may_use_local_servers,
+        may_run_twice: attempts.may_run_twice(),
     };
-    let may_use_local_servers = attempts.job.may_use_local_servers;
-    let may_run_twice = attempts.may_run_twice();
-    format!("{target:?} {may_use_local_servers} {may_run_twice}\n{name}")
+    queue.name()
 }
 
 impl Router {
@@ -65,7 +64,7 @@ impl Router {
             return None;
         }
         if attempts.request.length.unwrap_or_default() <= SHORT_BODY_BYTES {
-            let queue = queue_name(&target.slot_target(), attempts);
+            let queue = queue_name(target.slot_target(), attempts);
             let list = self.gateway_queue.list(attempts.job.service);
             let window = self.windows.get(node.id(), attempts.job.kind.clone());
             let goes_ahead = window.is_some_and(|it| it.has_room()) && attempts.may_run_twice();
@@ -118,7 +117,7 @@ impl Router {
             ahead_kind: attempts.may_run_twice().then(|| job.kind.clone()),
         });
         let key = QueueKey {
-            queue: &queue_name(&reserver.target, attempts),
+            queue: &queue_name(reserver.target.clone(), attempts),
             client: client.as_str(),
         };
         let candidates = || {

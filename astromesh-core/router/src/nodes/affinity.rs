@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
-use std::sync::Arc;
 
 /// At least so many sessions are remembered, and at most twice as many. A conversation with a model has one for each turn.
 const CAPACITY: usize = 65_536;

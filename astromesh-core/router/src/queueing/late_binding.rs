@@ -14,6 +14,7 @@ use maia::selector::{Changes, MAX_GRANT, Reservation, WaitingList};
 use maia::tokio::SystemClock;
 use maia::view::Member;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,14 @@ const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct GatewayQueue {
     for_agents: WaitingList<Grant>,
     for_models: WaitingList<Grant>,
+}
+
+/// What the requests of one queue have in common, so that they can use each other's slots.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct QueueId {
+    pub(crate) target: SlotTarget,
+    pub(crate) may_use_local_servers: bool,
+    pub(crate) may_run_twice: bool,
 }
 
 /// Lets a waiting request go to a node.
@@ -60,6 +69,17 @@ pub(crate) struct Reserver {
     pub(crate) own_queues: FindQueues,
     /// The kind of the requests, if they may be sent ahead.
     pub(crate) ahead_kind: Option<String>,
+}
+
+impl QueueId {
+    /// A [`WaitingList`] knows its queues by text.
+    pub(crate) fn name(&self) -> String {
+        serde_json::to_string(self).expect("text and numbers always make JSON")
+    }
+
+    fn from_name(name: &str) -> Self {
+        serde_json::from_str(name).expect("each queue is named by its id")
+    }
 }
 
 impl GatewayQueue {
@@ -95,13 +115,16 @@ impl Router {
     /// The same for each agent and model.
     pub fn queues(&self) -> Vec<QueuedRequests> {
         let mut counts = BTreeMap::new();
-        for (kind, list) in [
-            (ServiceKind::Agent, &self.gateway_queue.for_agents),
-            (ServiceKind::Model, &self.gateway_queue.for_models),
+        for list in [
+            &self.gateway_queue.for_agents,
+            &self.gateway_queue.for_models,
         ] {
-            for (queue, count) in list.queues() {
-                let (_, name) = queue.split_once('\n').unwrap_or_default();
-                *counts.entry((kind, name.to_owned())).or_default() += count as u32;
+            for (name, count) in list.queues() {
+                let service = match QueueId::from_name(&name).target {
+                    SlotTarget::Agent(name) => (ServiceKind::Agent, name),
+                    SlotTarget::Model(model) => (ServiceKind::Model, model.name),
+                };
+                *counts.entry(service).or_default() += count as u32;
             }
         }
         let queue = |((kind, name), count)| QueuedRequests { kind, name, count };

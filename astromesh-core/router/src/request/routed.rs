@@ -6,9 +6,6 @@ use hyper::header::HeaderValue;
 use maia::NodeId;
 use std::time::Duration;
 
-/// The outcome of requests that this node ran itself.
-pub(crate) const LOCAL: &str = "local";
-
 /// The node at which a request has lost its connection, and how.
 #[derive(Clone, Debug)]
 pub enum LostNode {
@@ -16,6 +13,49 @@ pub enum LostNode {
     Closed(NodeId),
     /// This node has given the connection up.
     Silent(NodeId),
+}
+
+/// Which node has run a request, or why none has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteOutcome {
+    /// This node has run it.
+    Local,
+    /// Another node has responded.
+    Forwarded,
+    /// The connection to its node broke, so nobody knows whether it has run.
+    Broken,
+    /// It may not wait, and this node has no free slot.
+    Declined,
+    /// It was forwarded too often.
+    Loop,
+    /// No node has its agent or model.
+    NotFound,
+    /// All slots and queues are full.
+    Overloaded,
+    /// It cannot be run as it is written.
+    Refused,
+    /// Its body exceeds the limit.
+    TooLong,
+    /// No node can run it now.
+    Unavailable,
+}
+
+impl RouteOutcome {
+    /// The name in metrics and in the status.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Local => "local",
+            Self::Forwarded => "forwarded",
+            Self::Broken => "broken",
+            Self::Declined => "declined",
+            Self::Loop => "loop",
+            Self::NotFound => "not_found",
+            Self::Overloaded => "overloaded",
+            Self::Refused => "refused",
+            Self::TooLong => "too_long",
+            Self::Unavailable => "unavailable",
+        }
+    }
 }
 
 /// How a request ended.
@@ -33,8 +73,7 @@ pub struct Routed {
     pub(crate) ran_by: Option<HeaderValue>,
     /// The time until the node that ran it began its response.
     pub(crate) waited: Duration,
-    /// The name of the outcome in metrics.
-    pub(crate) outcome: &'static str,
+    pub(crate) outcome: RouteOutcome,
 }
 
 impl Routed {
@@ -50,7 +89,7 @@ impl Routed {
     }
 
     /// No node ran the request.
-    pub fn rejected(response: Response, outcome: &'static str) -> Self {
+    pub fn rejected(response: Response, outcome: RouteOutcome) -> Self {
         Self {
             response,
             node: None,
