@@ -78,6 +78,8 @@ pub use servers::{
 };
 pub use sleep::{SleepAnswer, SleepRequest, WakeRequest};
 pub use slots::{PromptQuote, QuoteRequest, SlotGrant, SlotReservation, SlotTarget, WantedModel};
-pub use states::{AttemptOutcome, MemberState, RoutingState, SeedState};
+pub use states::{
+    AttemptOutcome, BatchState, EventKind, EventSeverity, MemberState, RoutingState, SeedState,
+};
 pub use targets::{TargetGroup, TargetLabels};
 pub use usage::{NodeUsage, UsageList, UsageRow, grouped};

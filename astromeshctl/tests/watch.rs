@@ -132,7 +132,7 @@ async fn watch_with_json_prints_each_event_as_a_line_of_json() {
     let mut watch = Watch::of(ana.url().as_str(), "--json");
     let event = |line: &str| serde_json::from_str::<MeshEvent>(line).expect("an event");
     let first = event(&watch.wait_for_stdout(&[]).await);
-    assert_eq!(first.kind, "reset");
+    assert_eq!(first.kind.as_str(), "reset");
     assert_eq!(first.mesh.expect("a mesh").members.len(), 1);
     let bob = start_member("bob", "worker", &[&ana]).await;
     let joined = event(&watch.wait_for_stdout(&["\"joined\""]).await);

@@ -8,7 +8,7 @@ use crate::head::{Head, Kind, PublicId};
 use crate::json_text::{RawObject, on_one_line, raw};
 use crate::rejection::{Rejection, missing, of_disk, of_read, reject};
 use crate::result_log::read_result;
-use astromesh_core::api::{DEPTH_HEADER, IDEMPOTENCY_KEY, REQUEST_ID_HEADER, RunState};
+use astromesh_core::api::{BatchState, DEPTH_HEADER, IDEMPOTENCY_KEY, REQUEST_ID_HEADER, RunState};
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
@@ -207,7 +207,7 @@ impl Batches {
             (state.end, with_result && jobs.is_complete(id))
         };
         let public_id = name.to_string();
-        let object = |status: &str, error: Option<&str>| match &head.kind {
+        let object = |status: BatchState, error: Option<&str>| match &head.kind {
             Kind::Response { model } => json!({
                 "id": public_id,
                 "object": "response",
@@ -224,15 +224,15 @@ impl Batches {
             }),
             _ => json!(RunState {
                 id: public_id.clone(),
-                status: status.to_owned(),
+                status,
                 detail: error.map(str::to_owned),
             }),
         };
-        let object = |status: &str, error: Option<&str>| raw(&object(status, error));
+        let object = |status: BatchState, error: Option<&str>| raw(&object(status, error));
         match end {
             Some(End::Deleted) => return Err(missing(name)),
-            Some(End::Cancelled) if !is_done => return Ok(object("cancelled", None)),
-            _ if !is_done => return Ok(object("in_progress", None)),
+            Some(End::Cancelled) if !is_done => return Ok(object(BatchState::Cancelled, None)),
+            _ if !is_done => return Ok(object(BatchState::InProgress, None)),
             _ => {}
         }
         let (is_failure, output) = self.output_of(id).map_err(|it| of_read(name, &it))?;
@@ -245,22 +245,25 @@ impl Batches {
                 && let Ok(mut error) = RawObject::read(line.response.body.get().as_bytes())
             {
                 error.set("id", &public_id);
-                error.set("status", &"failed");
+                error.set("status", &BatchState::Failed);
                 error.set("detail", &detail);
                 return Ok(raw(&error));
             }
-            return Ok(object("failed", Some(&detail)));
+            return Ok(object(BatchState::Failed, Some(&detail)));
         }
         let output = serde_json::from_str::<OutputLine<'_>>(output.get());
         let output = output.map_err(|error| of_read(name, &error.into()))?;
         let Ok(mut body) = RawObject::read(output.response.body.get().as_bytes()) else {
-            return Ok(object("failed", Some("the answer is no JSON object")));
+            return Ok(object(
+                BatchState::Failed,
+                Some("the answer is no JSON object"),
+            ));
         };
         // The client knows it by this id.
         body.set("id", &public_id);
         match &head.kind {
             Kind::Response { .. } => body.set("background", &true),
-            _ => body.set("status", &"completed"),
+            _ => body.set("status", &BatchState::Completed),
         }
         Ok(raw(&body))
     }

@@ -4,6 +4,7 @@ use crate::Batches;
 use crate::head::{Head, Kind, PublicId};
 use crate::nodes::{ListSummary, NodeCall, replica_id};
 use crate::rejection::{Rejection, reject};
+use astromesh_core::api::BatchState;
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::text::excerpt;
@@ -87,8 +88,8 @@ impl Batches {
         let is_incomplete = may_miss || !asked.is_subset(&answered.collect());
         let others = others.into_iter().flat_map(|(_, lists)| lists);
         let progress = |list: &ListSummary| {
-            let status = &list.object["status"];
-            (list.done, status != "in_progress" && status != "finalizing")
+            let status = list.object["status"].as_str().unwrap_or_default();
+            (list.done, !BatchState::from(status).is_running())
         };
         let mut lists = BTreeMap::<ListId, ListSummary>::new();
         for list in self.summaries(owner).into_iter().chain(others) {

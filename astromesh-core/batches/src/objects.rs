@@ -5,7 +5,7 @@ use crate::head::{Head, Kind, PublicId};
 use crate::nodes::{ListSummary, NodeCall};
 use crate::rejection::{Rejection, missing};
 use crate::result_files::ResultFile;
-use astromesh_core::api::{BatchReplicas, BatchStatus};
+use astromesh_core::api::{BatchReplicas, BatchState, BatchStatus};
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::batch_file::LineError;
@@ -149,14 +149,16 @@ impl Batches {
             ),
             Kind::Batch { errors, .. } => {
                 let status = match () {
-                    () if !errors.is_empty() => "failed",
-                    () if good + failed < head.terms.lines && end.is_some() => "cancelled",
-                    () if good + failed < head.terms.lines => "in_progress",
-                    () if is_complete => "completed",
+                    () if !errors.is_empty() => BatchState::Failed,
+                    () if good + failed < head.terms.lines && end.is_some() => {
+                        BatchState::Cancelled
+                    }
+                    () if good + failed < head.terms.lines => BatchState::InProgress,
+                    () if is_complete => BatchState::Completed,
                     // The client may read the results at another node.
-                    () => "finalizing",
+                    () => BatchState::Finalizing,
                 };
-                batch_object(&head, id, status, (good, failed), last_at)
+                batch_object(&head, id, &status, (good, failed), last_at)
             }
             // Lists do not show it.
             Kind::Response { .. } | Kind::Run { .. } => Value::Null,
@@ -207,7 +209,7 @@ fn file_object(head: &Head, id: &str, name: &str, purpose: &str, bytes: u64) -> 
 fn batch_object(
     head: &Head,
     id: ListId,
-    status: &str,
+    status: &BatchState,
     (good, failed): (u32, u32),
     last_at: u64,
 ) -> Value {
@@ -223,9 +225,9 @@ fn batch_object(
         return Value::Null;
     };
     let lines = head.terms.lines;
-    let ended_at = |wanted: &str| (status == wanted).then_some(last_at);
+    let ended_at = |wanted| (*status == wanted).then_some(last_at);
     let results = |count: u32, are_failures| {
-        let is_there = !matches!(status, "in_progress" | "finalizing") && count > 0;
+        let is_there = !status.is_running() && count > 0;
         is_there.then(|| PublicId::of_results(id, are_failures))
     };
     let errors: Vec<&LineError> = errors.iter().collect();
@@ -242,12 +244,12 @@ fn batch_object(
         "created_at": head.created,
         "in_progress_at": (lines > 0).then_some(head.created),
         "expires_at": head.ends(),
-        "finalizing_at": ended_at("completed"),
-        "completed_at": ended_at("completed"),
-        "failed_at": ended_at("failed"),
+        "finalizing_at": ended_at(BatchState::Completed),
+        "completed_at": ended_at(BatchState::Completed),
+        "failed_at": ended_at(BatchState::Failed),
         "expired_at": null,
-        "cancelling_at": ended_at("cancelled"),
-        "cancelled_at": ended_at("cancelled"),
+        "cancelling_at": ended_at(BatchState::Cancelled),
+        "cancelled_at": ended_at(BatchState::Cancelled),
         "request_counts": { "total": lines, "completed": good, "failed": failed },
         "metadata": metadata,
     })

@@ -13,6 +13,7 @@ pub mod text;
 use crate::api::Json;
 use crate::client::DaemonClient;
 use crate::error::ClientError;
+use astromesh_core::api::BatchState;
 use astromesh_core::clock;
 use astromesh_core::identity::session_owner::hmac_digits;
 use astromesh_core::model_api::batch_file::LineError;
@@ -44,8 +45,8 @@ const RETRY_OF: &str = "retry_of";
 pub struct Batch {
     /// The id, which begins with `batch_`.
     pub id: String,
-    /// The status, as in OpenAI's API: `in_progress`, `completed`, `failed` and others.
-    pub status: String,
+    /// How far it has come.
+    pub status: BatchState,
     /// When it was submitted, in Unix seconds.
     pub created_at: i64,
     /// What is wrong with the input, if the daemon has rejected it.
@@ -67,16 +68,16 @@ pub struct BatchErrors {
 impl Batch {
     /// Whether it gets further results.
     pub fn is_running(&self) -> bool {
-        matches!(&*self.status, "validating" | "in_progress" | "finalizing")
+        self.status.is_running()
     }
 
     /// Whether a client has cancelled it.
     pub fn is_cancelled(&self) -> bool {
-        self.status == "cancelled"
+        self.status == BatchState::Cancelled
     }
 
     fn has(&self, key: &str, value: &str) -> bool {
-        self.status != "failed" && self.value(key) == Some(value)
+        self.status != BatchState::Failed && self.value(key) == Some(value)
     }
 
     fn value(&self, key: &str) -> Option<&str> {

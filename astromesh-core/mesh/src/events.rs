@@ -5,7 +5,7 @@
 mod description;
 mod stream;
 
-use astromesh_core::api::{History, MeshEvent};
+use astromesh_core::api::{EventKind, History, MeshEvent};
 use astromesh_core::clock;
 use maia::view::View;
 use maia::{Event, NodeId};
@@ -66,7 +66,7 @@ impl EventLog {
     }
 
     /// Adds `event`, and returns its kind. `view` is the mesh before it, for names.
-    pub fn add(&self, event: &Event, view: &View) -> String {
+    pub fn add(&self, event: &Event, view: &View) -> EventKind {
         let events = self.events.lock();
         let mut added = description::describe(event, |id| name(id, view, &events));
         if let (true, Some(me)) = (added.node_id.is_empty(), view.me()) {
@@ -83,12 +83,12 @@ impl EventLog {
         &self,
         id: &NodeId,
         name: String,
-        kind: &str,
+        kind: EventKind,
         message: String,
         reason: Option<String>,
     ) {
         let added = MeshEvent {
-            kind: kind.to_owned(),
+            kind,
             message,
             node_id: id.to_string(),
             name,

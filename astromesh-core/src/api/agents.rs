@@ -1,5 +1,6 @@
 //! The list of agents, their runs, and the messages of channels.
 
+use super::states::BatchState;
 use super::states::MemberState;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -135,7 +136,7 @@ pub struct RunState {
     /// The id for `/v1/runs/{id}`.
     pub id: String,
     /// `in_progress`, `completed`, `failed` or `cancelled`.
-    pub status: String,
+    pub status: BatchState,
     /// Why it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,

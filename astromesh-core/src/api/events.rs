@@ -1,6 +1,7 @@
 //! Changes in the mesh, as they happen and as a history.
 
 use super::MeshStatus;
+use super::states::EventKind;
 use serde::{Deserialize, Serialize};
 
 /// One event of `GET /v1/mesh/events`: a change in the mesh, as the responding node sees it.
@@ -18,7 +19,7 @@ pub struct MeshEvent {
     /// `joined_through`, `seed_failed`, `myself`, `ejected`, `readmitted`, `drained`, `undrained`, `asleep`, `awake`, `reset`, or
     /// for an agent or a model `failing`, `degraded`, `recovered`, `unavailable` and `available`. Later versions may add types.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: EventKind,
     /// A description for people. It continues after `name`: `ana` + `joined at …`.
     pub message: String,
     /// The id of the member that changed, or of the responding node if the event is about no other.

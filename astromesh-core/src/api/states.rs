@@ -165,6 +165,130 @@ open_enum! {
     }
 }
 
+open_enum! {
+    /// What an event of the mesh is about.
+    #[derive(Default)]
+    EventKind {
+        /// A member has joined.
+        Joined = "joined",
+        /// A member has become suspect.
+        Suspect = "suspect",
+        /// A member is alive again.
+        Alive = "alive",
+        /// A member is dead.
+        Dead = "dead",
+        /// A member has left.
+        Left = "left",
+        /// A member was removed from the member list.
+        Forgotten = "forgotten",
+        /// Another node answers at the address of a member.
+        Replaced = "replaced",
+        /// Two nodes advertise the same address.
+        Conflict = "conflict",
+        /// The mesh has another leader, or none.
+        Leader = "leader",
+        /// This node has refuted outdated gossip about itself.
+        Refuted = "refuted",
+        /// `expected_nodes` does not fit the mesh.
+        Quorum = "quorum",
+        /// That problem is over.
+        QuorumOk = "quorum_ok",
+        /// This node has joined through a seed.
+        JoinedThrough = "joined_through",
+        /// This node cannot join through a seed.
+        SeedFailed = "seed_failed",
+        /// A seed is this node itself.
+        Myself = "myself",
+        /// A node is ejected, as a whole or for some kinds of requests.
+        Ejected = "ejected",
+        /// An ejection has ended.
+        Readmitted = "readmitted",
+        /// An operator has drained a member.
+        Drained = "drained",
+        /// A member is no longer drained.
+        Undrained = "undrained",
+        /// The machine of a member is asleep.
+        Asleep = "asleep",
+        /// It is awake again.
+        Awake = "awake",
+        /// The current state of the mesh, for a reader that does not know it.
+        Reset = "reset",
+        /// A replica fails its requests.
+        Failing = "failing",
+        /// A replica fails some requests.
+        Degraded = "degraded",
+        /// A replica answers requests again.
+        Recovered = "recovered",
+        /// A node cannot use an agent or a model server.
+        Unavailable = "unavailable",
+        /// It can use it again.
+        Available = "available",
+        /// Any other event of the protocol.
+        #[default]
+        Unspecified = "other",
+    }
+}
+
+/// How much attention an event needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventSeverity {
+    /// Something does not work.
+    Error,
+    /// Something may not work.
+    Warning,
+    /// Something has begun to work.
+    Good,
+    /// It is only information.
+    Neutral,
+}
+
+impl EventKind {
+    /// Views colour an event by this.
+    pub fn severity(&self) -> EventSeverity {
+        match self {
+            Self::Dead | Self::Failing | Self::Unavailable => EventSeverity::Error,
+            Self::Suspect
+            | Self::Degraded
+            | Self::Ejected
+            | Self::Conflict
+            | Self::Quorum
+            | Self::SeedFailed => EventSeverity::Warning,
+            Self::Joined
+            | Self::Alive
+            | Self::Recovered
+            | Self::Available
+            | Self::Readmitted
+            | Self::Awake => EventSeverity::Good,
+            _ => EventSeverity::Neutral,
+        }
+    }
+}
+
+open_enum! {
+    /// The status of a batch or a background request, as in OpenAI's API.
+    BatchState {
+        /// Its input is being checked.
+        Validating = "validating",
+        /// Some requests have no result yet.
+        InProgress = "in_progress",
+        /// All have a result, and this node does not have all results yet.
+        Finalizing = "finalizing",
+        /// Its results can be read.
+        Completed = "completed",
+        /// The input of a batch is not valid, or a background request has failed.
+        Failed = "failed",
+        /// A client has cancelled it.
+        Cancelled = "cancelled",
+    }
+}
+
+impl BatchState {
+    /// Whether it gets further results.
+    pub fn is_running(&self) -> bool {
+        matches!(self, Self::Validating | Self::InProgress | Self::Finalizing)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

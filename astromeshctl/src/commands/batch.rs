@@ -11,6 +11,7 @@ use astromesh_client::batch::results::Results;
 use astromesh_client::batch::{self, Batch, Counts};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
+use astromesh_core::api::BatchState;
 use astromesh_core::text::one_line;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -188,12 +189,12 @@ async fn show_all(daemon: &DaemonClient, json: bool) -> CommandResult {
     }
     let row = |batch: &Batch| {
         let counts = batch.request_counts;
-        let is_running = batch.status == "in_progress";
+        let is_running = batch.status == BatchState::InProgress;
         let left = is_running.then(|| batch::time_left(batch)).flatten();
         TableRow {
             cells: vec![
                 one_line(&batch.id),
-                one_line(&batch.status.replace('_', " ")),
+                one_line(&batch.status.as_str().replace('_', " ")),
                 counts.completed.to_string(),
                 counts.failed.to_string(),
                 counts.total.to_string(),
@@ -203,7 +204,7 @@ async fn show_all(daemon: &DaemonClient, json: bool) -> CommandResult {
                 }),
             ],
             style: match counts.failed {
-                0 if batch.status != "failed" => PLAIN,
+                0 if batch.status != BatchState::Failed => PLAIN,
                 _ => WARNING,
             },
         }

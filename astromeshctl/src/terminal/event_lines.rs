@@ -2,7 +2,7 @@
 
 use crate::terminal::text::{ERROR, WARNING, styled};
 use anstyle::Style;
-use astromesh_core::api::MeshEvent;
+use astromesh_core::api::{EventSeverity, MeshEvent};
 use astromesh_core::text::{one_line, printable};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -45,7 +45,7 @@ impl Printer {
         let (time, width) = (self.time(event.at), self.width);
         let (name, message) = (one_line(&event.name), one_line(&event.message));
         let line = format!("{time}  {name:<width$}  {message}");
-        styled(style_of(&event.kind), &line)
+        styled(style_of(event.kind.severity()), &line)
     }
 
     /// Formats the local time of day.
@@ -61,11 +61,11 @@ impl Printer {
     }
 }
 
-fn style_of(kind: &str) -> Style {
-    match kind {
-        "dead" | "failing" | "unavailable" => ERROR,
-        "suspect" | "conflict" | "quorum" | "seed_failed" | "ejected" | "degraded" => WARNING,
-        _ => Style::new(),
+fn style_of(severity: EventSeverity) -> Style {
+    match severity {
+        EventSeverity::Error => ERROR,
+        EventSeverity::Warning => WARNING,
+        EventSeverity::Good | EventSeverity::Neutral => Style::new(),
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
     fn event(name: &str, kind: &str, message: &str) -> MeshEvent {
         MeshEvent {
             at: 1_767_225_845.25,
-            kind: kind.to_owned(),
+            kind: kind.into(),
             name: name.to_owned(),
             message: message.to_owned(),
             ..MeshEvent::default()

@@ -1,6 +1,6 @@
 //! An event of the library as a body of the API, with a message for people.
 
-use astromesh_core::api::MeshEvent;
+use astromesh_core::api::{EventKind, MeshEvent};
 use maia::{Event, MemberEvent, NodeId, Url};
 use std::time::Duration;
 
@@ -13,28 +13,28 @@ pub(super) fn describe(event: &Event, name: impl Fn(&NodeId) -> String) -> MeshE
             MeshEvent {
                 url: Some(member.url.to_string()),
                 after_seconds: Some(member.after.as_secs_f64()),
-                ..about(member, "joined", message)
+                ..about(member, EventKind::Joined, message)
             }
         }
-        Event::Suspected(member) => silent(member, "suspect"),
+        Event::Suspected(member) => silent(member, EventKind::Suspect),
         Event::Recovered(member) => MeshEvent {
             after_seconds: Some(member.after.as_secs_f64()),
             ..about(
                 member,
-                "alive",
+                EventKind::Alive,
                 format!("is alive again after {}", span(member.after)),
             )
         },
-        Event::Dead(member) => silent(member, "dead"),
+        Event::Dead(member) => silent(member, EventKind::Dead),
         Event::Left(member) => MeshEvent {
             after_seconds: Some(member.after.as_secs_f64()),
-            ..about(member, "left", format!("left: {}", member.reason))
+            ..about(member, EventKind::Left, format!("left: {}", member.reason))
         },
         Event::Forgotten(member) => MeshEvent {
             after_seconds: Some(member.after.as_secs_f64()),
             ..about(
                 member,
-                "forgotten",
+                EventKind::Forgotten,
                 after("was removed from the member list", member),
             )
         },
@@ -49,7 +49,7 @@ pub(super) fn describe(event: &Event, name: impl Fn(&NodeId) -> String) -> MeshE
                 reason: None,
                 after_seconds: Some(member.after.as_secs_f64()),
                 other_id: Some(by.to_string()),
-                ..about(member, "replaced", message)
+                ..about(member, EventKind::Replaced, message)
             }
         }
         Event::LeaderChanged {
@@ -63,7 +63,7 @@ pub(super) fn describe(event: &Event, name: impl Fn(&NodeId) -> String) -> MeshE
             url: Some(url.to_string()),
             other_id: Some(other.to_string()),
             ..of_kind(
-                "conflict",
+                EventKind::Conflict,
                 format!(
                     "and {} both answer at {url}: two nodes advertise the same address",
                     name(other)
@@ -90,7 +90,7 @@ fn leader_changed(
         after_seconds: Some(lasted.as_secs_f64()),
         leader: leader.map(ToString::to_string),
         other_id: before.map(ToString::to_string),
-        ..of_kind("leader", String::new())
+        ..of_kind(EventKind::Leader, String::new())
     };
     match leader {
         Some(id) => MeshEvent {
@@ -110,37 +110,42 @@ fn leader_changed(
 fn about_this_node(event: &Event) -> MeshEvent {
     let (kind, message, url, reason): (_, String, Option<&Url>, Option<&String>) = match event {
         Event::Refuted => (
-            "refuted",
+            EventKind::Refuted,
             "refuted outdated gossip about itself with a new incarnation".to_owned(),
             None,
             None,
         ),
         Event::JoinedThrough(seed) => (
-            "joined_through",
+            EventKind::JoinedThrough,
             format!("joined the mesh through {seed}"),
             Some(seed),
             None,
         ),
         Event::SeedFailed { seed, failure } => (
-            "seed_failed",
+            EventKind::SeedFailed,
             format!("cannot join through {seed}: {failure}; trying again"),
             Some(seed),
             Some(failure),
         ),
         Event::SelfAddress(url) => (
-            "myself",
+            EventKind::Myself,
             format!("{url} is an address of this node itself"),
             Some(url),
             None,
         ),
-        Event::QuorumProblem(problem) => ("quorum", format!("finds that {problem}"), None, None),
+        Event::QuorumProblem(problem) => (
+            EventKind::Quorum,
+            format!("finds that {problem}"),
+            None,
+            None,
+        ),
         Event::QuorumProblemEnded(_) => (
-            "quorum_ok",
+            EventKind::QuorumOk,
             format!("finds that this is {event}"),
             None,
             None,
         ),
-        other => ("other", other.to_string(), None, None),
+        other => (EventKind::Unspecified, other.to_string(), None, None),
     };
     MeshEvent {
         url: url.map(ToString::to_string),
@@ -149,7 +154,7 @@ fn about_this_node(event: &Event) -> MeshEvent {
     }
 }
 
-fn about(member: &MemberEvent, kind: &str, message: String) -> MeshEvent {
+fn about(member: &MemberEvent, kind: EventKind, message: String) -> MeshEvent {
     MeshEvent {
         node_id: member.id.to_string(),
         name: member.name.to_string(),
@@ -158,17 +163,18 @@ fn about(member: &MemberEvent, kind: &str, message: String) -> MeshEvent {
     }
 }
 
-/// A member that is `what` because it is silent.
-fn silent(member: &MemberEvent, what: &str) -> MeshEvent {
+/// A member that is suspect or dead because it is silent.
+fn silent(member: &MemberEvent, kind: EventKind) -> MeshEvent {
+    let message = after(&format!("is {kind}"), member);
     MeshEvent {
         silent_seconds: Some(member.after.as_secs_f64()),
-        ..about(member, what, after(&format!("is {what}"), member))
+        ..about(member, kind, message)
     }
 }
 
-fn of_kind(kind: &str, message: String) -> MeshEvent {
+fn of_kind(kind: EventKind, message: String) -> MeshEvent {
     MeshEvent {
-        kind: kind.to_owned(),
+        kind,
         message,
         ..MeshEvent::default()
     }

@@ -5,7 +5,7 @@
 //! state.
 
 use super::{EventLog, Latest, Next, unix_seconds};
-use astromesh_core::api::{MemberState, MeshEvent, MeshStatus};
+use astromesh_core::api::{EventKind, MemberState, MeshEvent, MeshStatus};
 use futures_util::stream::{self, Stream, StreamExt};
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
@@ -109,7 +109,7 @@ fn reset(id: u64, reason: &str, status: MeshStatus) -> MeshEvent {
     MeshEvent {
         id,
         at: unix_seconds(),
-        kind: "reset".to_owned(),
+        kind: EventKind::Reset,
         message: format!("sees {} ({reason})", summary(&status)),
         node_id: status.node_id.clone(),
         name: this_node.map_or_else(String::new, |member| member.name.clone()),

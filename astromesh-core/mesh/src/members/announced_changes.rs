@@ -3,6 +3,7 @@
 use crate::LOG;
 use crate::events::EventLog;
 use crate::members::announced::{asleep_since, drain_status};
+use astromesh_core::api::EventKind;
 use maia::view::{Member, View};
 
 /// Adds an event for each member that was drained since the view `before`, or is no longer.
@@ -29,7 +30,7 @@ pub(crate) fn report_drains(before: &View, view: &View, events: &EventLog) {
                 .map_or(String::new(), |why| format!(": {why}"));
             add(
                 member,
-                "drained",
+                EventKind::Drained,
                 format!("drained, gets no requests{why}"),
                 reason,
             );
@@ -42,7 +43,7 @@ pub(crate) fn report_drains(before: &View, view: &View, events: &EventLog) {
         if is_back && drain_status(member).is_some() {
             add(
                 member,
-                "undrained",
+                EventKind::Undrained,
                 "no longer drained, gets requests".to_owned(),
                 None,
             );
@@ -52,7 +53,10 @@ pub(crate) fn report_drains(before: &View, view: &View, events: &EventLog) {
 
 /// Adds an event for each machine that has fallen asleep since the view `before`, or is awake again.
 pub(crate) fn report_sleep(before: &View, view: &View, events: &EventLog) {
-    let changes = [(before, view, "asleep"), (view, before, "awake")];
+    let changes = [
+        (before, view, EventKind::Asleep),
+        (view, before, EventKind::Awake),
+    ];
     for (other, asleep, kind) in changes {
         // Most members accept requests, and are left out quickly.
         let members = asleep.members.iter().filter(|member| member.is_draining());
@@ -61,7 +65,7 @@ pub(crate) fn report_sleep(before: &View, view: &View, events: &EventLog) {
             if other.is_some_and(|other| asleep_since(other).is_none()) {
                 let (name, message) = (member.name().to_string(), format!("is {kind}"));
                 log::info!(target: LOG, "{name} {message}");
-                events.add_about(member.id(), name, kind, message, None);
+                events.add_about(member.id(), name, kind.clone(), message, None);
             }
         }
     }

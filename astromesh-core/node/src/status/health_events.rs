@@ -2,7 +2,7 @@
 //!
 //! A problem is reported when it begins and when it gets worse. A replica that has become `unknown` has not recovered, and gets no event.
 
-use astromesh_core::api::{MeshEvent, NodeServers, ReplicaState, ServiceKind};
+use astromesh_core::api::{EventKind, MeshEvent, NodeServers, ReplicaState, ServiceKind};
 use astromesh_core::report::health::{ListedReplica, replicas_of};
 use std::collections::BTreeMap;
 
@@ -95,15 +95,21 @@ fn event(node: &NodeServers, subject: &Subject, state: ReplicaState, reason: &st
         (None, None) => format!("the model server {provider}"),
     };
     let (kind, message) = match state {
-        ReplicaState::Failing => ("failing", format!("fails the requests for {what}")),
-        ReplicaState::Degraded => ("degraded", format!("fails some requests for {what}")),
-        ReplicaState::Unavailable => ("unavailable", format!("cannot use {what}")),
-        _ if subject.is_outage => ("available", format!("can use {what} again")),
-        _ => ("recovered", format!("answers requests for {what} again")),
+        ReplicaState::Failing => (EventKind::Failing, format!("fails the requests for {what}")),
+        ReplicaState::Degraded => (
+            EventKind::Degraded,
+            format!("fails some requests for {what}"),
+        ),
+        ReplicaState::Unavailable => (EventKind::Unavailable, format!("cannot use {what}")),
+        _ if subject.is_outage => (EventKind::Available, format!("can use {what} again")),
+        _ => (
+            EventKind::Recovered,
+            format!("answers requests for {what} again"),
+        ),
     };
     let reason = state.is_problem().then(|| reason.to_owned());
     MeshEvent {
-        kind: kind.to_owned(),
+        kind,
         message: match &reason {
             Some(reason) => format!("{message} ({reason})"),
             None => message,
@@ -132,7 +138,10 @@ mod tests {
             let node: NodeServers = from_value(node).expect("a list");
             events.review([&node].into_iter())
         });
-        kinds.map(|event| event.kind).collect::<Vec<_>>().join(" ")
+        kinds
+            .map(|event| event.kind.to_string())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]

@@ -6,8 +6,8 @@ use crate::app::App;
 use crate::status::health_events::HealthEvents;
 use crate::status::{recent_load, warnings};
 use astromesh_core::api::{
-    MeshStatus, ModelServer, NodeServers, QueuedRequests, Rejected, ServerList, ServiceKind,
-    Withheld, is_same_model,
+    EventKind, MeshStatus, ModelServer, NodeServers, QueuedRequests, Rejected, ServerList,
+    ServiceKind, Withheld, is_same_model,
 };
 use astromesh_core::http::response::json;
 use astromesh_core::report::mesh_summary::{by_number, setup};
@@ -224,9 +224,9 @@ fn report_health(app: &App, mesh: &Membership, own: &NodeServers, events: &mut H
     let nodes = lists.filter(|list| !list.node_id.is_empty()).chain([own]);
     for event in events.review(nodes) {
         let (name, message) = (&event.name, &event.message);
-        match event.kind.as_str() {
-            "failing" | "degraded" => log::warn!("{name} {message}"),
-            "recovered" => log::info!("{name} {message}"),
+        match event.kind {
+            EventKind::Failing | EventKind::Degraded => log::warn!("{name} {message}"),
+            EventKind::Recovered => log::info!("{name} {message}"),
             // The node of the server logs its health checks.
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! Reports which nodes are ejected, as a whole or for some kinds of requests: to the log, the status and the metrics. `maia` decides that, and knows why.
 
 use crate::Router;
-use astromesh_core::api::{RoutingState, RoutingStatus};
+use astromesh_core::api::{EventKind, RoutingState, RoutingStatus};
 use astromesh_core::report::mesh_summary::CURRENT;
 use maia::NodeId;
 use maia::selector::Health;
@@ -224,7 +224,7 @@ impl Router {
                         false => format!("is avoided for {reason}"),
                     };
                     log::warn!("{name} {message}");
-                    ("ejected", message, Some(reason))
+                    (EventKind::Ejected, message, Some(reason))
                 }
                 Change::Readmitted(lasted) => {
                     let seconds = lasted.as_secs_f64();
@@ -237,7 +237,7 @@ impl Router {
                         continue;
                     };
                     log::info!("{name} {message}");
-                    ("readmitted", message, None)
+                    (EventKind::Readmitted, message, None)
                 }
             };
             if let Some(mesh) = &self.context.mesh {

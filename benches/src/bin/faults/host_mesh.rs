@@ -107,7 +107,7 @@ pub(crate) async fn recovery(daemons: &[DaemonProcess]) -> f64 {
 /// Returns how often these daemons reported an event of this kind about these members.
 pub(crate) fn count(daemons: &[DaemonProcess], kind: &str, about: &[DaemonProcess]) -> usize {
     let events = daemons.iter().flat_map(DaemonProcess::events);
-    let of_kind = events.filter(|event| event.kind == kind);
+    let of_kind = events.filter(|event| event.kind.as_str() == kind);
     of_kind
         .filter(|event| about.iter().any(|one| one.id == event.node_id))
         .count()
@@ -117,7 +117,7 @@ pub(crate) fn count(daemons: &[DaemonProcess], kind: &str, about: &[DaemonProces
 fn first_reports(daemons: &[DaemonProcess], kind: &str, id: &str) -> Vec<Option<f64>> {
     let first = |daemon: &DaemonProcess| {
         let mut events = daemon.events().into_iter();
-        let first = events.find(|event| event.kind == kind && event.node_id == id);
+        let first = events.find(|event| event.kind.as_str() == kind && event.node_id == id);
         first.map(|event| event.at)
     };
     daemons.iter().map(first).collect()

@@ -9,8 +9,8 @@ use super::snapshot::{Node, Snapshot};
 use crate::app::App;
 use askama::Template;
 use astromesh_core::api::{
-    MeshEvent, ReplicaHealth, RequestFilter, ServiceHealth, ServiceKind, grouped, is_same_model,
-    size,
+    EventKind, MeshEvent, ReplicaHealth, RequestFilter, ServiceHealth, ServiceKind, grouped,
+    is_same_model, size,
 };
 use astromesh_core::report::mesh_summary::{Problem, age};
 use astromesh_mesh::events::unix_seconds;
@@ -126,7 +126,7 @@ pub(super) fn service(
             (Some(agent), _) => kind == ServiceKind::Agent && *agent == service.name,
             (_, Some(model)) => kind == ServiceKind::Model && *model == service.name,
             // What happens to a node or a model server concerns all its replicas.
-            _ => event.kind != "leader" && service.replicas.iter().any(is_there),
+            _ => event.kind != EventKind::Leader && service.replicas.iter().any(is_there),
         }
     };
     let has_cache = kind == ServiceKind::Model;

@@ -4,7 +4,7 @@ use super::address::View;
 use super::state_label::Tone;
 use crate::app::App;
 use askama::Template;
-use astromesh_core::api::{MeshEvent, ServiceKind};
+use astromesh_core::api::{EventSeverity, MeshEvent, ServiceKind};
 use astromesh_core::report::mesh_summary::age;
 use astromesh_mesh::events::unix_seconds;
 
@@ -35,7 +35,7 @@ impl EventList {
             let model = event.model.map(|it| View::Service(ServiceKind::Model, it));
             Row {
                 age: age(now - event.at),
-                tone: tone(&event.kind),
+                tone: tone(event.kind.severity()),
                 node_href: View::Node(event.name.clone()).href(),
                 node: event.name,
                 message: event.message,
@@ -48,11 +48,11 @@ impl EventList {
     }
 }
 
-fn tone(kind: &str) -> Tone {
-    match kind {
-        "dead" | "failing" | "unavailable" => Tone::Bad,
-        "suspect" | "degraded" | "ejected" | "conflict" | "quorum" | "seed_failed" => Tone::Warning,
-        "joined" | "alive" | "recovered" | "available" | "readmitted" | "awake" => Tone::Good,
-        _ => Tone::Neutral,
+fn tone(severity: EventSeverity) -> Tone {
+    match severity {
+        EventSeverity::Error => Tone::Bad,
+        EventSeverity::Warning => Tone::Warning,
+        EventSeverity::Good => Tone::Good,
+        EventSeverity::Neutral => Tone::Neutral,
     }
 }

@@ -61,7 +61,7 @@ pub(super) fn events(app: &App, filter: &Filter) -> String {
 
 /// The texts in which the filter searches.
 pub(super) fn event_texts(event: &MeshEvent) -> [&str; 3] {
-    [&event.name, &event.kind, &event.message]
+    [&event.name, event.kind.as_str(), &event.message]
 }
 
 fn summary(shown: usize, all: usize, noun: &str) -> String {

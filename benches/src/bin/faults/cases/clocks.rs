@@ -68,5 +68,7 @@ fn library() -> Result<String, NotRun> {
 /// Returns how often these daemons changed their leader.
 fn leader_changes(daemons: &[DaemonProcess]) -> usize {
     let events = daemons.iter().flat_map(DaemonProcess::events);
-    events.filter(|event| event.kind == "leader").count()
+    events
+        .filter(|event| event.kind.as_str() == "leader")
+        .count()
 }
