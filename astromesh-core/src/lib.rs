@@ -7,6 +7,7 @@ pub mod counters;
 pub mod deletion;
 pub mod http;
 pub mod identity;
+pub mod json_object;
 pub mod json_tree;
 pub mod model_api;
 pub mod random;

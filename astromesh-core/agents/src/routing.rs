@@ -13,13 +13,13 @@ use crate::model_agent::run_log::{IS_RESUMED, RUN_ID};
 use crate::routing::request_body::{RequestBody, session_name};
 use crate::routing::resumed_stream::{Resume, with_resumption};
 use crate::routing::target::{AgentRun, BackgroundRun, RunAttempt};
-use crate::run::json_editor;
 use crate::run::reader::RunReader;
 use crate::service::Agents;
 use crate::sessions::deleted_turns::{self, TOMBSTONES};
 use astromesh_core::api::{IDEMPOTENCY_KEY, ROUTED_TO_HEADER, ServiceKind};
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, full};
+use astromesh_core::json_object::JsonObject;
 use astromesh_core::random;
 use astromesh_router::{
     BudgetExemption, LostNode, RequestOrigin, Routed, Session, can_have_sessions,
@@ -127,8 +127,12 @@ impl Agents {
             let lost = lost.or_else(|| node.clone().map(LostNode::Closed));
             let resume: Resume = Box::new(move |sent| {
                 // The node that runs the request reports an invalid body.
-                let again = again.map(|body| {
-                    json_editor::with_text(&body, "sent", &sent).unwrap_or_else(|_| body.to_vec())
+                let again = again.map(|body| match JsonObject::parse(&body) {
+                    Ok(mut object) => {
+                        object.set("sent", &sent);
+                        object.to_vec()
+                    }
+                    Err(_) => body.to_vec(),
                 });
                 Box::pin(agents.resume(client, origin, agent, session, lost, again))
             });

@@ -4,7 +4,6 @@ pub(crate) mod body_start;
 pub(crate) mod error;
 pub(crate) mod event_stream;
 pub(crate) mod history_message;
-pub(crate) mod json_editor;
 pub(crate) mod nesting;
 pub(crate) mod outcome;
 pub(crate) mod question;

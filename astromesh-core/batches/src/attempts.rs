@@ -5,11 +5,11 @@
 
 use crate::RunRequest;
 use crate::event_log::EventLog;
-use crate::json_text::{RawObject, raw};
 use crate::throttle::Throttle;
 use astromesh_core::api::{PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, chain, full, read_bounded};
+use astromesh_core::json_object::{JsonObject, raw};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::batch_file::BodyFields;
@@ -264,7 +264,7 @@ fn has_top_logprobs(body: &[u8]) -> bool {
 
 /// The same request for a stream. `None` if the API has no streams.
 fn streamed_request(api: ModelApi, body: &[u8]) -> Option<Bytes> {
-    let mut body = RawObject::read(body).ok()?;
+    let mut body = JsonObject::parse(body).ok()?;
     match api {
         ModelApi::ChatCompletions | ModelApi::Completions => {
             body.set("stream_options", &json!({ "include_usage": true }));

@@ -5,13 +5,14 @@ use crate::Batches;
 use crate::admission::append;
 use crate::event_log::{StreamQuery, error_message};
 use crate::head::{Head, Kind, PublicId};
-use crate::json_text::{RawObject, on_one_line, raw};
+use crate::json_text::on_one_line;
 use crate::rejection::{Rejection, missing, of_disk, of_read, reject};
 use crate::result_log::read_result;
 use astromesh_core::api::{BatchState, DEPTH_HEADER, IDEMPOTENCY_KEY, REQUEST_ID_HEADER, RunState};
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
+use astromesh_core::json_object::{JsonObject, raw};
 use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::batch_file::BodyFields;
@@ -74,7 +75,7 @@ struct InputLine<'a> {
     custom_id: &'a str,
     method: &'a str,
     url: &'a str,
-    body: RawObject<'a>,
+    body: JsonObject<'a>,
 }
 
 /// The answer in a line of the output.
@@ -155,7 +156,7 @@ impl Batches {
             let reason = "this node is drained or stops, and no other node with the service api can run a background request: send it again later";
             return Err(reject(StatusCode::SERVICE_UNAVAILABLE, reason));
         }
-        let mut body = RawObject::read(body)
+        let mut body = JsonObject::parse(body)
             .map_err(|error| reject(StatusCode::BAD_REQUEST, error.to_string()))?;
         body.remove("background");
         let line = on_one_line(raw(&InputLine {
@@ -242,7 +243,7 @@ impl Batches {
             // The error of a run keeps its fields, such as its steps.
             if head.is_run()
                 && let Ok(line) = serde_json::from_str::<OutputLine<'_>>(output.get())
-                && let Ok(mut error) = RawObject::read(line.response.body.get().as_bytes())
+                && let Ok(mut error) = JsonObject::parse(line.response.body.get().as_bytes())
             {
                 error.set("id", &public_id);
                 error.set("status", &BatchState::Failed);
@@ -253,7 +254,7 @@ impl Batches {
         }
         let output = serde_json::from_str::<OutputLine<'_>>(output.get());
         let output = output.map_err(|error| of_read(name, &error.into()))?;
-        let Ok(mut body) = RawObject::read(output.response.body.get().as_bytes()) else {
+        let Ok(mut body) = JsonObject::parse(output.response.body.get().as_bytes()) else {
             return Ok(object(
                 BatchState::Failed,
                 Some("the answer is no JSON object"),

@@ -1,7 +1,8 @@
 //! The file with the results of a list: a [`StoredResult`] on each line, in the order in which they came. It is rewritten if a client
 //! deletes the output file or the error file.
 
-use crate::json_text::{on_one_line, raw, read_object};
+use crate::json_text::{on_one_line, read_object};
+use astromesh_core::json_object::raw;
 use maia::jobs::{ResultId, Results};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

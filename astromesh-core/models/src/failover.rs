@@ -9,7 +9,7 @@ use crate::answer::events::body_of;
 use crate::call::ModelCall;
 use crate::endpoint::error_words::error_message;
 use crate::names::NameMatch;
-use crate::request::json_fields::JsonFields;
+use crate::request::token_limits::lowest_limit;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::AttemptOutcome;
 use astromesh_core::api::{
@@ -18,6 +18,7 @@ use astromesh_core::api::{
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::{Body, BoxError, empty, read_bounded};
+use astromesh_core::json_object::JsonObject;
 use astromesh_core::model_api::SentText;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
@@ -158,7 +159,7 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
 }
 
 fn token_limit(request: &ModelRequest) -> Option<usize> {
-    JsonFields::read(&request.body)?.limit()
+    lowest_limit(&JsonObject::parse_deep(&request.body).ok()?)
 }
 
 /// The answer goes on with a response that has these headers.

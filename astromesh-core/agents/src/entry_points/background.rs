@@ -4,13 +4,13 @@ use crate::model_agent::run_log::{IS_RESUMED, RUN_ID};
 use crate::routing::target::{AgentRun, BackgroundRun, RunAttempt};
 use crate::routing::{PreparedRun, YES};
 use crate::run::error::RunError;
-use crate::run::json_editor::{Edit, JsonObject};
 use crate::run::outcome::{RunEnd, RunOutcome};
 use crate::run::reader::RunReader;
 use crate::service::Agents;
 use astromesh_core::api::IDEMPOTENCY_KEY;
 use astromesh_core::http::Body;
 use astromesh_core::http::response::Response;
+use astromesh_core::json_object::JsonObject;
 use astromesh_mesh::Phase;
 use astromesh_router::RequestOrigin;
 use hyper::Request;
@@ -79,8 +79,9 @@ impl Agents {
 /// A stored result is a JSON object, also if the server of the agent has sent a text.
 fn to_stored(mut outcome: RunOutcome) -> Response {
     let json = match (&outcome.end, JsonObject::parse(&outcome.body)) {
-        (RunEnd::Answered(run), Ok(object)) => {
-            object.edit(&[Edit::fill("answer", &json!(run.answer).to_string())])
+        (RunEnd::Answered(run), Ok(mut object)) => {
+            object.fill("answer", &run.answer);
+            object.to_vec()
         }
         (RunEnd::Answered(run), Err(_)) => json!({ "answer": run.answer }).to_string().into_bytes(),
         (RunEnd::Failed(error), Err(_)) => json!(error).to_string().into_bytes(),

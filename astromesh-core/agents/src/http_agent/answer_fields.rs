@@ -1,14 +1,12 @@
 //! Adds the fields of the node to the JSON answer of an agent's server.
 
-use crate::run::json_editor::{Edit, JsonObject};
 use astromesh_core::api::Usage;
+use astromesh_core::json_object::{JsonObject, raw};
 use astromesh_core::json_tree;
 use astromesh_core::model_api::token_counts::TokenCounts;
 use astromesh_core::text::excerpt;
-use serde_json::Value;
-
-/// The value of `usage` if the server reports none.
-const NO_USAGE: &str = r#"{"prompt_tokens":0,"completion_tokens":0,"total_tokens":0}"#;
+use serde_json::json;
+use serde_json::value::RawValue;
 
 /// What the node adds to an answer.
 pub(crate) struct NodeFields<'a> {
@@ -22,7 +20,7 @@ pub(crate) struct NodeFields<'a> {
 
 /// Returns the answer with the fields of the node, or what is wrong with it.
 pub(crate) fn complete(answer: &[u8], own: &NodeFields<'_>) -> Result<Vec<u8>, String> {
-    let fields = JsonObject::parse(answer)
+    let mut fields = JsonObject::parse(answer)
         .map_err(|error| format!("returned something other than a JSON object: {error}"))?;
     if !fields
         .get("answer")
@@ -31,47 +29,41 @@ pub(crate) fn complete(answer: &[u8], own: &NodeFields<'_>) -> Result<Vec<u8>, S
         let found = excerpt(&String::from_utf8_lossy(answer));
         return Err(format!("returned JSON without the string answer: {found}"));
     }
-    let [node, session_id] = [own.node, own.session_id].map(|text| Value::from(text).to_string());
-    let usage = fields.get("usage").and_then(complete_usage);
-    let usage = match &usage {
-        Some(usage) => Edit::set("usage", usage),
-        None => Edit::fill("usage", NO_USAGE),
-    };
-    let session_id = if own.replaces_session_id {
-        Edit::set("session_id", &session_id)
+    if own.replaces_session_id {
+        fields.set("session_id", own.session_id);
     } else {
-        Edit::fill("session_id", &session_id)
-    };
-    Ok(fields.edit(&[
-        session_id,
-        Edit::fill("model", r#""""#),
-        usage,
-        Edit::fill("steps", "[]"),
-        Edit::set("node", &node),
-    ]))
+        fields.fill("session_id", own.session_id);
+    }
+    fields.fill("model", "");
+    match fields.get("usage").and_then(complete_usage) {
+        Some(usage) => fields.set("usage", &usage),
+        None => fields.fill("usage", &Usage::default()),
+    }
+    fields.fill("steps", &json!([]));
+    fields.set("node", own.node);
+    Ok(fields.to_vec())
 }
 
 /// Adds the three counts of the node's API to a `usage` that has other names, such as `input_tokens`. `None` if it is no object.
-fn complete_usage(usage: &str) -> Option<String> {
-    let fields = JsonObject::parse(usage.as_bytes()).ok()?;
+fn complete_usage(usage: &str) -> Option<Box<RawValue>> {
+    let mut fields = JsonObject::parse(usage.as_bytes()).ok()?;
     if fields.is_empty() {
-        return Some(NO_USAGE.to_owned());
+        return Some(raw(&Usage::default()));
     }
     let counts = Usage::from(TokenCounts::read(
         &json_tree::outline(usage.as_bytes()).ok()?,
     ));
-    let counts = [
-        ("prompt_tokens", counts.prompt_tokens.to_string()),
-        ("completion_tokens", counts.completion_tokens.to_string()),
-        ("total_tokens", counts.total_tokens.to_string()),
-    ];
-    let edits = counts.each_ref().map(|(name, json)| Edit::fill(name, json));
-    String::from_utf8(fields.edit(&edits)).ok()
+    fields.fill("prompt_tokens", &counts.prompt_tokens);
+    fields.fill("completion_tokens", &counts.completion_tokens);
+    fields.fill("total_tokens", &counts.total_tokens);
+    RawValue::from_string(String::from_utf8(fields.to_vec()).ok()?).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const NO_USAGE: &str = r#"{"prompt_tokens":0,"completion_tokens":0,"total_tokens":0}"#;
 
     fn completed(answer: &str, replaces_session_id: bool) -> String {
         let own = NodeFields {

@@ -4,12 +4,12 @@
 
 use crate::run::body_start;
 use crate::run::error::RunError;
-use crate::run::json_editor::{Edit, JsonObject};
 use crate::run::outcome::{RunEnd, RunOutcome};
 use crate::{MAX_RUN_RESPONSE_BYTES, check_encoding};
 use astromesh_core::api::{AGENT_SERVER_HEADER, RunAnswer};
 use astromesh_core::http::response::{Response, is_retry_forbidden};
 use astromesh_core::http::{Body, chain, read_bounded};
+use astromesh_core::json_object::JsonObject;
 use astromesh_core::json_tree;
 use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_core::runs::body::BodyFormat;
@@ -18,7 +18,7 @@ use astromesh_core::streams::sse::Parser;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
 use hyper::{HeaderMap, StatusCode};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{timeout, timeout_at};
 
@@ -179,11 +179,11 @@ impl RunReader {
             &mut end
             && steps.is_empty()
             && !self.steps.is_empty()
-            && let Ok(object) = JsonObject::parse(&json)
+            && let Ok(mut object) = JsonObject::parse(&json)
         {
-            let edited = object.edit(&[Edit::fill("steps", &json!(self.steps).to_string())]);
+            object.fill("steps", &self.steps);
             *steps = self.steps;
-            return RunOutcome::from_json(end, headers, edited.into());
+            return RunOutcome::from_json(end, headers, object.to_vec().into());
         }
         RunOutcome::from_json(end, headers, json)
     }

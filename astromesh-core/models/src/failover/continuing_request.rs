@@ -3,14 +3,15 @@
 
 use super::sent_answer::{SentAnswer, has_value};
 use crate::ModelRequest;
-use crate::request::json_fields::JsonFields;
+use crate::request::token_limits::{lower_limits, lowest_limit};
+use astromesh_core::json_object::JsonObject;
 use astromesh_core::model_api::ModelApi;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 /// Adds the text so far as the last message of the model. If the client has begun the answer itself, it is the end of the client's last
 /// message: llama.cpp rejects two messages of the model at the end, and Ollama puts an empty line between them.
-fn add_answer(fields: &mut JsonFields, messages: &str, mut answer: Value, text: &str) {
+fn add_answer(fields: &mut JsonObject<'_>, messages: &str, mut answer: Value, text: &str) {
     let last = fields.pop(messages);
     if last["role"] != "assistant" || has_value(&last["tool_calls"]) {
         if !last.is_null() {
@@ -53,11 +54,13 @@ pub(super) fn request(
     if sent.is_too_long() {
         return Err("it is too long");
     }
-    let mut fields =
-        JsonFields::read(&request.body).ok_or("the request is no JSON, or has too many values")?;
+    let mut fields = JsonObject::parse_deep(&request.body)
+        .map_err(|_| "the request is no JSON, or has too many values")?;
     let text = sent.text.as_str();
     // A server that counts the text corrects the limit by this number. No limit is lowered below 1.
-    let most = fields.limit().unwrap_or(usize::MAX).saturating_sub(1);
+    let most = lowest_limit(&fields)
+        .unwrap_or(usize::MAX)
+        .saturating_sub(1);
     rest.continues = Some(sent.tokens.min(most).saturating_sub(sent.thought_tokens));
     rest.appended_bytes = Some(text.len());
     if text.is_empty() {
@@ -124,7 +127,7 @@ pub(super) fn request(
         }
         _ => return Err("its API has no way to continue a text"),
     }
-    fields.lower_limits(0, sent.tokens);
+    lower_limits(&mut fields, 0, sent.tokens);
     let mut options = fields.value("options");
     if let Some(most) = options["num_predict"].as_u64() {
         options["num_predict"] = most.saturating_sub(sent.tokens as u64).max(1).into();

@@ -5,10 +5,11 @@ use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage};
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
 use crate::endpoint::no_answer::NoAnswer;
-use crate::request::json_fields::JsonFields;
+use crate::request::token_limits::lower_limits;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};
 use astromesh_core::http::response::Response;
+use astromesh_core::json_object::JsonObject;
 use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::TextSoFar;
@@ -75,7 +76,7 @@ impl RestSender<'_> {
         estimate: usize,
     ) -> (ModelRequest, Option<TokensBefore>) {
         let (mut changed, mut tokens) = (request.clone(), None);
-        let Some(mut fields) = JsonFields::read(&request.body) else {
+        let Ok(mut fields) = JsonObject::parse_deep(&request.body) else {
             return (changed, None);
         };
         match self.text_so_far {
@@ -90,7 +91,7 @@ impl RestSender<'_> {
                 let (text, lines) = split_last_lines(&text);
                 tokens = self.count_tokens(client, request, text).await;
                 if let Some(tokens) = tokens {
-                    fields.lower_limits(estimate, tokens);
+                    lower_limits(&mut fields, estimate, tokens);
                 }
                 remove_last_lines(&mut fields, request.api, lines);
             }
@@ -217,7 +218,7 @@ fn text_of(content: &Value) -> Option<String> {
 }
 
 /// The text that the client has received. The client itself may have written what stands before it.
-fn appended_text(request: &ModelRequest, fields: &JsonFields) -> Option<String> {
+fn appended_text(request: &ModelRequest, fields: &JsonObject<'_>) -> Option<String> {
     if request.api == ModelApi::Completions {
         return last_bytes(fields.value("prompt").as_str()?, request.appended_bytes?);
     }
@@ -243,7 +244,7 @@ fn split_last_lines(text: &str) -> (&str, &str) {
 
 /// Some templates for vLLM remove the empty `lines` at the end of the text, and others do not. Without them, the model always writes them
 /// again.
-fn remove_last_lines(fields: &mut JsonFields, api: ModelApi, lines: &str) {
+fn remove_last_lines(fields: &mut JsonObject<'_>, api: ModelApi, lines: &str) {
     let trimmed = |text: &Value| {
         let text = text.as_str().unwrap_or_default();
         Value::from(text.strip_suffix(lines).unwrap_or(text))
@@ -274,7 +275,7 @@ fn list_of_messages(api: ModelApi) -> &'static str {
 
 /// SGLang puts the text behind a template that ends with the beginning of thoughts, and reads only `content`.
 /// (`_handle_last_assistant_message` in `openai/serving_chat.py`)
-fn add_thoughts_to_text(fields: &mut JsonFields) {
+fn add_thoughts_to_text(fields: &mut JsonObject<'_>) {
     let mut answer = fields.pop("messages");
     if let (Some(thoughts), Some(text)) = (
         answer["reasoning_content"].as_str(),
@@ -288,7 +289,7 @@ fn add_thoughts_to_text(fields: &mut JsonFields) {
 impl Conversation {
     /// Reads a request of one of the APIs that Ollama speaks. `None` if it has more than text. With tools, only the texts are read.
     fn read(request: &ModelRequest) -> Option<Self> {
-        let mut fields = JsonFields::read(&request.body)?;
+        let mut fields = JsonObject::parse_deep(&request.body).ok()?;
         let is_own = request.api == ModelApi::OllamaChat;
         let is_known = is_own
             || matches!(
@@ -342,7 +343,7 @@ impl Conversation {
 
 /// The options of a request as Ollama translates them for itself. (`fromChatRequest` in `openai/openai.go`, `FromResponsesRequest` in
 /// `openai/responses.go`, and `anthropic/anthropic.go`)
-fn options(fields: &JsonFields, api: ModelApi) -> Value {
+fn options(fields: &JsonObject<'_>, api: ModelApi) -> Value {
     let names = [
         ("max_tokens", "num_predict"),
         ("max_completion_tokens", "num_predict"),
@@ -626,7 +627,7 @@ mod tests {
             ),
         ] {
             let request = request(api, &body);
-            let fields = JsonFields::read(&request.body).expect("an object");
+            let fields = JsonObject::parse_deep(&request.body).expect("an object");
             assert_eq!(
                 appended_text(&request, &fields).as_deref(),
                 expected,
@@ -639,8 +640,9 @@ mod tests {
     fn limits_and_lines_are_those_of_the_server() {
         let answer = json!({"role": "assistant", "content": "One:\n\n", "reasoning_content": "Hm"});
         let body = json!({"max_tokens": 7, "messages": [answer]});
-        let mut fields = JsonFields::read(body.to_string().as_bytes()).expect("an object");
-        fields.lower_limits(2, 5);
+        let body = body.to_string();
+        let mut fields = JsonObject::parse_deep(body.as_bytes()).expect("an object");
+        lower_limits(&mut fields, 2, 5);
         remove_last_lines(&mut fields, ModelApi::ChatCompletions, "\n\n");
         add_thoughts_to_text(&mut fields);
         assert_eq!(fields.value("max_tokens"), 4);
@@ -650,7 +652,7 @@ mod tests {
             r#"{"messages":[{"content":["a"]}]}"#,
             "{}",
         ] {
-            let mut fields = JsonFields::read(strange.as_bytes()).expect("an object");
+            let mut fields = JsonObject::parse_deep(strange.as_bytes()).expect("an object");
             remove_last_lines(&mut fields, ModelApi::ChatCompletions, "\n\n");
             add_thoughts_to_text(&mut fields);
         }
