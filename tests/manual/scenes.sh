@@ -3,6 +3,7 @@
 
 declare -g root # from tests/manual/run
 source "$root/tests/support/blocks.sh"
+source "$root/tests/manual/concept_scenes.sh"
 used_blocks=/dev/null
 
 # set_scene PAGE
@@ -30,7 +31,8 @@ set_scene() {
         guides/static-peers.md) static_peers ;;
         operations/load-balancers.md) nodes_behind_nginx ;;
         operations/tokens.md) tutorial_mesh_with_a_key ;;
-        operations/usage.md) used_model_mesh ;;
+        operations/monitoring.md) used_model_mesh ;;
+        concepts/*) set_concept_scene "${1#docs/concepts/}" ;;
         *) tutorial_mesh ;;
     esac
     set +e
