@@ -1,6 +1,16 @@
 //! Real daemons in processes of their own, and stand-ins for model servers, for the tests of `astromeshd` and for `benches`.
 //!
 //! What goes wrong panics with a message. Only a machine that lacks something is reported as [`NotRun`].
+//!
+//! | to | use |
+//! | --- | --- |
+//! | wait until the members know each other and each other's servers | `settle`, in `astromeshd/tests/support/` |
+//! | wait for anything else | `eventually`, with a plain or an async closure; `ok_if` puts the last value into the message of a failure |
+//! | assert that something happens in time, or stays true | `within`, `throughout`, with `tokio::time::Instant` |
+//! | give a node a round trip, a bandwidth or a pause | `Link` |
+//! | get a port that no other test takes, or a socket | `free_address`, `listen`, `connect` |
+//! | run a long search | a seeded sample, and the whole search if the variable `EXHAUSTIVE` is set: `search_size`, `sample` |
+//! | stand in for a model server | the module `servers`, which says which one to take |
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod daemon_process;
