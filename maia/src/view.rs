@@ -311,6 +311,9 @@ impl View {
     /// Whether the [`MergePolicy`](crate::MergePolicy) of each member rejects this node. Without members, a
     /// rejection by a seed counts, unless the node has already joined or leads. A rejected node
     /// names no leader, and gets no lease.
+    ///
+    /// This ends within a few gossip rounds if a member admits the node again. It also ends if no node
+    /// has repeated the rejection for `dead_timeout`, and for at least 15 gossip rounds.
     pub fn is_rejected(&self) -> bool {
         self.me().is_some_and(|me| me.rejects_this_node)
     }
