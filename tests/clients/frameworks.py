@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the agents of docs/guides/agent-frameworks.md behind a node, with a stand-in for their model.
+"""Runs the agents of frameworks in docs/guides/agent-server.md behind a node, with a stand-in for their model.
 
 The frameworks come from PyPI, into target/frameworks or the folder in the first argument. All of this runs in a network that has
 only loopback. The ports of the guide are free there, so its code is used as it is.
@@ -22,7 +22,7 @@ import model_server
 
 ROOT = Path(__file__).resolve().parents[2]
 BUILT = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "debug"
-GUIDE = (ROOT / "docs/guides/agent-frameworks.md").read_text()
+GUIDE = (ROOT / "docs/guides/agent-server.md").read_text().split("\n## Agents of a framework\n")[1]
 PACKAGES = [
     "fastapi==0.168.5",
     "langchain-openai==1.8.10",

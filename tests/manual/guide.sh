@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/guides/examples.md and of the guides that follow it, as they are extracted from the pages. Each test has an empty folder,
-# and free ports replace those of the pages. Needs the debug builds of `cargo test --workspace --no-run`, and compiles nothing.
+# Runs the commands of docs/guides/examples.md and the first change of CONTRIBUTING.md, as they are extracted from the pages. Each test has an
+# empty folder, and free ports replace those of the pages.
+# Needs the debug builds of `cargo test --workspace --no-run`, and compiles nothing.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/support/runner.sh
@@ -143,6 +144,7 @@ the_simulator_partitions_a_mesh() {
 
 # The change is not compiled: the test checks that it fits the source, and runs the command with the unchanged agent.
 the_first_change_fits_the_source() {
+    local pages=("$root/CONTRIBUTING.md")
     block diff 'echo.rs' | git -C "$root" apply --check
     local start
     start=$(extract sh '--for 1s')
@@ -150,7 +152,7 @@ the_first_change_fits_the_source() {
     expect log '"hello 1" was answered by worker-'
 }
 
-pages=("$root"/docs/guides/{examples,leader-failover,simulator,first-change}.md)
+pages=("$root/docs/guides/examples.md")
 for each in the_local_cluster_answers a_killed_leader_is_replaced the_simulator_replays_the_seed_of_the_page \
     the_simulator_partitions_a_mesh the_first_change_fits_the_source every_command_block_is_tested; do
     run_test "examples $each" in_empty_folder "$each"

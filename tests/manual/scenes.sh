@@ -26,9 +26,8 @@ set_scene() {
         guides/models.md | guides/batches.md | guides/clients.md | guides/agent-with-tools.md) model_mesh ;;
         guides/sessions.md) model_mesh_with_an_agent ;;
         guides/agent-server.md) tutorial_mesh_with_an_agent ;;
-        guides/several-machines.md) three_machines ;;
+        guides/several-machines.md) three_machines_and_static_peers ;;
         guides/vllm.md) two_vllm_machines ;;
-        guides/static-peers.md) static_peers ;;
         operations/load-balancers.md) nodes_behind_nginx ;;
         operations/tokens.md) tutorial_mesh_with_a_key ;;
         operations/monitoring.md) used_model_mesh ;;
@@ -163,15 +162,23 @@ machine_at_home() {
     ollama 11434 qwen3:8b
 }
 
-three_machines() {
+three_machines_and_static_peers() {
     pages=("$root/docs/guides/several-machines.md")
-    block yaml 'name: prod' >runtime.yaml
+    # The page saves another runtime.yaml, for the gateway of the static peers.
+    mkdir mesh
+    block yaml 'name: prod' >mesh/runtime.yaml
     add_addresses 10.0.0.{1,2,3}
     local number
     for number in 1 2 3; do
-        ASTROMESH_NODE_NAME=host-$number astromeshd --host "10.0.0.$number" &>"$number.log" &
+        ASTROMESH_NODE_NAME=host-$number astromeshd --config mesh --host "10.0.0.$number" &>"$number.log" &
     done
-    export ASTROMESH_URL=http://10.0.0.1:8000
+    static_peers
+    # The reader types the commands for the mesh on its first machine, and the others on that gateway.
+    astromeshctl() {
+        local host=127.0.0.1
+        [[ $1 != mesh ]] || host=10.0.0.1
+        ASTROMESH_URL=http://$host:8000 command astromeshctl "$@"
+    }
     wait_for_nodes 3
 }
 
@@ -205,11 +212,11 @@ nodes_behind_nginx() {
 }
 
 static_peers() {
-    add_addresses 10.0.0.{2,3}
-    printf '127.0.0.1 localhost\n10.0.0.2 worker-1\n10.0.0.3 worker-2\n' >hosts
+    add_addresses 10.0.1.{1,2}
+    printf '127.0.0.1 localhost\n10.0.1.1 worker-1\n10.0.1.2 worker-2\n' >hosts
     mount --bind hosts /etc/hosts
     local name
-    for name in worker-1:10.0.0.2 worker-2:10.0.0.3; do
+    for name in worker-1:10.0.1.1 worker-2:10.0.1.2; do
         ASTROMESH_NODE_NAME=${name%:*} ASTROMESH_ROLE=full astromeshd --host "${name#*:}" &>"$name.log" &
         eventually curl -sf "http://${name#*:}:8000/readyz"
     done
