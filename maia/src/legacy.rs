@@ -2,6 +2,9 @@
 //!
 //! A 0.40 node does not name itself in its answers, counts no rounds, and relays records for ever. It takes a request
 //! with the sender's record as a heartbeat, and may advertise `0.0.0.0` as its address.
+//!
+//! It also compares heartbeats with its own clock, and adopts the status and the leader that other nodes report. So its
+//! answer verifies only itself, and the status that it reports for others is ignored.
 
 pub(crate) mod texts;
 
@@ -33,7 +36,7 @@ impl Node {
     }
 
     /// Tells a 0.40 node that this node leaves. The record follows in a second request; in it, the status of a node
-    /// that left is `dead`.
+    /// that left is `dead`. Without that record, the gossip of the 0.40 node would bring this node back.
     pub(crate) fn send_legacy_leave(&mut self, url: Url) {
         let request = MeshRequest::Leave(LeaveTarget::Id(self.local.id().clone()));
         self.send(url, request, Purpose::LegacyLeave);

@@ -1,5 +1,9 @@
 //! Keeps across a restart what may be missing: the dead members, and the names of the agents and
 //! models of each member and of each own provider. A file that cannot be read counts as empty.
+//!
+//! Without the names, a restarted node would answer 404 for a model whose machine is only off, or
+//! let a llama.cpp, which takes any name, answer with another model. A member that fails while this
+//! node is off is not listed as dead, but its names are kept.
 
 pub(crate) mod file;
 mod format;

@@ -3,6 +3,9 @@
 //! The machine that has used a host name first keeps `machine:NAME`. Each other one takes `machine:NAME@TAG` for good when it meets that
 //! machine, with a tag from its own key. So a machine that joins changes nothing for those that are there, and a container that replaces
 //! another one under the same name finds what that one has stored.
+//!
+//! What two machines stored under one name before they met is told apart by their tags. Only the renamed machine can say that its tag has
+//! a new name, so while it is off, the other one also sees its older batches.
 
 use super::{ClientName, DockerHost};
 use maia::Name;
