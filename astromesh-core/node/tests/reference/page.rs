@@ -1,4 +1,5 @@
-//! Writes the tables of `docs/reference/http-api.md`.
+//! Writes the tables of `docs/reference/http-api.md`. What only nodes send is left to the OpenAPI
+//! document.
 
 use super::headers::{HEADERS, Header};
 use super::operation::{Group, Operation};
@@ -10,21 +11,12 @@ const END: &str = "<!-- end of the generated part -->";
 /// Returns the page with a current text after each comment that begins a generated part.
 pub(super) fn with_tables(page: &str) -> String {
     let groups = operations::groups();
+    let for_clients = groups.iter().filter(|group| !group.is_internal());
+    let tables: Vec<_> = for_clients.map(routes).collect();
     let parts = [
-        (
-            "routes",
-            groups.iter().map(routes).collect::<Vec<_>>().join("\n"),
-        ),
-        ("request headers", headers(false, |header| header.request)),
-        ("response headers", headers(false, |header| header.response)),
-        (
-            "request headers of nodes",
-            headers(true, |header| header.request),
-        ),
-        (
-            "response headers of nodes",
-            headers(true, |header| header.response),
-        ),
+        ("routes", tables.join("\n")),
+        ("request headers", headers(|header| header.request)),
+        ("response headers", headers(|header| header.response)),
     ];
     parts.iter().fold(page.to_owned(), |page, (name, text)| {
         with_part(&page, name, text)
@@ -91,10 +83,8 @@ fn link(page: &str) -> String {
     }
 }
 
-fn headers(is_internal: bool, meaning: fn(&Header) -> Option<&'static str>) -> String {
-    let headers = HEADERS
-        .iter()
-        .filter(|header| header.is_internal == is_internal);
+fn headers(meaning: fn(&Header) -> Option<&'static str>) -> String {
+    let headers = HEADERS.iter().filter(|header| !header.is_internal);
     let row = |header: &Header| {
         Some(vec![
             format!("`{}`", header.name),
