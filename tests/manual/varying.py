@@ -22,6 +22,9 @@ PLACEHOLDERS = [
     (r"worker-\d(?= +healthy +\d+$| was chosen| busy)", "NODE"),
     (r"(?<=-node: )(desk|mini)|(?<=-routed-to: )(desk|mini|worker-\d)|(?<= on )(desk|mini)\b", "NODE"),
     (r"inference-\d(?=: |/ollama (broke off|went on))", "NODE"),
+    (r"\b(desk|mini)(?=/ollama| +healthy +\d+$| was chosen|: it )|(?<= on )gpu-\d|gpu-\d(?=/vllm:|: it |: nothing cached)", "NODE"),
+    # The speed of an answer.
+    (r"\b[\d,.]+ a second", "SPEED"),
     # The widths of columns follow from all that.
     (r" +", " "),
     (r"^ | $", ""),

@@ -2,7 +2,9 @@
 //!
 //! The words of an error do not say that: vLLM answers 500 for a dead engine, and for a tool call
 //! that it cannot parse. So the server gets a health check at once. Ollama passes that after its
-//! runner has died, and loads the model again for the next request.
+//! runner has died, and loads the model again for the next request. So a prompt that
+//! crashes the runner counts as an error, and can cause a reload with each attempt. That is the
+//! price for retrying the errors that a server survives.
 
 use crate::endpoint::CHECK_TIMEOUT;
 use crate::endpoint::client::ProviderClient;
