@@ -1,7 +1,11 @@
-# Runs the checks of .ci/run. actionlint checks this file, but it has not been run on GitHub.
+# Runs the checks of .ci/run, and each week also the slow ones. actionlint checks this file, but it has not been run on GitHub.
 name: CI
 
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: '17 3 * * 1'
 
 permissions:
   contents: read
@@ -9,7 +13,7 @@ permissions:
 jobs:
   checks:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 60 }}
     container:
       # .ci/run installs Debian's packages as root. Some tests create network namespaces, and expect that orphans are reaped.
       image: rust:1.95.0-bookworm
@@ -28,4 +32,4 @@ jobs:
           git config --global --add safe.directory "$PWD"
           rustup component add rustfmt clippy
           apt-get update && apt-get install -y python3-venv
-      - run: .ci/run
+      - run: .ci/run ${{ github.event_name == 'schedule' && '--long' || '' }}
