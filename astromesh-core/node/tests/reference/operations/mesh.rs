@@ -22,7 +22,7 @@ const NO_MESH_OR_BUSY: &str = "This node has no mesh, is stopping, or has too ma
 pub(super) fn status() -> Group {
     let operations = vec![
         operation("GET /healthz", "check_liveness", "Check whether the process runs")
-            .see("reference/health-checks.md#health-and-status")
+            .see("operations/load-balancers.md#health-checks")
             .returns::<HealthReport>("The process runs."),
         operation("GET /v1/health", "get_health", "The same as `/healthz`")
             .returns::<HealthReport>("The process runs."),
@@ -30,7 +30,7 @@ pub(super) fn status() -> Group {
             .responds(200, "The node accepts requests.", &[(JSON, OBJECT)])
             .responds(503, "The node is joining, is draining or has left.", &[(JSON, OBJECT)]),
         operation("GET /readyz", "check_readiness", "Check whether the node accepts requests")
-            .see("reference/health-checks.md#health-and-status")
+            .see("operations/load-balancers.md#health-checks")
             .returns::<Readiness>("The node accepts requests.")
             .responds(503, "The node is joining, is draining or has left.", &[(JSON, written::<Readiness>)]),
         operation("GET /v1/system/status", "get_status", "Get the state of the node and the members of the mesh")
@@ -45,12 +45,12 @@ pub(super) fn status() -> Group {
             .returns::<MeshState>("The records of the members.")
             .error("503", NO_MESH),
         operation("GET /v1/mesh/events", "stream_events", "Follow the changes in the mesh")
-            .see("reference/health-checks.md#events")
+            .see("reference/logs.md#events")
             .headers(&["Last-Event-ID"], &[])
             .responds(200, "A stream without an end. The data of each event is a `MeshEvent`.", &[(EVENTS, ANYTHING)])
             .error("503", NO_MESH_OR_BUSY),
         operation("GET /v1/mesh/history", "list_events", "List the recent changes in the mesh")
-            .see("reference/health-checks.md#events")
+            .see("reference/logs.md#events")
             .in_query("since", "How many seconds the list goes back. By default it has all events that the node keeps.", json!({"type": "number", "minimum": 0}))
             .returns::<History>("The events.")
             .error("503", NO_MESH),
