@@ -252,8 +252,9 @@ fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
     });
     let assumed = providers.iter().filter_map(|provider| {
         let (name, number) = (&provider.name, provider.assumed_parallel?);
+        let requests = if number == 1 { "request" } else { "requests" };
         Some(format!(
-            "; {name} gets {number} requests at once, which `parallel` in spec.providers changes"
+            "; {name} gets {number} {requests} at once, which `parallel` in spec.providers changes"
         ))
     });
     let remarks: String = found.chain(assumed).chain(notes).collect();
