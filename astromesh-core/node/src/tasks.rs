@@ -11,6 +11,7 @@ use astromesh_core::config::agent::folder::Folder;
 use astromesh_core::config::settings::Service;
 use astromesh_core::model_api::model_servers::usual_places;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use maia::Handle;
 use parking_lot::Mutex;
 use std::any::Any;
@@ -105,8 +106,13 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        self.spawn_boxed(name, task.boxed());
+    }
+
+    /// Is not generic, so that tokio's code for a task is compiled once for all of them.
+    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         // The node stops after a panic, so nothing relies for long on the state that the task has left.
-        let task = AssertUnwindSafe(task.boxed()).catch_unwind();
+        let task = AssertUnwindSafe(task).catch_unwind();
         self.watch(name, task.map(|result| result.err().map(panic_message)));
     }
 

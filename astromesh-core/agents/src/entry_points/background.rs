@@ -13,6 +13,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::json_object::JsonObject;
 use astromesh_mesh::Phase;
 use astromesh_router::RequestOrigin;
+use futures_util::future::BoxFuture;
 use hyper::Request;
 use hyper::header::HeaderValue;
 use maia::Label;
@@ -23,7 +24,19 @@ impl Agents {
     /// Runs an agent for a client that comes back for the answer, and returns the outcome as one
     /// JSON object. With `may_have_begun`, the run with this `id` may have begun on a node that is
     /// gone. Then another node resumes it, or it fails with 502.
-    pub async fn run_in_background(
+    #[inline(never)]
+    pub fn run_in_background<'a>(
+        self: &'a Arc<Self>,
+        agent: &'a Label,
+        id: &'a str,
+        may_have_begun: bool,
+        request: Request<Body>,
+    ) -> BoxFuture<'a, Response> {
+        // Boxed for the same reason as `run`.
+        Box::pin(self.run_or_resume(agent, id, may_have_begun, request))
+    }
+
+    async fn run_or_resume(
         self: &Arc<Self>,
         agent: &Label,
         id: &str,
