@@ -22,7 +22,7 @@ part_crate() {
     step 'programs that embed the package' tests/packaging/embed.sh
     # Any crate of an embedder can turn this feature on, and the nodes must still hold the same bytes.
     step 'metadata with preserve_order' \
-        cargo test --locked -p astromesh-maia --features wire,serde_json/preserve_order --test metadata
+        cargo test --locked -p maia-tests --features serde_json/preserve_order --test metadata
     step 'maia with the oldest tokio that it supports' oldest_tokio
     step 'the examples of the library need no daemon' examples_without_daemon
 }
@@ -39,12 +39,12 @@ oldest_tokio() {
     rm -rf "$copy"
     mkdir -p "$copy"
     cp -a --parents Cargo.lock maia tests/wait "$copy"
-    sed -e '/^members = \[/,/^\]/c members = ["maia"]' -e "s/^tokio = { version = \"[^\"]*\"/tokio = { version = \"~$version\"/" \
+    sed -e '/^members = \[/,/^\]/c members = ["maia", "maia/tests"]' -e "s/^tokio = { version = \"[^\"]*\"/tokio = { version = \"~$version\"/" \
         Cargo.toml >"$copy/Cargo.toml"
     cargo tree --manifest-path "$copy/Cargo.toml" --depth 0 -p tokio | grep -F "tokio v$version."
     mapfile -t modules < <(grep -rl --include='*.rs' 'tokio::' maia/tests | sed -E 's#maia/tests/([a-z_]+).*#\1::#' | sort -u)
     cargo test --manifest-path "$copy/Cargo.toml" --target-dir target/oldest-tokio \
-        --config profile.test.package.astromesh-maia.opt-level=0 --test maia -- "${modules[@]}"
+        --config profile.dev.package.astromesh-maia.opt-level=0 --test maia -- "${modules[@]}"
 }
 
 examples_without_daemon() {

@@ -5,7 +5,6 @@ use maia::node::Node;
 use maia::record::{NodeInfo, Record};
 use maia::sim::Sim;
 use maia::{Command, Config, Event, Identity, Instant, Label, Limits, Name, NodeId, Rng, UnixTime};
-#[cfg(feature = "wire")]
 use maia::{
     message::{Sender, Status},
     node::{Input, Output},
@@ -13,7 +12,6 @@ use maia::{
 };
 use std::ops::Range;
 use std::sync::Arc;
-#[cfg(feature = "wire")]
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -327,14 +325,12 @@ fn the_number_of_tombstones_is_limited() {
 }
 
 /// A node that records the size of its largest message.
-#[cfg(feature = "wire")]
 #[derive(Debug)]
 struct Measured {
     node: Node,
     largest: Arc<AtomicUsize>,
 }
 
-#[cfg(feature = "wire")]
 impl Process for Measured {
     fn handle(&mut self, now: Instant, input: Input) -> Vec<Output> {
         let outputs = self.node.handle(now, input);
@@ -373,7 +369,6 @@ impl Process for Measured {
 }
 
 /// A datagram transport cannot send larger messages. Without the limit, the seed of 150 nodes answers with 50 kB.
-#[cfg(feature = "wire")]
 #[test]
 fn no_message_is_larger_than_the_limit_and_the_mesh_still_forms() {
     const NODES: usize = 150;
@@ -406,7 +401,6 @@ fn no_message_is_larger_than_the_limit_and_the_mesh_still_forms() {
     assert!((8_000..=32_000).contains(&largest), "{largest} bytes");
 }
 
-#[cfg(feature = "wire")]
 mod on_the_wire {
     use maia::Invalid;
     use maia::message::{MemberList, MeshRequest};

@@ -1,7 +1,7 @@
 //! Measures the processor time and memory of a node: the state machine, the views and the routing table.
 //!
 //! ```text
-//! cargo test --release -p astromesh-maia --test maia cost -- --ignored --nocapture
+//! cargo test --release -p maia-tests --test maia cost -- --ignored --nocapture
 //! ```
 //! All nodes run in the simulator on one thread, and each publishes its views as the driver does. The first column
 //! includes the simulator's own work.

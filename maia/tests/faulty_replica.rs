@@ -1,6 +1,6 @@
 //! A seeded simulation of one gateway, its clients, and replicas of which one is faulty. It compares the selector with round robin.
 //!
-//! `cargo test -p astromesh-maia --test maia faulty_replica -- --nocapture` prints the figures.
+//! `cargo test -p maia-tests --test maia faulty_replica -- --nocapture` prints the figures.
 
 #![allow(clippy::print_stdout, reason = "the manual cites the figures")]
 

@@ -62,7 +62,7 @@ fn many_nodes_join_through_one_seed() {
 }
 
 #[test]
-#[ignore = "takes minutes in debug; in release: cargo test --release -p astromesh-maia --test maia large::a_thousand -- --ignored"]
+#[ignore = "takes minutes in debug; in release: cargo test --release -p maia-tests --test maia large::a_thousand -- --ignored"]
 fn a_thousand_nodes_join_through_one_seed() {
     all_nodes_join_through_one_seed(1_000, 6);
 }
@@ -110,13 +110,13 @@ fn a_failure_is_detected_in_time_by_many_nodes() {
 }
 
 #[test]
-#[ignore = "takes minutes in debug; in release: cargo test --release -p astromesh-maia --test maia large::a_thousand -- --ignored"]
+#[ignore = "takes minutes in debug; in release: cargo test --release -p maia-tests --test maia large::a_thousand -- --ignored"]
 fn a_failure_is_detected_in_time_by_a_thousand_nodes() {
     all_nodes_detect_a_failure(1_000);
 }
 
 #[test]
-#[ignore = "takes gigabytes and, in release, an hour or more: cargo test --release -p astromesh-maia --test maia large::ten_thousand -- --ignored"]
+#[ignore = "takes gigabytes and, in release, an hour or more: cargo test --release -p maia-tests --test maia large::ten_thousand -- --ignored"]
 fn a_failure_is_detected_in_time_by_ten_thousand_nodes() {
     all_nodes_detect_a_failure(10_000);
 }

@@ -312,7 +312,7 @@ def main() -> int:
 
         def cargo_test(timeout: int, *arguments: str, off: str = "", **options) -> subprocess.CompletedProcess:
             # `timeout` also stops the test, not only cargo.
-            command = ["timeout", str(timeout), "cargo", "test", "--locked", "--quiet", "-p", "astromesh-maia", *arguments]
+            command = ["timeout", str(timeout), "cargo", "test", "--locked", "--quiet", "-p", "maia-tests", *arguments]
             env = os.environ | {"CARGO_TARGET_DIR": str(root / "target/mechanisms"), "MECHANISM_OFF": off}
             return subprocess.run(command, cwd=copy, env=env, text=True, check=False, **options)
 
