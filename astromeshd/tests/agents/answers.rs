@@ -1,6 +1,6 @@
 //! What the server of an agent sends reaches the client unchanged, from its own node and through a gateway.
 
-use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
+use crate::support::agent_nodes::{agent_worker, gateway, http_agent, wait_for_replicas};
 use crate::support::post;
 use astromesh_core::http::{Answer, Body};
 use hyper::header::HeaderName;
@@ -17,14 +17,14 @@ async fn answers(
     });
     let (gateway, server) = (gateway().await, server.await);
     let agents = [("writer", http_agent(&server, "/run", ""))];
-    let worker = Worker::start("worker", Some(&gateway), &agents).await;
+    let worker = agent_worker("worker", Some(&gateway), &agents).await;
     wait_for_replicas(&gateway, "writer", 1).await;
     let (path, body) = (
         "/v1/agents/writer/run",
         r#"{"query":"hi","session_id":"s"}"#,
     );
     [
-        post(&worker.daemon, path, body).await,
+        post(&worker, path, body).await,
         post(&gateway, path, body).await,
     ]
 }

@@ -1,31 +1,32 @@
 //! Messages to channels: signatures, sessions, agents on other nodes, and callbacks.
 
 use crate::support::{
-    QUICK, client, eventually, folder_with_agent, get, member, node_that_ran, post, post_with,
-    settings_with, wait_for_members,
+    QUICK, Reports, TestNode, client, eventually, get, header_map, member, node_that_ran, post,
+    post_with, wait_for_members,
 };
-use astromesh_core::api::{ChannelAnswer, RunAnswer, SystemStatus};
+use astromesh_core::api::{ChannelAnswer, RunAnswer};
 use astromesh_core::clock;
 use astromesh_core::http::{Answer, Body, full};
 use astromeshd::Daemon;
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyStream, StreamBody};
-use hyper::{HeaderMap, Method, Response};
+use hyper::{Method, Response};
 use lab::ok_if;
 use lab::servers::scripted::{MockServer, reply, reply_json, text_response};
 use ring::hmac;
 use serde_json::{Value, json};
 use std::sync::Mutex;
-use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 pub(super) const SECRET: &str = "a-secret-of-forty-two-characters,-or-so-it-is";
 
 async fn node(channels: &str, spec: &str) -> Daemon {
-    let folder = TempDir::new().unwrap();
-    let spec = format!("channels: {{{channels}}}\n{spec}");
-    let settings = settings_with(&folder, "solo", &spec, &[("CHAT_SECRET", SECRET)]);
-    Daemon::start(settings).await.unwrap()
+    TestNode::new("solo")
+        .channels(channels)
+        .spec(spec)
+        .variable("CHAT_SECRET", SECRET)
+        .start()
+        .await
 }
 
 fn now() -> u64 {
@@ -43,17 +44,10 @@ fn signature(secret: &str, message: &str) -> String {
     format!("sha256={digits}")
 }
 
-fn headers(fields: &[(&'static str, String)]) -> HeaderMap {
-    let fields = fields
-        .iter()
-        .map(|(name, value)| ((*name).parse().unwrap(), value.parse().unwrap()));
-    fields.collect()
-}
-
 /// Sends a message with a valid signature.
 pub(super) async fn send(node: &Daemon, channel: &str, body: &str) -> Answer {
     let at = now();
-    let headers = headers(&[
+    let headers = header_map(&[
         ("x-astromesh-timestamp", at.to_string()),
         (
             "x-astromesh-signature",
@@ -71,16 +65,6 @@ pub(super) async fn send(node: &Daemon, channel: &str, body: &str) -> Answer {
     .await
 }
 
-async fn rejected_signatures(node: &Daemon) -> u64 {
-    let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
-    status
-        .requests
-        .turned_away
-        .get("signatures")
-        .copied()
-        .unwrap_or_default()
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_signed_message_is_answered() {
     let node = node("chat: {agent: echo, secret_env: CHAT_SECRET}", "").await;
@@ -89,7 +73,7 @@ async fn a_signed_message_is_answered() {
     let run: RunAnswer = answer.json().unwrap();
     assert_eq!((run.answer.as_str(), run.session_id.as_str()), ("hi", "s"));
     assert_eq!(answer.headers["x-astromesh-routed-to"], "solo");
-    assert_eq!(rejected_signatures(&node).await, 0);
+    assert_eq!(node.rejections("signatures").await, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -165,12 +149,12 @@ async fn a_message_without_a_valid_signature_gets_401_and_is_counted() {
         ],
     ];
     for (number, fields) in attempts.iter().enumerate() {
-        let answer = post_with(&node.url(), "/v1/channels/chat", body, headers(fields)).await;
+        let answer = post_with(&node.url(), "/v1/channels/chat", body, header_map(fields)).await;
         assert_eq!(answer.status, 401, "{fields:?}: {}", answer.detail());
         assert!(!answer.detail().contains(SECRET));
-        assert_eq!(rejected_signatures(&node).await, number as u64 + 1);
+        assert_eq!(node.rejections("signatures").await, number as u64 + 1);
     }
-    let valid = headers(&[
+    let valid = header_map(&[
         ("x-astromesh-timestamp", at.clone()),
         ("x-astromesh-signature", signed(&at)),
     ]);
@@ -191,13 +175,13 @@ async fn a_channel_can_accept_signatures_of_the_body_alone() {
     let node = node("hub: {agent: echo, secret_env: CHAT_SECRET, signed: body, query: /comment/body, session: /issue, context: ''}", "").await;
     let body = r#"{"comment":{"body":"hi"},"issue":42}"#;
     for name in ["x-hub-signature-256", "x-astromesh-signature"] {
-        let headers = headers(&[(name, signature(SECRET, body))]);
+        let headers = header_map(&[(name, signature(SECRET, body))]);
         let answer = post_with(&node.url(), "/v1/channels/hub", body, headers).await;
         assert_eq!(answer.status, 200, "{}", answer.detail());
         let run: RunAnswer = answer.json().unwrap();
         assert_eq!((run.answer.as_str(), run.session_id.as_str()), ("hi", "42"));
     }
-    let invalid = headers(&[("x-hub-signature-256", signature("other", body))]);
+    let invalid = header_map(&[("x-hub-signature-256", signature("other", body))]);
     assert_eq!(
         post_with(&node.url(), "/v1/channels/hub", body, invalid)
             .await
@@ -265,12 +249,13 @@ async fn the_answer_to_an_invalid_message_names_the_error() {
 
 #[tokio::test(start_paused = true)]
 async fn an_agent_on_another_node_answers_a_channel() {
-    let folder = TempDir::new().unwrap();
-    let spec = format!(
-        "mesh: {{enabled: true, {QUICK}}}\nservices: {{agents: false}}\nchannels: {{chat: {{agent: echo, secret_env: CHAT_SECRET}}}}"
-    );
-    let settings = settings_with(&folder, "gateway", &spec, &[("CHAT_SECRET", SECRET)]);
-    let gateway = Daemon::start(settings).await.unwrap();
+    let gateway = TestNode::new("gateway")
+        .mesh(QUICK)
+        .services("agents: false")
+        .channels("chat: {agent: echo, secret_env: CHAT_SECRET}")
+        .variable("CHAT_SECRET", SECRET)
+        .start()
+        .await;
     let worker = member("worker", &[&gateway], "").await;
     wait_for_members(&[&gateway, &worker]).await;
     let answer = send(&gateway, "chat", r#"{"query":"hi"}"#).await;
@@ -281,32 +266,25 @@ async fn an_agent_on_another_node_answers_a_channel() {
 }
 
 /// Starts a gateway with two channels, and two workers with the agent `ana`, which uses `model`.
-/// Also returns the folders of their agents.
-async fn mesh_with_ana(model: &MockServer) -> (Daemon, [Daemon; 2], [TempDir; 3]) {
-    let agent = "model: {primary: {provider: p, model: mock-1}}";
-    let folders = [(); 3].map(|()| folder_with_agent("ana", agent));
-    let start = async |folder: &TempDir, name: &str, seeds: &str, spec: &str| {
-        let mesh = format!("mesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}\n{spec}");
-        let settings = settings_with(folder, name, &mesh, &[("CHAT_SECRET", SECRET)]);
-        Daemon::start(settings).await.unwrap()
+async fn mesh_with_ana(model: &MockServer) -> (Daemon, [Daemon; 2]) {
+    let node = |name| {
+        TestNode::new(name)
+            .mesh(QUICK)
+            .agent("ana", "model: {primary: {provider: p, model: mock-1}}")
+            .variable("CHAT_SECRET", SECRET)
     };
     let channel = "{agent: ana, secret_env: CHAT_SECRET}";
-    let gateway = format!(
-        "services: {{agents: false, inference: false}}\nchannels: {{chat: {channel}, other: {channel}}}"
-    );
-    let gateway = start(&folders[0], "gateway", "", &gateway).await;
-    let provider = format!(
-        "{{name: p, base_url: \"{}\", models: ['*']}}",
-        model.url("/v1")
-    );
-    let worker = format!("providers: [{provider}]");
-    let seed = gateway.url().to_string();
-    let workers = [
-        start(&folders[1], "worker-1", &seed, &worker).await,
-        start(&folders[2], "worker-2", &seed, &worker).await,
-    ];
+    let gateway = node("gateway")
+        .services("agents: false, inference: false")
+        .channels(&format!("chat: {channel}, other: {channel}"))
+        .start()
+        .await;
+    let url = model.url("/v1");
+    let provider = format!("{{name: p, base_url: '{url}', models: ['*']}}");
+    let worker = |name| node(name).seed(&gateway).provider(&provider).start();
+    let workers = [worker("worker-1").await, worker("worker-2").await];
     wait_for_members(&[&gateway, &workers[0], &workers[1]]).await;
-    (gateway, workers, folders)
+    (gateway, workers)
 }
 
 fn answer_and_session(answer: &Answer) -> (String, String) {
@@ -327,7 +305,7 @@ async fn channels_and_other_clients_do_not_share_sessions() {
         text_response(&texts.join(" "))
     })
     .await;
-    let (gateway, workers, _folders) = mesh_with_ana(&model).await;
+    let (gateway, workers) = mesh_with_ana(&model).await;
     let in_session =
         |query: &str, session: &str| json!({"query": query, "session_id": session}).to_string();
 
@@ -357,7 +335,8 @@ async fn channels_and_other_clients_do_not_share_sessions() {
     for node in [&gateway, &workers[0], &workers[1]] {
         for fields in &forged {
             let body = in_session("d", "7");
-            let answer = post_with(&node.url(), "/v1/agents/ana/run", &body, headers(fields)).await;
+            let answer =
+                post_with(&node.url(), "/v1/agents/ana/run", &body, header_map(fields)).await;
             let text = answer_and_session(&answer).0;
             assert!(!text.contains(['a', 'b', 'c']), "{fields:?}: {text}");
         }
@@ -391,10 +370,12 @@ async fn an_agent_server_gets_different_session_ids_from_channels_and_clients() 
         _ => reply(200, "text/plain", ""),
     })
     .await;
-    let folder = folder_with_agent("ana", &format!("http: {{url: \"{}\"}}", server.url("/")));
-    let spec = "channels: {chat: {agent: ana, secret_env: CHAT_SECRET}}";
-    let settings = settings_with(&folder, "solo", spec, &[("CHAT_SECRET", SECRET)]);
-    let node = Daemon::start(settings).await.unwrap();
+    let node = TestNode::new("solo")
+        .channels("chat: {agent: ana, secret_env: CHAT_SECRET}")
+        .agent("ana", &format!("http: {{url: \"{}\"}}", server.url("/")))
+        .variable("CHAT_SECRET", SECRET)
+        .start()
+        .await;
     let body = r#"{"query":"a","session_id":"7"}"#;
     for _ in 0..2 {
         for answer in [
@@ -448,7 +429,7 @@ async fn a_signed_answer_is_sent_to_the_callback_until_it_is_accepted() {
 /// Waits until this counter is 1.
 async fn wait_until_counted(node: &Daemon, name: &str) {
     eventually(name, async || {
-        let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
+        let status = node.status().await;
         ok_if(
             status.requests.total.get(name) == Some(&1),
             status.requests.total,
@@ -525,20 +506,19 @@ async fn callbacks_are_limited_and_finish_before_shutdown() {
 }
 
 /// A channel for a chat service, whose answers go to `place`.
-async fn service_node(kind: &str, folder: &TempDir, agent: &str, place: &MockServer) -> Daemon {
+fn service_node(kind: &str, agent: &str, place: &MockServer) -> TestNode {
+    let secrets = "secret_env: CHAT_SECRET, verify_token_env: CHECK";
     let callback = format!("callback: {{url: \"{}\"}}", place.url("/hook"));
-    let spec = format!(
-        "channels: {{chat: {{type: {kind}, agent: {agent}, secret_env: CHAT_SECRET, verify_token_env: CHECK, {callback}}}}}"
-    );
-    let variables = [("CHAT_SECRET", SECRET), ("CHECK", "a+b-c")];
-    Daemon::start(settings_with(folder, "solo", &spec, &variables))
-        .await
-        .unwrap()
+    let channel = format!("chat: {{type: {kind}, agent: {agent}, {secrets}, {callback}}}");
+    TestNode::new("solo")
+        .channels(&channel)
+        .variable("CHAT_SECRET", SECRET)
+        .variable("CHECK", "a+b-c")
 }
 
 async fn event(node: &Daemon, body: &Value, fields: &[(&'static str, String)]) -> Answer {
     let path = "/v1/channels/chat";
-    post_with(&node.url(), path, &body.to_string(), headers(fields)).await
+    post_with(&node.url(), path, &body.to_string(), header_map(fields)).await
 }
 
 /// The signature as in <https://docs.slack.dev/authentication/verifying-requests-from-slack>.
@@ -555,7 +535,7 @@ fn signed_by_slack(secret: &str, body: &Value) -> [(&'static str, String); 2] {
 #[tokio::test(start_paused = true)]
 async fn slack_can_check_the_address_and_each_message_runs_once() {
     let place = MockServer::new(|_, _| reply(200, "text/plain", "")).await;
-    let node = service_node("slack", &TempDir::new().unwrap(), "echo", &place).await;
+    let node = service_node("slack", "echo", &place).start().await;
     let check = json!({"type": "url_verification", "challenge": "3eZb"});
     let answer = event(&node, &check, &signed_by_slack(SECRET, &check)).await;
     assert_eq!((answer.status.as_u16(), &*answer.body), (200, &b"3eZb"[..]));
@@ -614,8 +594,10 @@ async fn an_event_without_an_answer_runs_an_idempotent_agent_again() {
     let statuses = [204, 400, 204, 204];
     let place = MockServer::new(move |_, before| reply(statuses[before], "text/plain", "")).await;
     let spec = format!("idempotent: true\n  http: {{url: '{}'}}", agent.url("/"));
-    let folder = folder_with_agent("ana", &spec);
-    let node = service_node("github", &folder, "ana", &place).await;
+    let node = service_node("github", "ana", &place)
+        .agent("ana", &spec)
+        .start()
+        .await;
 
     let issue = json!({"html_url": "https://x/1", "title": "hi"});
     let body = json!({"action": "opened", "issue": issue});
@@ -656,7 +638,7 @@ async fn an_event_without_an_answer_runs_an_idempotent_agent_again() {
 #[tokio::test(start_paused = true)]
 async fn whatsapp_can_check_the_address() {
     let place = MockServer::new(|_, _| reply(200, "text/plain", "")).await;
-    let node = service_node("whatsapp", &TempDir::new().unwrap(), "echo", &place).await;
+    let node = service_node("whatsapp", "echo", &place).start().await;
     let check = async |token: &str| {
         let query = format!("hub.mode=subscribe&hub.challenge=1158201444&hub.verify_token={token}");
         get(&node, &format!("/v1/channels/chat?{query}")).await
@@ -682,8 +664,10 @@ async fn whatsapp_can_check_the_address() {
 async fn an_event_whose_run_may_have_acted_does_not_run_again() {
     let agent = MockServer::new(|_, _| reply(200, "application/json", "{\"ans")).await;
     let place = MockServer::new(|_, _| reply(200, "text/plain", "")).await;
-    let folder = folder_with_agent("ana", &format!("http: {{url: '{}'}}", agent.url("/")));
-    let node = service_node("slack", &folder, "ana", &place).await;
+    let node = service_node("slack", "ana", &place)
+        .agent("ana", &format!("http: {{url: '{}'}}", agent.url("/")))
+        .start()
+        .await;
     let message = json!({"type": "message", "channel": "C1", "ts": "1.5", "text": "Order it."});
     let body = json!({"type": "event_callback", "event_id": "E1", "event": message});
     event(&node, &body, &signed_by_slack(SECRET, &body)).await;

@@ -29,7 +29,7 @@ async fn chat(node: &Daemon, model: &MockServer, messages: &[Value]) -> Vec<Valu
 async fn each_order_of_roles_suits_a_strict_template_and_loses_no_text() {
     let model = server(|_| text_response("yes")).await;
     let spec = format!("{WITH_MODEL}\n  prompts: {{system: Help.}}");
-    let (node, _folder) = node(&model, &[("ana", &spec)], &[]).await;
+    let node = node(&model, &[("ana", &spec)], &[]).await;
     let kinds = |text: &str| {
         let call = json!({"id": "c", "function": {"name": "look", "arguments": text}});
         [
@@ -82,7 +82,7 @@ async fn a_chat_and_a_session_make_the_same_prompts() {
     let model = server(|_| text_response("yes")).await;
     for limit in [50, 300, 900, 100_000] {
         let spec = format!("{WITH_MODEL}\n  orchestration: {{history_bytes: {limit}}}");
-        let (node, _folder) = node(&model, &[("ana", &spec)], &[]).await;
+        let node = node(&model, &[("ana", &spec)], &[]).await;
         let mut messages = Vec::new();
         for turn in 0..20 {
             let query = format!("Question {turn}{}", "?".repeat(turn % 5 * 9));
@@ -105,7 +105,7 @@ async fn a_chat_goes_on_beyond_the_context_window() {
         text_response("yes")
     })
     .await;
-    let (node, _folder) = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+    let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;
     let (mut messages, mut beginnings) = (Vec::new(), Vec::new());
     for turn in 0..60 {
         messages.push(message("user", &format!("Question {turn}")));
@@ -133,7 +133,7 @@ async fn a_chat_goes_on_beyond_the_context_window() {
 #[tokio::test(start_paused = true)]
 async fn the_context_of_a_run_is_no_history() {
     let model = server(|_| text_response("yes")).await;
-    let (node, _folder) = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+    let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;
     let context = json!({"conversation": [message("system", "a"), message("user", "b")]});
     let run = json!({"query": "c", "context": context});
     let expected = message("user", &format!("c\n\nContext, as JSON:\n{context}"));

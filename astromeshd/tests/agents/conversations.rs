@@ -2,8 +2,8 @@
 
 use crate::program;
 use crate::support::{
-    QUICK, eventually, folder_with_agent, get, kill_and_wait, node_that_ran, post_with,
-    settings_with, wait_for_members,
+    CHAT, QUICK, Reports, TestNode, eventually, folder_with_agent, get, kill_and_wait,
+    node_that_ran, post_with, run_with_headers, wait_for_members,
 };
 use astromesh_agents::SESSION_PATH;
 use astromesh_core::api::{
@@ -56,11 +56,12 @@ impl Mesh {
         key: Option<Key>,
     ) -> Self {
         let agent = format!("model: {{primary: {{provider: p, model: m}}}}\n  {agent}");
-        let spec = format!(
-            "mesh: {{enabled: true, {QUICK}}}\nservices: {{agents: false, inference: false}}"
-        );
+        let gateway = TestNode::new("gateway")
+            .mesh(QUICK)
+            .services("agents: false, inference: false")
+            .key(&key.as_ref().map(Key::expose).unwrap_or_default());
         let mut mesh = Self {
-            gateway: daemon(&TempDir::new().unwrap(), "gateway", &spec, key.as_ref()).await,
+            gateway: gateway.start().await,
             key,
             workers: Vec::new(),
             model,
@@ -85,12 +86,14 @@ impl Mesh {
     }
 
     async fn add(&mut self, name: &str, limits: &str) {
-        let (provider, seed) = (self.model.url("/v1"), self.gateway.url());
-        let spec = format!(
-            "providers: [{{name: p, base_url: '{provider}', models: [m]}}]\nlimits: {{{limits}}}\nmesh: {{enabled: true, {QUICK}, seeds: ['{seed}']}}"
-        );
-        let worker = daemon(&self.folder, name, &spec, self.key.as_ref());
-        self.workers.push(worker.await);
+        let worker = TestNode::new(name)
+            .mesh(QUICK)
+            .seed(&self.gateway)
+            .model_server(&self.model)
+            .limits(limits)
+            .folder(&self.folder)
+            .key(&self.key.as_ref().map(Key::expose).unwrap_or_default());
+        self.workers.push(worker.start().await);
         let all: Vec<_> = self.workers.iter().chain([&self.gateway]).collect();
         wait_for_members(&all).await;
     }
@@ -108,7 +111,7 @@ impl Mesh {
 
     /// Has the gateway choose the worker. Returns its name, and the steps that tell of lost turns.
     async fn ask(&self, session: &str, query: &str) -> (String, usize) {
-        let answer = run(&self.gateway, self.headers(), session, query).await;
+        let answer = run_with_headers(&self.gateway, "ana", session, query, self.headers()).await;
         let node = node_that_ran(&answer);
         let steps = answer.json::<RunAnswer>().unwrap().steps;
         let lost = steps.iter().filter(|step| step["type"] == "history");
@@ -122,7 +125,7 @@ impl Mesh {
         let id = HeaderValue::from_str(self.gateway.id().as_str()).unwrap();
         headers.insert(NODE_ID_HEADER, id);
         let worker = &self.workers[worker];
-        let answer = run(worker, headers, session, query).await;
+        let answer = run_with_headers(worker, "ana", session, query, headers).await;
         assert_eq!(node_that_ran(&answer), worker.name());
     }
 
@@ -143,8 +146,7 @@ impl Mesh {
     async fn updates(&self) -> Vec<u32> {
         let mut updates = Vec::new();
         for worker in &self.workers {
-            let metrics = get(worker, "/metrics").await.body;
-            let metrics = String::from_utf8_lossy(&metrics).into_owned();
+            let metrics = worker.metrics().await;
             let is_update =
                 |line: &&str| line.contains("requests_total") && line.contains(SESSION_PATH);
             let counts = metrics.lines().filter(is_update);
@@ -161,17 +163,6 @@ impl Mesh {
         let request = self.model.requests().pop().unwrap();
         texts(&request).into_iter().step_by(2).collect()
     }
-}
-
-async fn daemon(folder: &TempDir, name: &str, spec: &str, key: Option<&Key>) -> Daemon {
-    let key = key.map(Key::expose).unwrap_or_default();
-    let settings = settings_with(folder, name, spec, &[("ASTROMESH_KEY", &key)]);
-    Daemon::start(settings).await.unwrap()
-}
-
-async fn run(node: &Daemon, headers: HeaderMap, session: &str, query: &str) -> Answer {
-    let body = json!({"query": query, "session_id": session}).to_string();
-    post_with(&node.url(), "/v1/agents/ana/run", &body, headers).await
 }
 
 fn texts(request: &ReceivedRequest) -> Vec<String> {
@@ -298,16 +289,13 @@ async fn conversations_survive_a_restart_of_all_nodes_one_by_one() {
 #[tokio::test(start_paused = true)]
 async fn conversations_are_there_after_all_nodes_were_off() {
     let model = MockServer::new(|_, _| text_response("yes")).await;
-    let folder = folder_with_agent("ana", "model: {primary: {provider: p, model: m}}");
-    let spec = format!(
-        "providers: [{{name: p, base_url: '{}', models: [m]}}]",
-        model.url("/v1")
-    );
     let start = async |home: &TempDir| {
-        let mut settings = settings_with(&folder, "desk", &spec, &[]);
-        let own_file = home.path().join("runtime.yaml");
-        settings.environment = settings.environment.with_own_file(own_file);
-        Daemon::start(settings).await.unwrap()
+        TestNode::new("desk")
+            .model_server(&model)
+            .agent("ana", "model: {primary: {provider: p, model: m}}")
+            .home(home)
+            .start()
+            .await
     };
     let ask = async |node: &Daemon, session: &Value, query: &str| {
         let body = json!({"query": query, "session_id": session}).to_string();
@@ -529,10 +517,7 @@ async fn a_run_goes_on_with_the_call_that_its_killed_node_had_begun() {
     );
     // Only the conversation remains of the run.
     for worker in &mesh.workers {
-        let kept = async || {
-            let status = get(worker, "/v1/system/status").await;
-            status.json::<SystemStatus>().unwrap().node.sessions.kept
-        };
+        let kept = async || worker.status().await.node.sessions.kept;
         eventually("the log of the run is removed", async || kept().await == 1).await;
     }
 }
@@ -547,16 +532,12 @@ async fn the_run_of_a_chat_is_resumed_and_leaves_no_session() {
         eventually("the fourth tool is called", || tools.requests().len() == 4).await;
         mesh.kill(&mesh.running()).await;
     };
-    let (answer, ()) = tokio::join!(
-        post_with(&gateway, "/v1/chat/completions", &body, HeaderMap::new()),
-        kill
-    );
+    let (answer, ()) = tokio::join!(post_with(&gateway, CHAT, &body, HeaderMap::new()), kill);
     assert_eq!(answer.status, 200, "{}", answer.detail());
     assert_eq!(tools.requests().len(), 6);
     for worker in &mesh.workers {
         eventually("nothing is kept", async || {
-            let status = get(worker, "/v1/system/status").await;
-            status.json::<SystemStatus>().unwrap().node.sessions.kept == 0
+            worker.status().await.node.sessions.kept == 0
         })
         .await;
     }

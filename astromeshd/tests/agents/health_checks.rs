@@ -1,8 +1,8 @@
 //! The health checks of agents' servers.
 
-use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
+use crate::support::agent_nodes::{agent_worker, gateway, http_agent, wait_for_replicas};
 use crate::support::backend::message;
-use crate::support::{eventually, get, node_that_ran, run, start_node};
+use crate::support::{Reports, TestNode, eventually, node_that_ran, run};
 use astromesh_core::http::Body;
 use hyper::{Method, Response};
 use lab::servers::scripted::{MockServer, reply_json};
@@ -54,7 +54,7 @@ async fn agents_at_one_host_and_port_are_checked_each_for_itself() {
         });
         let (gateway, proxy) = (gateway().await, proxy.await);
         let agents = [down, up].map(|name| (name, http_agent(&proxy, &format!("/{name}"), "")));
-        let _worker = Worker::start("worker", Some(&gateway), &agents).await;
+        let _worker = agent_worker("worker", Some(&gateway), &agents).await;
         wait_for_replicas(&gateway, up, 1).await;
         wait_for_replicas(&gateway, down, 0).await;
         assert_eq!(run(&gateway, up, "hi").await.status, 200);
@@ -75,13 +75,13 @@ async fn a_check_that_hangs_delays_neither_the_start_nor_other_checks() {
             http_agent(&server, "/seldom", "health_interval: 1h"),
         ),
     ];
-    let worker = Worker::start("worker", None, &agents).await;
+    let worker = agent_worker("worker", None, &agents).await;
     eventually("the checks go on", || {
         checks_of(&server, "/often") >= 40 && checks_of(&server, "/hangs") == 2
     })
     .await;
     assert_eq!(checks_of(&server, "/seldom"), 1);
-    assert_eq!(run(&worker.daemon, "hangs", "hi").await.status, 503);
+    assert_eq!(run(&worker, "hangs", "hi").await.status, 503);
 }
 
 #[tokio::test(start_paused = true)]
@@ -94,9 +94,9 @@ async fn a_check_may_take_two_seconds_unless_the_agent_file_allows_less() {
             format!("http: {{url: 'http://{server}', health_timeout: 200ms}}"),
         ),
     ];
-    let worker = Worker::start("worker", Some(&gateway), &agents).await;
+    let worker = agent_worker("worker", Some(&gateway), &agents).await;
     wait_for_replicas(&gateway, "usual", 1).await;
-    let answer = run(&worker.daemon, "strict", "hi").await;
+    let answer = run(&worker, "strict", "hi").await;
     assert_eq!(answer.status, 503);
     assert!(
         answer.detail().contains("200ms (spec.http.health_timeout)"),
@@ -117,18 +117,18 @@ async fn a_static_peer_whose_server_fails_its_check_gets_no_runs() {
     .await;
     let staying = MockServer::new(|_, _| fine()).await;
     let agent = |server| [("coder", http_agent(server, "/run", "health: /healthz"))];
-    let one = Worker::start("leaving", None, &agent(&leaving)).await;
-    let two = Worker::start("staying", None, &agent(&staying)).await;
-    let urls = (one.daemon.url(), two.daemon.url());
-    let peers = format!(
-        "peers: [{{name: a, url: '{}'}}, {{name: b, url: '{}'}}]",
-        urls.0, urls.1
-    );
-    let front = start_node("front", &peers).await;
+    let one = agent_worker("leaving", None, &agent(&leaving)).await;
+    let two = agent_worker("staying", None, &agent(&staying)).await;
+    let urls = (one.url(), two.url());
+    let front = TestNode::new("front")
+        .peer("a", &urls.0)
+        .peer("b", &urls.1)
+        .start()
+        .await;
     is_leaving.store(true, Ordering::Relaxed);
     eventually("the check fails", async || {
-        let status = get(&one.daemon, "/v1/system/status").await.body;
-        String::from_utf8(status).unwrap().contains("status 503")
+        let status = one.get_text("/v1/system/status").await;
+        status.contains("status 503")
     })
     .await;
     for _ in 0..20 {
@@ -144,9 +144,9 @@ async fn a_server_that_has_just_started_gets_a_run_before_its_next_check() {
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = socket.local_addr().unwrap();
     let spec = format!("http: {{url: 'http://{address}/run', health_interval: 1h}}");
-    let worker = Worker::start("worker", None, &[("coder", spec)]).await;
-    assert_eq!(run(&worker.daemon, "coder", "hi").await.status, 503);
+    let worker = agent_worker("worker", None, &[("coder", spec)]).await;
+    assert_eq!(run(&worker, "coder", "hi").await.status, 503);
     drop(socket);
     let _server = MockServer::at(address, |_, _| fine()).await;
-    assert_eq!(run(&worker.daemon, "coder", "hi").await.status, 200);
+    assert_eq!(run(&worker, "coder", "hi").await.status, 200);
 }

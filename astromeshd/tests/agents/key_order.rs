@@ -10,7 +10,7 @@ const SCHEMA: &str = r#"{"type":"object","properties":{"reasoning":{"type":"stri
 #[tokio::test]
 async fn the_json_of_a_client_reaches_the_model_in_its_order() {
     let model = server(|_| text_response("{}")).await;
-    let (node, _folder) = node(&model, &[("judge", WITH_MODEL)], &[]).await;
+    let node = node(&model, &[("judge", WITH_MODEL)], &[]).await;
     let form = format!(
         r#""response_format":{{"type":"json_schema","json_schema":{{"name":"n","schema":{SCHEMA}}}}}"#
     );
@@ -62,7 +62,7 @@ async fn schemas_of_files_and_of_mcp_servers_reach_the_model_in_their_order() {
     - {{name: note, url: '{url}', parameters: {SCHEMA}}}",
         url = mcp.url("/mcp")
     );
-    let (node, _folder) = node(&model, &[("writer", &spec)], &[]).await;
+    let node = node(&model, &[("writer", &spec)], &[]).await;
     assert_eq!(run(&node, "writer", "hi").await.status, 200);
     let sent = last_post(&model);
     assert_eq!(sent.body.matches(SCHEMA).count(), 4, "{}", sent.body);

@@ -2,10 +2,10 @@
 
 use crate::support;
 use crate::support::{
-    PATIENCE, eventually, folder_with_agent, get, node_that_ran, post, post_with, settings_with,
-    write_agent,
+    PATIENCE, QUICK, Reports, TestNode, eventually, member, node_that_ran, post, post_json,
+    post_with,
 };
-use astromesh_core::api::{RunAnswer, SystemStatus};
+use astromesh_core::api::RunAnswer;
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
@@ -15,8 +15,8 @@ use lab::servers::scripted::{
 };
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -24,22 +24,23 @@ const MODEL: &str =
     "model: {primary: {provider: openai, model: mock-1, parameters: {temperature: 0.5, model: x}}}";
 
 /// The configuration of the model provider at `address`.
-fn provider(address: &str) -> String {
-    format!("providers: [{{name: openai, base_url: \"http://{address}/v1\", models: ['*']}}]")
+fn provider(address: SocketAddr) -> String {
+    format!("{{name: openai, base_url: \"http://{address}/v1\", models: ['*']}}")
 }
+
+const RUN: &str = "/v1/agents/ana/run";
 
 const KEY: &[(&str, &str)] = &[("OPENAI_API_KEY", "key")];
 
 /// Starts a node with one agent, `ana`, which uses `model`.
-async fn node(model: &MockServer, agent: &str, spec: &str) -> (Daemon, TempDir) {
-    let folder = folder_with_agent("ana", &format!("{MODEL}\n  {agent}"));
-    let spec = format!("{}\n{spec}", provider(&model.address.to_string()));
-    let settings = settings_with(&folder, "solo", &spec, KEY);
-    (Daemon::start(settings).await.unwrap(), folder)
-}
-
-async fn ask(node: &Daemon, body: &Value) -> Answer {
-    post(node, "/v1/agents/ana/run", &body.to_string()).await
+async fn node(model: &MockServer, agent: &str, spec: &str) -> Daemon {
+    TestNode::new("solo")
+        .agent("ana", &format!("{MODEL}\n  {agent}"))
+        .provider(&provider(model.address))
+        .spec(spec)
+        .variables(KEY)
+        .start()
+        .await
 }
 
 fn answered(answer: &Answer) -> RunAnswer {
@@ -60,8 +61,13 @@ fn messages_of(request: &ReceivedRequest) -> Vec<(String, String)> {
 #[tokio::test(start_paused = true)]
 async fn an_agent_sends_prompt_and_query_to_the_model_and_returns_its_answer() {
     let model = MockServer::new(|_, _| text_response("hello there")).await;
-    let (node, _folder) = node(&model, "prompts: {system: Be kind.}", "").await;
-    let answer = ask(&node, &json!({"query": "hi", "context": {"name": "Eve"}})).await;
+    let node = node(&model, "prompts: {system: Be kind.}", "").await;
+    let answer = post_json(
+        &node,
+        RUN,
+        &json!({"query": "hi", "context": {"name": "Eve"}}),
+    )
+    .await;
     assert_eq!(node_that_ran(&answer), "solo");
     let run = answered(&answer);
     assert_eq!(
@@ -105,8 +111,8 @@ async fn tools_are_called_until_the_model_answers() {
         "tools: [{{name: datetime_now}}, {{name: weather, description: tells, url: \"{}\"}}]",
         weather.url("/weather")
     );
-    let (node, _folder) = node(&model, &tools, "").await;
-    let run = answered(&ask(&node, &json!({"query": "the sky in Rome?"})).await);
+    let node = node(&model, &tools, "").await;
+    let run = answered(&post_json(&node, RUN, &json!({"query": "the sky in Rome?"})).await);
     assert_eq!((run.answer.as_str(), run.usage.total_tokens), ("blue", 36));
     let kinds: Vec<_> = run
         .steps
@@ -160,8 +166,8 @@ async fn tools_are_called_until_the_model_answers() {
 async fn a_tool_loop_stops_at_max_iterations() {
     let model = MockServer::new(|_, _| call_response(&[("datetime_now", json!({}))])).await;
     let agent = "orchestration: {max_iterations: 3}\n  tools: [{name: datetime_now}]";
-    let (node, _folder) = node(&model, agent, "").await;
-    let answer = ask(&node, &json!({"query": "hi", "session_id": "s"})).await;
+    let node = node(&model, agent, "").await;
+    let answer = post_json(&node, RUN, &json!({"query": "hi", "session_id": "s"})).await;
     assert_eq!(answer.status, 502);
     assert!(
         answer.detail().contains("max_iterations"),
@@ -183,7 +189,7 @@ async fn a_tool_loop_stops_at_max_iterations() {
         ],
         "the last request does not allow tool calls, and this model only accepts that without tools"
     );
-    let status: SystemStatus = get(&node, "/v1/system/status").await.json().unwrap();
+    let status = node.status().await;
     assert_eq!(
         status.node.sessions.kept, 0,
         "a failed run is not stored in the session"
@@ -203,8 +209,8 @@ async fn a_tool_that_does_not_answer_times_out() {
         "tools: [{{name: slow, url: \"{}\", timeout_seconds: 0.2}}]",
         silent.url("/")
     );
-    let (node, _folder) = node(&model, &agent, "").await;
-    let run = answered(&ask(&node, &json!({"query": "hi"})).await);
+    let node = node(&model, &agent, "").await;
+    let run = answered(&post_json(&node, RUN, &json!({"query": "hi"})).await);
     assert_eq!(run.answer, "never mind");
     let tool = &run.steps[1];
     assert_eq!(
@@ -216,9 +222,9 @@ async fn a_tool_that_does_not_answer_times_out() {
 #[tokio::test(start_paused = true)]
 async fn a_run_that_takes_too_long_returns_504() {
     let model = MockServer::new(|_, _| None).await;
-    let (node, _folder) = node(&model, "orchestration: {timeout_seconds: 0.3}", "").await;
+    let node = node(&model, "orchestration: {timeout_seconds: 0.3}", "").await;
     let began = Instant::now();
-    let answer = ask(&node, &json!({"query": "hi"})).await;
+    let answer = post_json(&node, RUN, &json!({"query": "hi"})).await;
     assert_eq!(answer.status, 504);
     assert!(
         answer.detail().contains("timeout_seconds"),
@@ -239,8 +245,8 @@ async fn a_run_returns_the_error_of_the_model_provider() {
     ] {
         let body = json!({"error": {"message": "no such model", "type": "x"}});
         let model = MockServer::new(move |_, _| reply_json(provider_status, &body)).await;
-        let (node, _folder) = node(&model, "", "").await;
-        let answer = ask(&node, &json!({"query": "hi"})).await;
+        let node = node(&model, "", "").await;
+        let answer = post_json(&node, RUN, &json!({"query": "hi"})).await;
         assert!(
             answer.detail().contains("agent \"ana\""),
             "{}",
@@ -266,8 +272,8 @@ async fn a_run_returns_the_error_of_the_model_provider() {
         r#"{"choices":[{"message":7}]}"#,
     ] {
         let model = MockServer::new(move |_, _| reply(200, "application/json", nonsense)).await;
-        let (node, _folder) = node(&model, "", "").await;
-        let answer = ask(&node, &json!({"query": "hi"})).await;
+        let node = node(&model, "", "").await;
+        let answer = post_json(&node, RUN, &json!({"query": "hi"})).await;
         assert!(
             answer.status.is_server_error(),
             "{nonsense}: {}",
@@ -284,12 +290,18 @@ async fn a_run_returns_the_error_of_the_model_provider() {
 #[tokio::test(start_paused = true)]
 async fn a_session_keeps_its_messages_separate_from_other_sessions() {
     let model = MockServer::new(|_, before| text_response(&format!("answer {before}"))).await;
-    let (node, _folder) = node(&model, "prompts: {system: Be kind.}", "").await;
-    let first = answered(&ask(&node, &json!({"query": "one"})).await);
+    let node = node(&model, "prompts: {system: Be kind.}", "").await;
+    let first = answered(&post_json(&node, RUN, &json!({"query": "one"})).await);
     let session = first.session_id.as_str();
-    let second = answered(&ask(&node, &json!({"query": "two", "session_id": session})).await);
+    let second =
+        answered(&post_json(&node, RUN, &json!({"query": "two", "session_id": session})).await);
     assert_eq!(second.session_id, session);
-    ask(&node, &json!({"query": "three", "session_id": "another"})).await;
+    post_json(
+        &node,
+        RUN,
+        &json!({"query": "three", "session_id": "another"}),
+    )
+    .await;
     let requests = model.requests();
     let texts = |request: &ReceivedRequest| {
         messages_of(request)
@@ -300,7 +312,7 @@ async fn a_session_keeps_its_messages_separate_from_other_sessions() {
     assert_eq!(texts(&requests[1]), ["Be kind.", "one", "answer 0", "two"]);
     assert_eq!(texts(&requests[2]), ["Be kind.", "three"]);
     let long = "x".repeat(300);
-    let rejected = ask(&node, &json!({"query": "four", "session_id": long})).await;
+    let rejected = post_json(&node, RUN, &json!({"query": "four", "session_id": long})).await;
     assert_eq!(
         (
             rejected.status.as_u16(),
@@ -313,11 +325,15 @@ async fn a_session_keeps_its_messages_separate_from_other_sessions() {
 #[tokio::test(start_paused = true)]
 async fn each_client_with_a_token_has_its_own_sessions() {
     let model = MockServer::new(|_, _| text_response("noted")).await;
-    let folder = folder_with_agent("ana", MODEL);
-    let (key, spec) = (Key::generate(), provider(&model.address.to_string()));
-    let variables = [KEY[0], ("ASTROMESH_KEY", &key.expose())];
-    let node = Daemon::start(settings_with(&folder, "solo", &spec, &variables)).await;
-    let (node, keys) = (node.unwrap(), Keys::from(key));
+    let key = Key::generate();
+    let node = TestNode::new("solo")
+        .agent("ana", MODEL)
+        .provider(&provider(model.address))
+        .variables(KEY)
+        .key(&key.expose())
+        .start()
+        .await;
+    let keys = Keys::from(key);
     for (client, owner, expected) in [
         ("ann", "", 1),
         ("bob", "", 1),
@@ -342,9 +358,9 @@ async fn each_client_with_a_token_has_its_own_sessions() {
 async fn a_session_has_a_message_limit_and_expires() {
     let model = MockServer::new(|_, before| text_response(&format!("answer {before}"))).await;
     let limits = "limits: {session_messages: 4, session_timeout: 5}";
-    let (node, _folder) = node(&model, "", limits).await;
+    let node = node(&model, "", limits).await;
     for query in ["one", "two", "three", "four"] {
-        ask(&node, &json!({"query": query, "session_id": "s"})).await;
+        post_json(&node, RUN, &json!({"query": query, "session_id": "s"})).await;
     }
     let texts: Vec<_> = messages_of(&model.requests()[3])
         .into_iter()
@@ -352,12 +368,12 @@ async fn a_session_has_a_message_limit_and_expires() {
         .collect();
     assert_eq!(texts, ["two", "answer 1", "three", "answer 2", "four"]);
     let status = eventually("the session expires", async || {
-        let status: SystemStatus = get(&node, "/v1/system/status").await.json().unwrap();
+        let status = node.status().await;
         ok_if(status.node.sessions.kept == 0, status)
     })
     .await;
     assert_eq!(status.node.sessions.bytes, 0);
-    ask(&node, &json!({"query": "five", "session_id": "s"})).await;
+    post_json(&node, RUN, &json!({"query": "five", "session_id": "s"})).await;
     assert_eq!(messages_of(&model.requests()[4]).len(), 1);
 }
 
@@ -370,8 +386,8 @@ async fn plan_and_execute_makes_a_plan_first() {
     })
     .await;
     let agent = "orchestration: {pattern: plan_and_execute}\n  tools: [{name: datetime_now}]";
-    let (node, _folder) = node(&model, agent, "").await;
-    let run = answered(&ask(&node, &json!({"query": "go", "session_id": "s"})).await);
+    let node = node(&model, agent, "").await;
+    let run = answered(&post_json(&node, RUN, &json!({"query": "go", "session_id": "s"})).await);
     assert_eq!(run.answer, "done");
     assert_eq!(
         (&run.steps[1]["type"], &run.steps[1]["plan"]),
@@ -384,7 +400,7 @@ async fn plan_and_execute_makes_a_plan_first() {
             .iter()
             .any(|(role, text)| role == "assistant" && text == "1. look")
     );
-    ask(&node, &json!({"query": "again", "session_id": "s"})).await;
+    post_json(&node, RUN, &json!({"query": "again", "session_id": "s"})).await;
     let later = messages_of(&model.requests()[3]);
     assert!(
         !later.iter().any(|(_, text)| text.contains("1. look")),
@@ -413,9 +429,10 @@ async fn a_stream_contains_text_and_steps() {
         }
     })
     .await;
-    let (node, _folder) = node(&model, "tools: [{name: datetime_now}]", "").await;
-    let answer = ask(
+    let node = node(&model, "tools: [{name: datetime_now}]", "").await;
+    let answer = post_json(
         &node,
+        RUN,
         &json!({"query": "how late?", "stream": true, "session_id": "s"}),
     )
     .await;
@@ -440,8 +457,9 @@ async fn a_stream_contains_text_and_steps() {
     );
     assert_eq!(whole.steps[1]["arguments"], json!({"timezone": "UTC"}));
     // The session stores a streamed answer as one message.
-    ask(
+    post_json(
         &node,
+        RUN,
         &json!({"query": "and now?", "stream": true, "session_id": "s"}),
     )
     .await;
@@ -463,16 +481,16 @@ async fn a_stream_that_fails_ends_with_the_error() {
         _ => reply_json(400, &error),
     })
     .await;
-    let (node, _folder) = node(&model, "tools: [{name: datetime_now}]", "").await;
+    let node = node(&model, "tools: [{name: datetime_now}]", "").await;
     let body = json!({"query": "how late?", "stream": true});
-    let answer = ask(&node, &body).await;
+    let answer = post_json(&node, RUN, &body).await;
     assert_eq!(
         answer.status,
         502,
         "the error came before the first event: {}",
         answer.detail()
     );
-    let answer = ask(&node, &body).await;
+    let answer = post_json(&node, RUN, &body).await;
     assert_eq!(answer.status, 200);
     let text = String::from_utf8(answer.body).unwrap();
     let events = events(&text);
@@ -490,7 +508,7 @@ async fn a_stream_that_fails_ends_with_the_error() {
 async fn a_run_is_cancelled_when_the_client_disconnects() {
     for stream in [false, true] {
         let model = MockServer::new(|_, _| None).await;
-        let (node, _folder) = node(&model, "", "").await;
+        let node = node(&model, "", "").await;
         let body = json!({"query": "hi", "stream": stream}).to_string();
         let mut client = lab::connect(node.address()).await;
         let head = format!(
@@ -511,39 +529,27 @@ async fn a_run_is_cancelled_when_the_client_disconnects() {
 #[tokio::test(start_paused = true)]
 async fn an_agent_can_use_a_model_on_another_node() {
     let model = MockServer::new(|_, _| text_response("from afar")).await;
-    let folder = folder_with_agent("ana", MODEL);
-    let mesh = |seeds: &str| {
-        format!(
-            "mesh: {{enabled: true, {}, seeds: [{seeds}]}}",
-            support::QUICK
-        )
-    };
-    let inference = format!(
-        "{}\nservices: {{agents: false}}\n{}",
-        mesh(""),
-        provider(&model.address.to_string())
-    );
-    let inference = settings_with(&TempDir::new().unwrap(), "inference", &inference, KEY);
-    let inference = Daemon::start(inference).await.unwrap();
-    let worker = format!(
-        "{}\nservices: {{inference: false}}",
-        mesh(inference.url().as_str())
-    );
-    let worker = Daemon::start(settings_with(&folder, "worker", &worker, &[]))
-        .await
-        .unwrap();
-    let gateway = format!(
-        "{}\nservices: {{inference: false, agents: false}}",
-        mesh(inference.url().as_str())
-    );
-    let gateway = settings_with(&TempDir::new().unwrap(), "gateway", &gateway, &[]);
-    let gateway = Daemon::start(gateway).await.unwrap();
+    let inference = TestNode::new("inference")
+        .mesh(QUICK)
+        .services("agents: false")
+        .provider(&provider(model.address))
+        .variables(KEY)
+        .start()
+        .await;
+    let worker = TestNode::new("worker")
+        .mesh(QUICK)
+        .seed(&inference)
+        .services("inference: false")
+        .agent("ana", MODEL)
+        .start()
+        .await;
+    let gateway = member("gateway", &[&inference], "inference: false, agents: false").await;
     support::wait_for_members(&[&inference, &worker, &gateway]).await;
-    let answer = ask(&gateway, &json!({"query": "hi"})).await;
+    let answer = post_json(&gateway, RUN, &json!({"query": "hi"})).await;
     assert_eq!(node_that_ran(&answer), "worker");
     assert_eq!(answered(&answer).answer, "from afar");
     inference.kill().await;
-    let answer = ask(&gateway, &json!({"query": "hi"})).await;
+    let answer = post_json(&gateway, RUN, &json!({"query": "hi"})).await;
     assert_eq!(answer.status, 503, "{}", answer.detail());
     assert!(answer.headers.contains_key("retry-after"));
     for daemon in [worker, gateway] {
@@ -559,8 +565,8 @@ async fn run_http_request(allow: &str, arguments: Value) -> Value {
     })
     .await;
     let agent = format!("tools: [{{name: http_request, allow: [{allow}]}}]");
-    let (node, _folder) = node(&model, &agent, "").await;
-    answered(&ask(&node, &json!({"query": "go"})).await).steps[1].clone()
+    let node = node(&model, &agent, "").await;
+    answered(&post_json(&node, RUN, &json!({"query": "go"})).await).steps[1].clone()
 }
 
 #[tokio::test(start_paused = true)]
@@ -654,18 +660,16 @@ async fn a_long_tool_result_is_truncated() {
 
 #[tokio::test(start_paused = true)]
 async fn an_agent_with_tools_is_withheld_without_the_tools_service() {
-    let folder = folder_with_agent(
-        "ana",
-        "model: {primary: {provider: echo}}\n  tools: [{name: datetime_now}]",
-    );
-    write_agent(
-        folder.path(),
-        "parrot",
-        "model: {primary: {provider: echo}}",
-    );
-    let settings = settings_with(&folder, "solo", "services: {tools: false}", &[]);
-    let node = Daemon::start(settings).await.unwrap();
-    let status: SystemStatus = get(&node, "/v1/system/status").await.json().unwrap();
+    let node = TestNode::new("solo")
+        .services("tools: false")
+        .agent(
+            "ana",
+            "model: {primary: {provider: echo}}\n  tools: [{name: datetime_now}]",
+        )
+        .agent("parrot", "model: {primary: {provider: echo}}")
+        .start()
+        .await;
+    let status = node.status().await;
     assert_eq!(status.node.agents, ["echo", "parrot"]);
     assert_eq!(status.node.withheld[0].name, "ana");
     assert!(status.node.withheld[0].reason.contains("tools"));
@@ -695,11 +699,12 @@ async fn a_stream_is_forwarded_before_it_is_complete() {
             connections.push(stream);
         }
     });
-    let folder = folder_with_agent("ana", MODEL);
-    let spec = provider(&address.to_string());
-    let node = Daemon::start(settings_with(&folder, "solo", &spec, KEY))
-        .await
-        .unwrap();
+    let node = TestNode::new("solo")
+        .agent("ana", MODEL)
+        .provider(&provider(address))
+        .variables(KEY)
+        .start()
+        .await;
     let body = r#"{"query":"hi","stream":true}"#;
     let mut client = lab::connect(node.address()).await;
     let head = format!(

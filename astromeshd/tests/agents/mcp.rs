@@ -1,8 +1,8 @@
 //! Tests the Model Context Protocol: agents offered as tools, and agents that use the tools of MCP servers.
 
 use crate::support::{
-    PATIENCE, QUICK, eventually, folder_with_agent, kill_and_wait, member, post, post_with, run,
-    settings_in, settings_with, start_node, wait_for_members, write_agent,
+    PATIENCE, QUICK, TestNode, eventually, kill_and_wait, member, post, post_with, run, start_node,
+    wait_for_members,
 };
 use astromesh_core::api::RunAnswer;
 use astromesh_core::http::Answer;
@@ -17,7 +17,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::time::Instant;
 
 /// Calls a method with the latest protocol revision.
@@ -65,14 +64,12 @@ async fn agents_of_all_nodes_are_tools_until_their_nodes_are_dead() {
     let gateway = member("gateway", &[], "agents: false").await;
     let other = member("other", &[&gateway], "").await;
     let spec = "identity: {description: writes code}\n  model: {primary: {provider: echo}}";
-    let folder = folder_with_agent("coder", spec);
-    let mesh = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: [{}]}}",
-        gateway.url()
-    );
-    let worker = Daemon::start(settings_in(&folder, "worker", &mesh))
-        .await
-        .unwrap();
+    let worker = TestNode::new("worker")
+        .mesh(QUICK)
+        .seed(&gateway)
+        .agent("coder", spec)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &other, &worker]).await;
     for node in [&gateway, &other] {
         let tools = tools(node).await;
@@ -149,19 +146,13 @@ async fn each_agent_is_a_tool_whose_name_clients_accept() {
         )
     })
     .await;
-    let folder = TempDir::new().unwrap();
+    let mut node = TestNode::new("solo").without_echo();
     let agents = ["sales.eu", "sales:us", "sales_us"];
     for agent in agents {
         let spec = format!("http: {{url: '{}'}}", server.url(&format!("/{agent}")));
-        write_agent(folder.path(), agent, &spec);
+        node = node.agent(agent, &spec);
     }
-    let node = Daemon::start(settings_with(
-        &folder,
-        "solo",
-        "defaults: {echo: false}",
-        &[],
-    ));
-    let node = node.await.unwrap();
+    let node = node.start().await;
     let tools = tools(&node).await;
     assert_eq!(
         (&*tools[0].0, &*tools[2].0),
@@ -180,10 +171,7 @@ async fn each_agent_is_a_tool_whose_name_clients_accept() {
 }
 
 /// Starts a node with the agent `ana`. Its model makes each of the `tool_calls` in order, then answers.
-async fn node_with_tools(
-    tools: &str,
-    tool_calls: &'static [&'static str],
-) -> (Daemon, MockServer, TempDir) {
+async fn node_with_tools(tools: &str, tool_calls: &'static [&'static str]) -> (Daemon, MockServer) {
     let model = MockServer::new(move |_, before| match tool_calls.get(before) {
         Some(tool) => call_response(&[(tool, json!({"query": "hello"}))]),
         None => text_response("done"),
@@ -192,10 +180,7 @@ async fn node_with_tools(
 }
 
 /// Starts a node with the agent `ana`. In each run its model calls these tools at once, then answers.
-async fn node_that_calls(
-    tools: &str,
-    calls: &'static [&'static str],
-) -> (Daemon, MockServer, TempDir) {
+async fn node_that_calls(tools: &str, calls: &'static [&'static str]) -> (Daemon, MockServer) {
     let model = MockServer::new(|request, _| {
         let messages = request.json()["messages"].take();
         let last = messages.as_array().unwrap().last().unwrap().clone();
@@ -212,15 +197,15 @@ async fn node_that_calls(
     node_with_model(model.await, tools).await
 }
 
-async fn node_with_model(model: MockServer, tools: &str) -> (Daemon, MockServer, TempDir) {
+async fn node_with_model(model: MockServer, tools: &str) -> (Daemon, MockServer) {
     let agent = format!("model: {{primary: {{provider: p, model: m}}}}\n  tools: [{tools}]");
-    let folder = folder_with_agent("ana", &agent);
-    let provider = format!(
-        "providers: [{{name: p, base_url: '{}', models: [m]}}]",
-        model.url("/v1")
-    );
-    let settings = settings_with(&folder, "solo", &provider, &[("TOKEN", "secret-token")]);
-    (Daemon::start(settings).await.unwrap(), model, folder)
+    let node = TestNode::new("solo")
+        .model_server(&model)
+        .agent("ana", &agent)
+        .variable("TOKEN", "secret-token")
+        .start()
+        .await;
+    (node, model)
 }
 
 /// Names of the tools in a request to the model.
@@ -245,7 +230,7 @@ fn results(answer: &Answer) -> Vec<String> {
 async fn an_agent_uses_the_tools_of_an_mcp_server() {
     let server = start_node("server", "").await;
     let tools = format!("{{name: mesh, type: mcp, url: '{}/mcp'}}", server.url());
-    let (node, model, _folder) = node_with_tools(&tools, &["mesh_echo"]).await;
+    let (node, model) = node_with_tools(&tools, &["mesh_echo"]).await;
     let answer = run(&node, "ana", "hi").await;
     assert_eq!(results(&answer), ["hello"]);
     assert_eq!(offered(&model.requests()[0]), ["mesh_echo"]);
@@ -293,7 +278,7 @@ async fn servers_of_earlier_revisions_get_a_handshake() {
     let tools = format!(
         "{{name: weather, type: mcp, url: '{url}', headers_env: {{Authorization: TOKEN}}}}"
     );
-    let (node, model, _folder) = node_with_tools(&tools, &["weather_a_b", "weather_a_b"]).await;
+    let (node, model) = node_with_tools(&tools, &["weather_a_b", "weather_a_b"]).await;
     assert_eq!(results(&run(&node, "ana", "hi").await), ["sunny", "sunny"]);
     assert_eq!(offered(&model.requests()[0]), ["weather_a_b"]);
     node.kill().await;
@@ -319,7 +304,7 @@ async fn requests_of_an_mcp_server_are_answered() {
     let url = server.url("/mcp");
     let tools =
         format!("{{name: t, type: mcp, url: '{url}', headers_env: {{Authorization: TOKEN}}}}");
-    let (node, _model, _folder) = node_with_tools(&tools, &["t_a_b"]).await;
+    let (node, _model) = node_with_tools(&tools, &["t_a_b"]).await;
     assert_eq!(results(&run(&node, "ana", "hi").await), [""]);
     let answers = || {
         let requests = server.requests().into_iter();
@@ -358,7 +343,7 @@ async fn the_model_gets_the_beginning_of_a_huge_result() {
     })
     .await;
     let tools = format!("{{name: log, type: mcp, url: '{}'}}", server.url("/mcp"));
-    let (node, model, _folder) = node_that_calls(&tools, &["log_read", "log_fail"]).await;
+    let (node, model) = node_that_calls(&tools, &["log_read", "log_fail"]).await;
     run(&node, "ana", "hi").await;
     let request = model.requests().pop().unwrap().json();
     for (place, beginning) in [(2, "line\nline"), (3, "error: line\nline")] {
@@ -387,7 +372,7 @@ async fn a_tool_is_told_that_its_call_is_over() {
         )
     };
     let tools = format!("{}, {}", tool("quick", 0.1), tool("slow", 60.0));
-    let (node, _model, _folder) = node_with_tools(&tools, &["quick_a_b", "slow_a_b"]).await;
+    let (node, _model) = node_with_tools(&tools, &["quick_a_b", "slow_a_b"]).await;
     let received = |method: &str| {
         let requests = server.requests().into_iter();
         let requests = requests.filter(|request| request.json()["method"] == method);
@@ -439,7 +424,7 @@ async fn tools_work_at_once_after_their_server_was_restarted() {
             "{{name: t, type: mcp, url: '{}', shared_session: true}}",
             server.url("/mcp")
         );
-        let (node, _model, _folder) = node_that_calls(&tools, &["t_look", "t_look"]).await;
+        let (node, _model) = node_that_calls(&tools, &["t_look", "t_look"]).await;
         run(&node, "ana", "hi").await;
         session.store(1, Ordering::SeqCst);
         let mut runs = 0;
@@ -500,7 +485,7 @@ async fn secrets_for_tools_are_removed_from_what_their_servers_say() {
         mcp("open")
     );
     let calls = &["open_fail", "open_work", "alone"];
-    let (node, model, _folder) = node_with_tools(&tools, calls).await;
+    let (node, model) = node_with_tools(&tools, calls).await;
     let answer = run(&node, "ana", "hi").await;
     let results = results(&answer);
     assert_eq!(results.len(), 4, "{results:?}");
@@ -555,7 +540,7 @@ async fn redirects_are_followed_on_the_same_server_only() {
     });
     let tools =
         tools.collect::<String>() + &format!("{{name: tool, url: '{}'}}", server.url("/tool"));
-    let (node, model, _folder) = node_with_tools(&tools, &["tool"]).await;
+    let (node, model) = node_with_tools(&tools, &["tool"]).await;
     let results = results(&run(&node, "ana", "hi").await);
     let offered = offered(&model.requests()[0]);
     assert_eq!(offered, ["tool", "t0__relative__a_b", "t1__absolute_"]);
@@ -589,14 +574,13 @@ async fn an_agent_that_calls_itself_ends_after_a_few_runs() {
         "model: {{primary: {{provider: p, model: m}}}}\n  tools: [{{name: mesh, type: mcp, url: '{}/mcp'}}]",
         gateway.url()
     );
-    let folder = folder_with_agent("ana", &agent);
-    let spec = format!(
-        "providers: [{{name: p, base_url: '{}', models: [m]}}]\nmesh: {{enabled: true, {QUICK}, seeds: [{}]}}",
-        model.url("/v1"),
-        gateway.url()
-    );
-    let worker = Daemon::start(settings_with(&folder, "worker", &spec, &[]));
-    let worker = worker.await.unwrap();
+    let worker = TestNode::new("worker")
+        .mesh(QUICK)
+        .seed(&gateway)
+        .model_server(&model)
+        .agent("ana", &agent)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &worker]).await;
     let answer: RunAnswer = run(&gateway, "ana", "hi").await.json().unwrap();
     assert!(
@@ -622,10 +606,10 @@ async fn an_agent_server_learns_how_many_runs_led_to_a_request() {
         )
     })
     .await;
-    let folder = folder_with_agent("ana", &format!("http: {{url: '{}'}}", server.url("/")));
-    let node = Daemon::start(settings_in(&folder, "solo", ""))
-        .await
-        .unwrap();
+    let node = TestNode::new("solo")
+        .agent("ana", &format!("http: {{url: '{}'}}", server.url("/")))
+        .start()
+        .await;
     for (depth, status, expected) in [("", 200, "1"), ("4", 200, "5"), ("5", 508, "limit")] {
         let mut headers = HeaderMap::new();
         headers.insert("x-astromesh-depth", depth.parse().unwrap());
@@ -659,7 +643,7 @@ async fn a_model_gets_as_many_tools_as_servers_accept_with_valid_names() {
     );
     // Sessions contain the names that earlier releases gave to tools.
     const FORMER: &str = "web_searchsearchsearchsearchsearchsearchsearchsearchsearchsearch";
-    let (node, model, _folder) = node_with_tools(&tools, &[FORMER]).await;
+    let (node, model) = node_with_tools(&tools, &[FORMER]).await;
     let results = results(&run(&node, "ana", "hi").await);
     assert!(
         results[0].starts_with("73 tools are left out"),
@@ -689,7 +673,7 @@ async fn an_empty_page_does_not_end_a_list_of_tools() {
     let tools = format!(
         "{{name: web, type: mcp, url: '{three}'}}, {{name: endless, type: mcp, url: '{endless}'}}"
     );
-    let (node, model, _folder) = node_with_tools(&tools, &[]).await;
+    let (node, model) = node_with_tools(&tools, &[]).await;
     run(&node, "ana", "hi").await;
     assert_eq!(offered(&model.requests()[0]), ["web_search"]);
     assert_eq!(
@@ -708,7 +692,7 @@ async fn only_the_tools_of_an_unreachable_mcp_server_are_missing() {
         "{{name: datetime_now}}, {{name: a, type: mcp, url: 'http://{silent_addr}/mcp'}}, \
          {{name: b, type: mcp, url: 'http://{closed_addr}/mcp'}}"
     );
-    let (node, model, _folder) = node_with_tools(&tools, &["datetime_now", "b_search"]).await;
+    let (node, model) = node_with_tools(&tools, &["datetime_now", "b_search"]).await;
     let begin = Instant::now();
     let results = results(&run(&node, "ana", "hi").await);
     assert!(begin.elapsed() < PATIENCE / 2, "{:?}", begin.elapsed());
@@ -746,10 +730,11 @@ async fn a_cancelled_call_ends_its_run() {
     })
     .await;
     let spec = format!("http: {{url: '{}'}}", server.url("/run"));
-    let folder = folder_with_agent("slow", &spec);
-    let mesh = format!("mesh: {{enabled: true, {QUICK}}}");
-    let node = Daemon::start(settings_in(&folder, "node", &mesh));
-    let node = node.await.unwrap();
+    let node = TestNode::new("node")
+        .mesh(QUICK)
+        .agent("slow", &spec)
+        .start()
+        .await;
     let other = member("other", &[&node], "").await;
     wait_for_members(&[&node, &other]).await;
     let arguments = json!({"name": "slow", "arguments": {"query": "hello"}});

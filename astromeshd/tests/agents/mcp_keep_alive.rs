@@ -23,7 +23,7 @@ async fn a_client_that_accepts_events_gets_one_every_ten_seconds() {
         (BOTH, call("echo", None), "json"),
         ("application/json", call("ana", None), "json"),
     ] {
-        let (node, _folder) = node(&model, &[("ana", &spec)], &[]).await;
+        let node = node(&model, &[("ana", &spec)], &[]).await;
         let mut headers = HeaderMap::new();
         headers.insert("accept", accept.parse().unwrap());
         let answer = post_with(&node.url(), "/mcp", &body.to_string(), headers).await;

@@ -2,16 +2,15 @@
 
 use super::channels::{SECRET, send};
 use super::protocol::{WITH_MODEL, server};
-use crate::support::{STEADY, eventually, folder_with_agent, settings_with};
+use crate::support::{STEADY, TestNode, eventually};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, reply, text_response};
 use serde_json::json;
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 /// A node whose model never answers `hang`, so that such a run takes `timeout` seconds.
-async fn start(timeout: u64, callback: &MockServer) -> (Daemon, MockServer, TempDir) {
+async fn start(timeout: u64, callback: &MockServer) -> (Daemon, MockServer) {
     let model = server(|request| {
         let body = request.json();
         let last = body["messages"].as_array()?.last()?["content"].as_str()?;
@@ -22,19 +21,19 @@ async fn start(timeout: u64, callback: &MockServer) -> (Daemon, MockServer, Temp
         }
     })
     .await;
-    let folder = folder_with_agent(
-        "ana",
-        &format!("{WITH_MODEL}\n  orchestration: {{timeout_seconds: {timeout}}}"),
-    );
+    let agent = format!("{WITH_MODEL}\n  orchestration: {{timeout_seconds: {timeout}}}");
     let channel = "agent: ana, secret_env: SECRET";
-    let spec = format!(
-        "providers: [{{name: p, base_url: '{}', models: [m]}}]\nmesh: {{enabled: true, {STEADY}}}\n\
-         channels: {{direct: {{{channel}}}, chat: {{{channel}, callback: {{url: '{}', allow: [127.0.0.1]}}}}}}",
-        model.url("/v1"),
-        callback.url("/")
-    );
-    let settings = settings_with(&folder, "solo", &spec, &[("SECRET", SECRET)]);
-    (Daemon::start(settings).await.unwrap(), model, folder)
+    let callback = format!("{{url: '{}', allow: [127.0.0.1]}}", callback.url("/"));
+    let node = TestNode::new("solo")
+        .mesh(STEADY)
+        .model_server(&model)
+        .channels(&format!("direct: {{{channel}}}"))
+        .channels(&format!("chat: {{{channel}, callback: {callback}}}"))
+        .agent("ana", &agent)
+        .variable("SECRET", SECRET)
+        .start()
+        .await;
+    (node, model)
 }
 
 async fn write(node: &Daemon, channel: &str, session: &str, query: &str) {
@@ -64,7 +63,7 @@ fn answers(callback: &MockServer) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn messages_wait_for_their_own_conversation_unless_many_do() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
-    let (node, _model, _folder) = start(5, &callback).await;
+    let (node, _model) = start(5, &callback).await;
     for query in "hang 1 2 3 4 5 6 7 8 9".split(' ') {
         write(&node, "chat", "a", query).await;
     }
@@ -80,7 +79,7 @@ async fn messages_wait_for_their_own_conversation_unless_many_do() {
 #[tokio::test(start_paused = true)]
 async fn a_message_runs_after_a_bounded_wait_and_at_a_stop() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
-    let (node, _model, _folder) = start(1_000, &callback).await;
+    let (node, _model) = start(1_000, &callback).await;
     write(&node, "chat", "a", "hang").await;
     write(&node, "chat", "a", "1").await;
     sleep(Duration::from_secs(121)).await;
@@ -94,7 +93,7 @@ async fn a_message_runs_after_a_bounded_wait_and_at_a_stop() {
 #[tokio::test(start_paused = true)]
 async fn a_message_without_a_callback_runs_at_once() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
-    let (node, _model, _folder) = start(1_000, &callback).await;
+    let (node, _model) = start(1_000, &callback).await;
     let second = async {
         sleep(Duration::from_secs(1)).await;
         let began = Instant::now();
@@ -110,7 +109,7 @@ async fn a_message_without_a_callback_runs_at_once() {
 #[tokio::test(start_paused = true)]
 async fn waiting_messages_leave_deliveries_for_other_conversations() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
-    let (node, _model, _folder) = start(1_000, &callback).await;
+    let (node, _model) = start(1_000, &callback).await;
     for session in 0..8 {
         for query in "hang 1 2 3 4 5 6 7".split(' ') {
             write(&node, "chat", &session.to_string(), query).await;

@@ -1,6 +1,6 @@
 //! Runs of agents with a model: what the model gets, and what the client gets of its answers.
 
-use crate::support::{folder_with_agent, post, settings_with};
+use crate::support::{CHAT, TestNode, post};
 use astromesh_core::http::full;
 use astromesh_core::http::response::Response;
 use astromeshd::Daemon;
@@ -14,21 +14,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 struct Node {
     daemon: Daemon,
     model: MockServer,
-    /// The node removes the agent when its file is gone.
-    _folder: tempfile::TempDir,
 }
 
 impl Node {
     async fn new(spec: &str, model: impl Fn(&Value) -> Response + Send + Sync + 'static) -> Self {
         let model = MockServer::new(move |request, _| Some(model(&request.json()))).await;
         let provider = format!("{{name: p, base_url: '{}'}}", model.url("/v1"));
-        let settings = format!("providers: [{provider}]");
-        let folder = folder_with_agent("ana", spec);
-        let settings = settings_with(&folder, "node", &settings, &[]);
+        let node = TestNode::new("node").agent("ana", spec).provider(&provider);
         Self {
-            daemon: Daemon::start(settings).await.unwrap(),
+            daemon: node.start().await,
             model,
-            _folder: folder,
         }
     }
 
@@ -458,7 +453,7 @@ async fn an_answer_has_the_form_that_the_client_prescribes() {
         .await;
         let messages = json!([{"role": "user", "content": "What time is it?"}]);
         let body = json!({"model": "agent/ana", "stream": true, "messages": messages, "response_format": form});
-        let answer = post(&node.daemon, "/v1/chat/completions", &body.to_string()).await;
+        let answer = post(&node.daemon, CHAT, &body.to_string()).await;
         let events = String::from_utf8(answer.body).unwrap();
         let events = events
             .lines()

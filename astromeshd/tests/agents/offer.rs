@@ -1,15 +1,14 @@
 //! Tests which agents a node offers when agent files change and when agent servers fail.
 
 use crate::support::{
-    QUICK, eventually, folder_with_agent, get, member, node_that_ran, run, settings_in,
+    QUICK, Reports, TestNode, eventually, folder_with_agent, get, member, node_that_ran, run,
     wait_for_members, write_agent,
 };
-use astromesh_core::api::{AgentList, SystemStatus};
+use astromesh_core::api::AgentList;
 use astromeshd::Daemon;
 use lab::ok_if;
 use lab::servers::scripted::{MockServer, reply, reply_json};
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use tempfile::TempDir;
@@ -18,10 +17,12 @@ const ECHO: &str = "model: {primary: {provider: echo}}";
 
 /// Starts a worker with the agent files of `folder`, and a gateway in the same mesh.
 async fn worker_and_gateway(folder: &TempDir, limits: &str) -> (Daemon, Daemon) {
-    let spec = format!("mesh: {{enabled: true, {QUICK}}}\n{limits}");
-    let worker = Daemon::start(settings_in(folder, "worker", &spec))
-        .await
-        .unwrap();
+    let worker = TestNode::new("worker")
+        .mesh(QUICK)
+        .spec(limits)
+        .folder(folder)
+        .start()
+        .await;
     let gateway = member("gateway", &[&worker], "agents: false, inference: false").await;
     wait_for_members(&[&worker, &gateway]).await;
     (worker, gateway)
@@ -32,10 +33,6 @@ async fn offered(node: &Daemon) -> Vec<String> {
     list.agents.into_iter().map(|agent| agent.name).collect()
 }
 
-async fn status(node: &Daemon) -> SystemStatus {
-    get(node, "/v1/system/status").await.json().unwrap()
-}
-
 /// Waits until `node` lists exactly these agents.
 async fn wait_for_agents(node: &Daemon, agents: &[&str]) {
     eventually(&format!("the node offers {agents:?}"), async || {
@@ -43,12 +40,6 @@ async fn wait_for_agents(node: &Daemon, agents: &[&str]) {
         ok_if(offered == agents, offered)
     })
     .await;
-}
-
-/// Number of rejections for this reason.
-async fn rejected(node: &Daemon, reason: &str) -> u64 {
-    let rejected: BTreeMap<_, _> = status(node).await.requests.turned_away;
-    rejected.get(reason).copied().unwrap_or_default()
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,12 +80,10 @@ async fn added_changed_and_removed_agent_files_are_applied_and_announced() {
 #[tokio::test(start_paused = true)]
 async fn an_agent_file_that_becomes_invalid_is_counted_and_the_agent_stays() {
     let folder = folder_with_agent("ana", ECHO);
-    let node = Daemon::start(settings_in(&folder, "solo", ""))
-        .await
-        .unwrap();
+    let node = TestNode::new("solo").folder(&folder).start().await;
     fs::write(folder.path().join("agents/ana.agent.yaml"), "kind: [").unwrap();
     eventually("the error is counted", async || {
-        rejected(&node, "agent_files").await != 0
+        node.rejections("agent_files").await != 0
     })
     .await;
     assert_eq!(offered(&node).await, ["ana", "echo"]);
@@ -107,16 +96,14 @@ async fn an_agent_file_that_is_not_used_is_named_wherever_its_agent_is_looked_fo
     let folder = folder_with_agent("ana", ECHO);
     let agents = folder.path().join("agents");
     fs::write(agents.join("bob.agent.yml"), "").unwrap();
-    let node = Daemon::start(settings_in(&folder, "solo", ""))
-        .await
-        .unwrap();
+    let node = TestNode::new("solo").folder(&folder).start().await;
     let list: AgentList = get(&node, "/v1/agents").await.json().unwrap();
     assert_eq!(list.rejected_files[0].name, "bob");
 
     write_agent(folder.path(), "coder", "modle: {}");
     fs::write(agents.join("ana.agent.yaml"), "kind: [").unwrap();
     let files = eventually("the errors are shown", async || {
-        let files = status(&node).await.node.rejected_files;
+        let files = node.status().await.node.rejected_files;
         ok_if(files.len() == 3, files)
     })
     .await;
@@ -126,7 +113,7 @@ async fn an_agent_file_that_is_not_used_is_named_wherever_its_agent_is_looked_fo
     assert_eq!(run(&node, "ana", "hi").await.status, 200);
 
     let error = r#"coder.agent.yaml:5: spec.modle: unknown key; did you mean "model"?"#;
-    let page = String::from_utf8(get(&node, "/").await.body).unwrap();
+    let page = node.get_text("/").await;
     assert!(page.contains("coder.agent.yaml:5: spec.modle"), "{page}");
     let answer = run(&node, "coder", "hi").await;
     assert_eq!(answer.status, 404);
@@ -147,10 +134,10 @@ async fn agents_over_the_record_size_limit_are_not_loaded() {
         write_agent(folder.path(), &format!("{long}-{number}"), ECHO);
     }
     eventually("the agents are rejected", async || {
-        !status(&worker).await.node.rejected_files.is_empty()
+        !worker.status().await.node.rejected_files.is_empty()
     })
     .await;
-    assert!(rejected(&worker, "record_bytes").await > 0);
+    assert!(worker.rejections("record_bytes").await > 0);
     assert_eq!(offered(&worker).await, ["ana", "echo"]);
     for number in 10..20 {
         fs::remove_file(
@@ -182,7 +169,7 @@ async fn an_agent_is_offered_while_its_server_answers() {
     let folder = folder_with_agent("ana", &format!("http: {{url: \"http://{address}/run\"}}"));
     let (worker, gateway) = worker_and_gateway(&folder, "").await;
     wait_for_agents(&gateway, &["echo"]).await;
-    let withheld = status(&worker).await.node.withheld;
+    let withheld = worker.status().await.node.withheld;
     assert_eq!(withheld[0].name, "ana");
     assert!(
         withheld[0].reason.contains("connection refused"),
@@ -213,19 +200,15 @@ async fn a_run_is_retried_on_another_node_if_the_agent_server_is_down() {
         server("127.0.0.1:0".parse().unwrap()).await,
     );
     let agent_spec = |address: SocketAddr| format!("http: {{url: \"http://{address}/run\"}}");
-    let (folder, second_folder) = (
-        folder_with_agent("ana", &agent_spec(address)),
-        folder_with_agent("ana", &agent_spec(other.address)),
-    );
+    let folder = folder_with_agent("ana", &agent_spec(address));
     let agent_server = server(address).await;
     let (worker, gateway) = worker_and_gateway(&folder, "").await;
-    let spec = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: [{}]}}",
-        worker.url()
-    );
-    let second = Daemon::start(settings_in(&second_folder, "second", &spec))
-        .await
-        .unwrap();
+    let second = TestNode::new("second")
+        .mesh(QUICK)
+        .seed(&worker)
+        .agent("ana", &agent_spec(other.address))
+        .start()
+        .await;
     wait_for_members(&[&worker, &gateway, &second]).await;
     eventually("both nodes host the agent", || {
         let view = gateway.view().unwrap();
@@ -252,10 +235,7 @@ async fn an_agent_is_offered_after_its_health_check_succeeds() {
         "http: {{url: \"{}\", health: /healthz}}",
         server.url("/run")
     );
-    let folder = folder_with_agent("ana", &spec);
-    let node = Daemon::start(settings_in(&folder, "solo", ""))
-        .await
-        .unwrap();
+    let node = TestNode::new("solo").agent("ana", &spec).start().await;
     assert_eq!(offered(&node).await, ["echo"], "the health check fails");
     wait_for_agents(&node, &["ana", "echo"]).await;
     assert!(
@@ -273,10 +253,10 @@ async fn one_health_check_without_a_response_does_not_withdraw_an_agent() {
         _ => reply(405, "text/plain", "not so"),
     })
     .await;
-    let folder = folder_with_agent("ana", &format!("http: {{url: \"{}\"}}", server.url("/run")));
-    let node = Daemon::start(settings_in(&folder, "solo", ""))
-        .await
-        .unwrap();
+    let node = TestNode::new("solo")
+        .agent("ana", &format!("http: {{url: \"{}\"}}", server.url("/run")))
+        .start()
+        .await;
     eventually("the health check has run again", || {
         assert!(server.requests().len() < 50);
         server.requests().len() >= 3

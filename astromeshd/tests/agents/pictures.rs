@@ -1,10 +1,9 @@
 //! Pictures that clients send to agents: models get them as pictures, and everybody else says that they cannot take them.
 
-use crate::support::{folder_with_agent, post, settings_with, write_agent};
+use crate::support::{TestNode, post};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, ReceivedRequest, reply_json, text_response};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 /// What each request contains that has a picture.
 const PICTURE: &str = "iVBORw0KGgo";
@@ -14,7 +13,6 @@ struct Node {
     daemon: Daemon,
     model: MockServer,
     web: MockServer,
-    _folder: TempDir,
 }
 
 impl Node {
@@ -28,17 +26,14 @@ impl Node {
         })
         .await;
         let web = MockServer::new(|_, _| reply_json(200, &json!({"answer": "yes"}))).await;
-        let folder = folder_with_agent("ana", "model: {primary: {provider: p, model: m}}");
-        let url = web.url("/run");
-        write_agent(folder.path(), "web", &format!("http: {{url: '{url}'}}"));
-        let url = model.url("/v1");
-        let spec = format!("providers: [{{name: p, base_url: '{url}', models: [m]}}]");
-        let settings = settings_with(&folder, "node", &spec, &[]);
+        let node = TestNode::new("node")
+            .model_server(&model)
+            .agent("ana", "model: {primary: {provider: p, model: m}}")
+            .agent("web", &format!("http: {{url: '{}'}}", web.url("/run")));
         Self {
-            daemon: Daemon::start(settings).await.unwrap(),
+            daemon: node.start().await,
             model,
             web,
-            _folder: folder,
         }
     }
 

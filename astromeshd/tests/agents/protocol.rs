@@ -1,8 +1,8 @@
 //! What an agent sends to its model, and what chat programs get from it, is what the other side has sent.
 
-use crate::support::agent_nodes::{Worker, http_agent};
+use crate::support::agent_nodes::{agent_worker, http_agent};
 use crate::support::collector::{collector, spans};
-use crate::support::{get, post, post_with, run, settings_with, write_agent};
+use crate::support::{CHAT, TestNode, get, post, post_with, run};
 use astromesh_core::api::{SystemStatus, UsageList};
 use astromesh_core::http::{Answer, Body, BoxError};
 use astromeshd::Daemon;
@@ -14,7 +14,6 @@ use lab::servers::scripted::{
     MockServer, ReceivedRequest, call_response, reply, reply_json, stream_response, text_response,
 };
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 /// The `spec` of an agent that the model `m` runs.
 pub(crate) const WITH_MODEL: &str = "model: {primary: {provider: p, model: m}}";
@@ -29,17 +28,12 @@ pub(crate) async fn node(
     model: &MockServer,
     agents: &[(&str, &str)],
     variables: &[(&str, &str)],
-) -> (Daemon, TempDir) {
-    let folder = TempDir::new().unwrap();
+) -> Daemon {
+    let mut node = TestNode::new("solo").model_server(model);
     for (name, spec) in agents {
-        write_agent(folder.path(), name, spec);
+        node = node.agent(name, spec);
     }
-    let spec = format!(
-        "providers: [{{name: p, base_url: '{}', models: [m]}}]",
-        model.url("/v1")
-    );
-    let settings = settings_with(&folder, "solo", &spec, variables);
-    (Daemon::start(settings).await.unwrap(), folder)
+    node.variables(variables).start().await
 }
 
 /// A server that answers its health checks, and each `POST` by `script`.
@@ -57,13 +51,10 @@ pub(crate) async fn server(
 async fn own_server(
     more: &str,
     response: impl Fn() -> Reply + Send + Sync + 'static,
-) -> (Worker, MockServer) {
+) -> (Daemon, MockServer) {
     let server = server(move |_| response()).await;
     let spec = format!("{}\n  {more}", http_agent(&server, "/run", ""));
-    (
-        Worker::start("worker", None, &[("own", spec)]).await,
-        server,
-    )
+    (agent_worker("worker", None, &[("own", spec)]).await, server)
 }
 
 pub(crate) fn last_post(server: &MockServer) -> ReceivedRequest {
@@ -85,7 +76,7 @@ async fn chat(node: &Daemon, agent: &str, stream: bool) -> Answer {
     let mut body =
         json!({"model": format!("agent/{agent}"), "messages": [{"role": "user", "content": "hi"}]});
     (body["stream"], body["stream_options"]) = (json!(stream), json!({"include_usage": true}));
-    post(node, "/v1/chat/completions", &body.to_string()).await
+    post(node, CHAT, &body.to_string()).await
 }
 
 /// The role, the text and the finish reason of a chat, and its number of tokens. As in OpenAI's SDK, all texts of a stream are joined.
@@ -131,7 +122,7 @@ async fn joined(node: &Daemon, agent: &str, stream: bool) -> ([String; 3], Value
 #[tokio::test]
 async fn only_the_first_chunk_has_the_role() {
     let model = server(|_| stream_response("It is Paris.", &[])).await;
-    let (node, _folder) = node(&model, &[("helper", WITH_MODEL)], &[]).await;
+    let node = node(&model, &[("helper", WITH_MODEL)], &[]).await;
     let (texts, tokens) = joined(&node, "helper", true).await;
     assert_eq!(texts, ["assistant", "It is Paris.", "stop"]);
     assert_eq!(tokens, 12);
@@ -152,7 +143,7 @@ async fn a_cut_answer_says_so_in_each_api() {
             }
         })
         .await;
-        let (node, _folder) = node(&model, &[("helper", WITH_MODEL)], &[]).await;
+        let node = node(&model, &[("helper", WITH_MODEL)], &[]).await;
         for stream in [false, true] {
             assert_eq!(
                 joined(&node, "helper", stream).await.0,
@@ -170,7 +161,7 @@ async fn a_cut_answer_says_so_in_each_api() {
 
 #[tokio::test]
 async fn other_apis_name_the_one_that_agents_offer() {
-    let worker = Worker::start("worker", None, &[]).await;
+    let worker = agent_worker("worker", None, &[]).await;
     for path in [
         "/v1/responses",
         "/v1/messages",
@@ -178,13 +169,13 @@ async fn other_apis_name_the_one_that_agents_offer() {
         "/v1/embeddings",
         "/api/chat",
     ] {
-        let answer = post(&worker.daemon, path, r#"{"model":"agent/echo"}"#).await;
+        let answer = post(&worker, path, r#"{"model":"agent/echo"}"#).await;
         let text = String::from_utf8(answer.body).unwrap();
         assert!(
             answer.status == 400 && text.contains("POST /v1/chat/completions"),
             "{path}: {text}"
         );
-        let unknown = post(&worker.daemon, path, r#"{"model":"agent/nobody"}"#).await;
+        let unknown = post(&worker, path, r#"{"model":"agent/nobody"}"#).await;
         assert_eq!(unknown.status, 404, "{path}");
     }
 }
@@ -226,7 +217,7 @@ async fn each_answer_of_an_agents_server_reaches_chat_programs() {
         let sent = body.to_owned();
         let (worker, _server) = own_server("", move || reply(status, kind, &sent)).await;
         for stream in [false, true] {
-            let (texts, found) = joined(&worker.daemon, "own", stream).await;
+            let (texts, found) = joined(&worker, "own", stream).await;
             assert_eq!(texts, ["assistant", "hello", "stop"], "{body}");
             assert_eq!(found, tokens, "{body}");
         }
@@ -267,7 +258,7 @@ async fn errors_of_an_agents_server_keep_their_reason() {
         ),
     ] {
         let (worker, _server) = own_server("", move || reply(status, kind, body)).await;
-        let answer = chat(&worker.daemon, "own", false).await;
+        let answer = chat(&worker, "own", false).await;
         let error: Value = answer.json().unwrap();
         assert_eq!(answer.status, expected, "{error}");
         assert!(
@@ -285,7 +276,7 @@ async fn an_answer_without_a_type_gets_the_fields_of_the_node() {
         )))
     };
     let (worker, _server) = own_server("", untyped).await;
-    let answer = run(&worker.daemon, "own", "hi").await;
+    let answer = run(&worker, "own", "hi").await;
     assert_eq!(answer.headers["content-type"], "application/json");
     let answer: Value = answer.json().unwrap();
     assert!(
@@ -303,7 +294,7 @@ async fn the_timeout_of_an_agent_applies_to_its_server() {
     };
     for response in [|| None, endless] as [fn() -> Reply; 2] {
         let (worker, _server) = own_server("orchestration: {timeout_seconds: 0.2}", response).await;
-        let answer = run(&worker.daemon, "own", "hi").await;
+        let answer = run(&worker, "own", "hi").await;
         assert_eq!(answer.status, 504);
         assert!(
             answer.detail().contains("within 200ms"),
@@ -324,7 +315,7 @@ async fn a_short_stream_of_messages_counts_its_prompt() {
         ])
     })
     .await;
-    let (node, _folder) = node(&model, &[], &[]).await;
+    let node = node(&model, &[], &[]).await;
     let body =
         json!({"model": "m", "stream": true, "messages": [{"role": "user", "content": "hi"}]});
     assert_eq!(
@@ -359,7 +350,7 @@ async fn tools_get_the_span_of_their_call() {
         "{WITH_MODEL}\n  tools: [{{name: note, url: '{note}'}}, {{name: other, type: mcp, url: '{mcp}'}}]"
     );
     let url = collector.url("");
-    let (node, _folder) = node(
+    let node = node(
         &model,
         &[("boss", &spec)],
         &[("OTEL_EXPORTER_OTLP_ENDPOINT", &url)],
@@ -409,7 +400,7 @@ async fn an_mcp_call_without_the_header_continues_the_trace_in_its_body() {
     let own = server(|_| reply_json(200, &json!({"answer": "fine"}))).await;
     let (spec, url) = (http_agent(&own, "/run", ""), collector.url(""));
     for variables in [&[("OTEL_EXPORTER_OTLP_ENDPOINT", url.as_str())][..], &[]] {
-        let (node, _folder) = node(&own, &[("own", &spec)], variables).await;
+        let node = node(&own, &[("own", &spec)], variables).await;
         for (header, in_body) in [
             (None, json!(PARENT)),
             (Some(PARENT), json!(OTHER)),
@@ -432,8 +423,8 @@ async fn an_mcp_call_without_the_header_continues_the_trace_in_its_body() {
 
 #[tokio::test]
 async fn each_argument_of_an_agent_as_a_tool_has_a_type() {
-    let worker = Worker::start("worker", None, &[]).await;
-    let list = post(&worker.daemon, "/mcp", r#"{"id":1,"method":"tools/list"}"#).await;
+    let worker = agent_worker("worker", None, &[]).await;
+    let list = post(&worker, "/mcp", r#"{"id":1,"method":"tools/list"}"#).await;
     let list: Value = list.json().unwrap();
     let arguments = list["result"]["tools"][0]["inputSchema"]["properties"]
         .as_object()
@@ -447,7 +438,7 @@ async fn each_argument_of_an_agent_as_a_tool_has_a_type() {
 #[tokio::test]
 async fn the_status_names_the_keys_of_agent_files_that_have_no_effect() {
     let (worker, _server) = own_server("prompts: {system: Be brief.}", || None).await;
-    let status = get(&worker.daemon, "/v1/system/status").await;
+    let status = get(&worker, "/v1/system/status").await;
     let warnings = status.json::<SystemStatus>().unwrap().node.warnings;
     let expected = "agent own: spec.prompts.system is ignored";
     assert!(

@@ -1,17 +1,14 @@
 //! Tests running an agent: the request, the response and the errors.
 
-use crate::support;
 use crate::support::{
-    eventually, folder_with_agent, get, node_that_ran, post, post_with, run, settings_in,
-    start_node,
+    Reports, TestNode, eventually, get, node_that_ran, post, post_with, run, start_node,
 };
-use astromesh_core::api::{AgentList, RunAnswer, SystemStatus};
+use astromesh_core::api::{AgentList, RunAnswer};
 use astromeshd::Daemon;
 use hyper::{HeaderMap, Method};
 use lab::servers::scripted::{MockServer, ReceivedRequest, reply};
 use maia::Url;
 use std::net::SocketAddr;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -42,7 +39,7 @@ async fn agent_server(answer: &'static str) -> SocketAddr {
 async fn an_http_agent_receives_the_session_id_and_the_request_id() {
     let server =
         MockServer::new(|_, _| reply(200, "application/json", r#"{"answer":"yes"}"#)).await;
-    let (daemon, _folder) = node_with_server(server.address).await;
+    let daemon = node_with_server(server.address).await;
     let body = r#"{"query":"hello","session_id":null,"more":[1]}"#;
     let mut headers = HeaderMap::new();
     headers.insert("x-request-id", "mine".parse().unwrap());
@@ -59,11 +56,10 @@ async fn an_http_agent_receives_the_session_id_and_the_request_id() {
     assert_eq!(run.headers["x-request-id"], "mine");
 }
 
-/// Starts a node with the agent `served`, which runs on `server`. Also returns the folder of the agent.
-async fn node_with_server(server: SocketAddr) -> (Daemon, TempDir) {
-    let folder = folder_with_agent("served", &format!("http: {{url: \"http://{server}/ask\"}}"));
-    let daemon = Daemon::start(settings_in(&folder, "solo", "")).await;
-    (daemon.unwrap(), folder)
+/// Starts a node with the agent `served`, which runs on `server`.
+async fn node_with_server(server: SocketAddr) -> Daemon {
+    let agent = format!("http: {{url: \"http://{server}/ask\"}}");
+    TestNode::new("solo").agent("served", &agent).start().await
 }
 
 #[tokio::test(start_paused = true)]
@@ -197,7 +193,7 @@ async fn the_response_of_an_http_agent_is_returned_with_all_fields() {
         "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 28\r\n\r\n{\"answer\":\"yes\",\"extra\":[1]}",
     )
     .await;
-    let (daemon, _folder) = node_with_server(server).await;
+    let daemon = node_with_server(server).await;
     let answer = run(&daemon, "served", "hello").await;
     assert_eq!(node_that_ran(&answer), "solo");
     let run: RunAnswer = answer.json().unwrap();
@@ -211,7 +207,7 @@ async fn a_4xx_response_of_an_http_agent_is_returned_to_the_client() {
         "HTTP/1.1 422 Unprocessable\r\ncontent-type: application/json\r\ncontent-length: 16\r\n\r\n{\"detail\":\"hmm\"}",
     )
     .await;
-    let answer = run(&node_with_server(server).await.0, "served", "hello").await;
+    let answer = run(&node_with_server(server).await, "served", "hello").await;
     assert_eq!(
         (answer.status.as_u16(), answer.detail().as_str()),
         (422, "hmm")
@@ -239,7 +235,7 @@ async fn a_failed_http_agent_returns_a_5xx_status_with_the_reason() {
         ("", "the connection broke"),
     ] {
         let answer = run(
-            &node_with_server(agent_server(answer).await).await.0,
+            &node_with_server(agent_server(answer).await).await,
             "served",
             "hello",
         )
@@ -248,7 +244,7 @@ async fn a_failed_http_agent_returns_a_5xx_status_with_the_reason() {
         assert!(answer.detail().contains(expected), "{}", answer.detail());
     }
     let closed = lab::free_address();
-    let answer = run(&node_with_server(closed).await.0, "served", "hello").await;
+    let answer = run(&node_with_server(closed).await, "served", "hello").await;
     assert!(
         answer.status == 503 && answer.detail().contains("refused"),
         "{}",
@@ -263,15 +259,12 @@ async fn no_request_stays_in_flight_after_its_client_disconnects() {
         (request.method == Method::GET).then(|| reply(200, "text/plain", ""))
     };
     let server = MockServer::new(move |request, _| answer(request).flatten()).await;
-    let (worker, _folder) = node_with_server(server.address).await;
-    let gateway = start_node(
-        "gateway",
-        &format!(
-            "services: {{agents: false}}\npeers: [{{name: worker, url: \"{}\"}}]",
-            worker.url()
-        ),
-    )
-    .await;
+    let worker = node_with_server(server.address).await;
+    let gateway = TestNode::new("gateway")
+        .services("agents: false")
+        .peer("worker", worker.url())
+        .start()
+        .await;
     let body = r#"{"query":"hello"}"#;
     let request = format!(
         "POST /v1/agents/served/run HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n{body}",
@@ -287,7 +280,7 @@ async fn no_request_stays_in_flight_after_its_client_disconnects() {
         gateway.in_flight() == 100 && worker.in_flight() == 100
     })
     .await;
-    let status: SystemStatus = get(&gateway, "/v1/system/status").await.json().unwrap();
+    let status = gateway.status().await;
     assert_eq!(
         (status.requests.active, status.requests.forwarded),
         (0, 100)
@@ -302,8 +295,9 @@ async fn no_request_stays_in_flight_after_its_client_disconnects() {
 #[tokio::test(start_paused = true)]
 async fn the_error_for_a_port_in_use_names_the_address_and_the_program() {
     let daemon = start_node("solo", "").await;
-    let mut settings = support::settings("other", "");
-    settings.api.port = daemon.address().port();
+    let settings = TestNode::new("other")
+        .port(daemon.address().port())
+        .settings();
     let error = Daemon::start(settings).await.unwrap_err();
     assert!(!error.is_configuration());
     let text = error.to_string();
@@ -326,9 +320,14 @@ async fn the_error_for_a_port_in_use_names_the_address_and_the_program() {
 async fn no_request_is_lost_or_miscounted_with_several_threads() {
     const CLIENTS: usize = 12;
     let worker = start_node("worker", "api: {threads: 3}").await;
-    let peers = format!("peers: [{{name: worker, url: \"{}\"}}]", worker.url());
-    let spec = format!("api: {{threads: 3}}\nservices: {{agents: false}}\n{peers}");
-    let gateway = std::sync::Arc::new(start_node("gateway", &spec).await);
+    let gateway = std::sync::Arc::new(
+        TestNode::new("gateway")
+            .api("threads: 3")
+            .services("agents: false")
+            .peer("worker", worker.url())
+            .start()
+            .await,
+    );
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..CLIENTS {
         let gateway = std::sync::Arc::clone(&gateway);

@@ -2,7 +2,7 @@
 
 use super::protocol::{WITH_MODEL, last_post};
 use crate::redis_server::RedisServer;
-use crate::support::{folder_with_agent, post, post_with, settings_with};
+use crate::support::{CHAT, TestNode, post, run_with_headers};
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
@@ -10,39 +10,29 @@ use lab::servers::scripted::{MockServer, text_response};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use tempfile::TempDir;
 
 /// A node whose model numbers its answers.
 struct Node {
     daemon: Daemon,
     model: MockServer,
-    _folder: TempDir,
 }
 
 impl Node {
     async fn start(agent: &str, spec: &str) -> Self {
         let model = MockServer::new(|_, before| text_response(&before.to_string())).await;
-        let folder = folder_with_agent("ana", &format!("{WITH_MODEL}\n  {agent}"));
-        let spec = format!(
-            "providers: [{{name: p, base_url: '{}', models: [m]}}]\n{spec}",
-            model.url("/v1")
-        );
-        let settings = settings_with(
-            &folder,
-            "solo",
-            &spec,
-            &[("ASTROMESH_MEMORY_PASSWORD", "hush")],
-        );
+        let node = TestNode::new("solo")
+            .model_server(&model)
+            .agent("ana", &format!("{WITH_MODEL}\n  {agent}"))
+            .spec(spec)
+            .variable("ASTROMESH_MEMORY_PASSWORD", "hush");
         Self {
-            daemon: Daemon::start(settings).await.unwrap(),
+            daemon: node.start().await,
             model,
-            _folder: folder,
         }
     }
 
     async fn run(&self, query: &str, headers: HeaderMap) -> Answer {
-        let body = json!({"query": query, "session_id": "s"}).to_string();
-        post_with(&self.daemon.url(), "/v1/agents/ana/run", &body, headers).await
+        run_with_headers(&self.daemon, "ana", "s", query, headers).await
     }
 
     /// Returns the messages that the model gets for a run.
@@ -59,7 +49,7 @@ impl Node {
 
     async fn chat(&self) {
         let body = json!({"model": "agent/ana", "messages": [{"role": "user", "content": "hi"}]});
-        let answer = post(&self.daemon, "/v1/chat/completions", &body.to_string()).await;
+        let answer = post(&self.daemon, CHAT, &body.to_string()).await;
         assert_eq!(answer.status, 200, "{}", answer.detail());
     }
 }

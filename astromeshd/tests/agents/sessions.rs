@@ -9,17 +9,13 @@ use std::collections::BTreeMap;
 
 const GATEWAY: &str = "agents: false, inference: false";
 
-async fn gateway(name: &str, seed: &Daemon) -> Daemon {
-    member(name, &[seed], GATEWAY).await
-}
-
 /// Starts a mesh of three workers and a gateway.
 async fn mesh() -> (Vec<Daemon>, Daemon) {
     let mut workers = vec![member("worker-0", &[], "").await];
     for number in 1..3 {
         workers.push(member(&format!("worker-{number}"), &[&workers[0]], "").await);
     }
-    let gateway = gateway("gateway", &workers[0]).await;
+    let gateway = member("gateway", &[&workers[0]], GATEWAY).await;
     let all: Vec<&Daemon> = workers.iter().chain([&gateway]).collect();
     wait_for_members(&all).await;
     (workers, gateway)
@@ -43,7 +39,7 @@ async fn kill_all(daemons: impl IntoIterator<Item = Daemon>) {
 #[tokio::test(start_paused = true)]
 async fn all_gateways_route_a_generated_session_id_to_its_node() {
     let (workers, first) = mesh().await;
-    let second = gateway("second", &workers[0]).await;
+    let second = member("second", &[&workers[0]], GATEWAY).await;
     let all: Vec<&Daemon> = workers.iter().chain([&first, &second]).collect();
     wait_for_members(&all).await;
     for _ in 0..10 {
@@ -61,7 +57,7 @@ async fn all_gateways_route_a_generated_session_id_to_its_node() {
 #[tokio::test(start_paused = true)]
 async fn all_gateways_route_a_session_id_from_a_client_to_the_same_node() {
     let (workers, first) = mesh().await;
-    let second = gateway("second", &workers[0]).await;
+    let second = member("second", &[&workers[0]], GATEWAY).await;
     let all: Vec<&Daemon> = workers.iter().chain([&first, &second]).collect();
     wait_for_members(&all).await;
     let mut sessions = BTreeMap::<String, u32>::new();
@@ -77,7 +73,7 @@ async fn all_gateways_route_a_session_id_from_a_client_to_the_same_node() {
     );
     first.kill().await;
     // A new gateway has seen no request of these sessions.
-    let third = gateway("third", &workers[0]).await;
+    let third = member("third", &[&workers[0]], GATEWAY).await;
     eventually("the third gateway sees the workers", || {
         support::alive(&third) >= 5
     })
@@ -125,7 +121,7 @@ async fn sessions_stay_on_their_node_when_another_node_joins() {
 #[tokio::test(start_paused = true)]
 async fn the_sessions_of_the_only_worker_stay_when_a_second_one_joins() {
     let first = member("first", &[], "").await;
-    let gateway = gateway("gateway", &first).await;
+    let gateway = member("gateway", &[&first], GATEWAY).await;
     wait_for_members(&[&first, &gateway]).await;
     let sessions: Vec<_> = (0..20).map(|number| number.to_string()).collect();
     for session in &sessions {

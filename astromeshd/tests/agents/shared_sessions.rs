@@ -1,9 +1,7 @@
 //! Tests session history on a Redis server: every worker can continue a session, and errors name an unreachable server.
 
 use crate::redis_server;
-use crate::support::{
-    QUICK, folder_with_agent, kill_and_wait, node_that_ran, post, settings_with, wait_for_members,
-};
+use crate::support::{QUICK, TestNode, kill_and_wait, node_that_ran, post, wait_for_members};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, text_response};
 use redis_server::RedisServer;
@@ -12,19 +10,28 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-/// A worker that hosts the agent `ana`.
-async fn worker(name: &str, model: &MockServer, seeds: &str, memory: &str) -> (Daemon, TempDir) {
-    let folder = folder_with_agent("ana", "model: {primary: {provider: openai, model: m}}");
-    let password = folder.path().join("password");
+/// A worker that hosts the agent `ana`, and the folder with the file of its password.
+async fn worker(
+    name: &str,
+    model: &MockServer,
+    seeds: &[&Daemon],
+    memory: &str,
+) -> (Daemon, TempDir) {
+    let secrets = TempDir::new().unwrap();
+    let password = secrets.path().join("password");
     std::fs::write(&password, "hush\n").unwrap();
-    let spec = format!(
-        "providers: [{{name: openai, base_url: \"{}\", models: ['*']}}]\nmemory: {{{memory}}}\nlimits: {{session_messages: 4}}\nmesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}",
-        model.url("/v1")
-    );
-    let password = password.to_str().unwrap();
-    let variables = [("ASTROMESH_MEMORY_PASSWORD_FILE", password)];
-    let settings = settings_with(&folder, name, &spec, &variables);
-    (Daemon::start(settings).await.unwrap(), folder)
+    let url = model.url("/v1");
+    let node = TestNode::new(name)
+        .mesh(QUICK)
+        .seeds(seeds)
+        .agent("ana", "model: {primary: {provider: openai, model: m}}")
+        .provider(&format!(
+            "{{name: openai, base_url: '{url}', models: ['*']}}"
+        ))
+        .spec(&format!("memory: {{{memory}}}"))
+        .limits("session_messages: 4")
+        .variable("ASTROMESH_MEMORY_PASSWORD_FILE", password.to_str().unwrap());
+    (node.start().await, secrets)
 }
 
 const RUN: &str = "/v1/agents/ana/run";
@@ -35,9 +42,8 @@ async fn a_session_survives_the_worker_that_ran_it() {
     let server = RedisServer::start();
     let model = MockServer::new(|_, before| text_response(&format!("answer {before}"))).await;
     let memory = format!("url: '{}'", server.url);
-    let (first, _first) = worker("first", &model, "", &memory).await;
-    let seed = first.url().to_string();
-    let (second, _second) = worker("second", &model, &seed, &memory).await;
+    let (first, _first) = worker("first", &model, &[], &memory).await;
+    let (second, _second) = worker("second", &model, &[&first], &memory).await;
     wait_for_members(&[&first, &second]).await;
     let turn = |query: &str| json!({"query": query, "session_id": "s"}).to_string();
     let mut ran_by = String::new();
@@ -76,7 +82,7 @@ async fn without_redis_runs_fail_unless_the_history_is_optional() {
         (", required: false", 200),
     ] {
         let memory = format!("url: '{url}'{required}");
-        let (node, _folder) = worker("solo", &model, "", &memory).await;
+        let (node, _secrets) = worker("solo", &model, &[], &memory).await;
         let began = Instant::now();
         let answer = post(&node, RUN, r#"{"query": "hi", "session_id": "s"}"#).await;
         assert_eq!(answer.status, status, "{required}");

@@ -1,8 +1,7 @@
 //! One replica of an agent hangs or is far away, and the runs at the others do not suffer from that.
 
-use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
-use crate::support::{folder_with_agent, get, post, run, settings_in, settle};
-use astromesh_core::api::SystemStatus;
+use crate::support::agent_nodes::{agent_worker, gateway, http_agent, wait_for_replicas};
+use crate::support::{Reports, TestNode, post, run, settle};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, reply_json, text_response};
 use lab::{Link, eventually, free_address};
@@ -23,7 +22,7 @@ async fn a_replica_that_completes_nothing_gets_only_tests() {
     let mut workers = Vec::new();
     for name in ["one", "two", "hung"] {
         let agents = [("coder", http_agent(&server, &format!("/{name}"), ""))];
-        workers.push(Worker::start(name, Some(&gateway), &agents).await);
+        workers.push(agent_worker(name, Some(&gateway), &agents).await);
     }
     wait_for_replicas(&gateway, "coder", 3).await;
     let mut lost = 0;
@@ -55,7 +54,7 @@ async fn a_replica_that_begins_to_hang_is_ejected_without_taking_turns() {
     let mut workers = Vec::new();
     for name in ["busy", "hung"] {
         let agents = [("coder", http_agent(&server, &format!("/{name}"), ""))];
-        workers.push(Worker::start(name, Some(&gateway), &agents).await);
+        workers.push(agent_worker(name, Some(&gateway), &agents).await);
     }
     wait_for_replicas(&gateway, "coder", 2).await;
     for _ in 0..10 {
@@ -68,10 +67,7 @@ async fn a_replica_that_begins_to_hang_is_ejected_without_taking_turns() {
         }
     };
     let clients = async {
-        eventually("the other replica is busy", || {
-            workers[0].daemon.in_flight() == 1
-        })
-        .await;
+        eventually("the other replica is busy", || workers[0].in_flight() == 1).await;
         let mut lost = Vec::new();
         for number in 0..12 {
             sleep(Duration::from_millis(50)).await;
@@ -94,24 +90,20 @@ async fn a_turn_does_not_wait_for_its_copy_on_a_distant_node() {
     let provider = format!("{{name: p, base_url: '{}', models: [m]}}", model.url("/v1"));
     let link = Link::new(Duration::from_millis(150), 100);
     let mut nodes: Vec<Daemon> = Vec::new();
-    let mut folders = Vec::new();
     for name in ["ana", "near", "far"] {
-        let folder = folder_with_agent(name, "model: {primary: {provider: p, model: m}}");
         let own = free_address();
         let address = if name == "far" {
             link.relay_to(own)
         } else {
             own
         };
-        let seeds: Vec<_> = nodes.iter().map(|it| it.url().to_string()).collect();
-        let providers = if name == "ana" { &provider } else { "" };
-        let spec = format!(
-            "mesh: {{enabled: true, seeds: {seeds:?}, advertise: 'http://{address}'}}\nproviders: [{providers}]"
-        );
-        let mut settings = settings_in(&folder, name, &spec);
-        settings.api.port = own.port();
-        nodes.push(Daemon::start(settings).await.unwrap());
-        folders.push(folder);
+        let node = TestNode::new(name)
+            .seed_urls(nodes.iter().map(Daemon::url))
+            .advertise(&format!("http://{address}"))
+            .port(own.port())
+            .provider(if name == "ana" { &provider } else { "" })
+            .agent(name, "model: {primary: {provider: p, model: m}}");
+        nodes.push(node.start().await);
     }
     settle(&nodes.iter().collect::<Vec<_>>()).await;
     let turn = json!({"query": "hi", "session_id": "talk"}).to_string();
@@ -130,7 +122,7 @@ async fn a_turn_does_not_wait_for_its_copy_on_a_distant_node() {
         sleep(Duration::from_secs(20)).await;
     }
     eventually("the distant node has a copy", async || {
-        let status: SystemStatus = get(&nodes[2], "/v1/system/status").await.json().unwrap();
+        let status = nodes[2].status().await;
         status.node.sessions.kept == 1
     })
     .await;

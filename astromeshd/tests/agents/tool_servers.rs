@@ -6,7 +6,7 @@ mod health;
 mod sessions;
 
 use super::protocol::{Reply, WITH_MODEL, server};
-use crate::support::post;
+use crate::support::run_in_session;
 use astromesh_core::api::RunAnswer;
 use astromeshd::Daemon;
 use lab::servers::scripted::{
@@ -45,8 +45,7 @@ fn result(request: &ReceivedRequest, text: &str) -> Reply {
 
 /// The answer of a run, with a note if a step reports lost state.
 async fn ask(node: &Daemon, session: &str, query: &str) -> String {
-    let body = json!({"query": query, "session_id": session}).to_string();
-    let answer = post(node, "/v1/agents/ana/run", &body).await;
+    let answer = run_in_session(node, "ana", session, query).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
     let run: RunAnswer = answer.json().unwrap();
     let is_loss = |step: &Value| step["type"] == "tool_session";

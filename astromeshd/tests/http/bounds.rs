@@ -1,8 +1,7 @@
 //! Each limit of a node: a request that exceeds it by one is rejected and counted under the name of the limit.
 
 use crate::support;
-use crate::support::{QUICK, eventually, get, member, post};
-use astromesh_core::api::SystemStatus;
+use crate::support::{QUICK, Reports, TestNode, eventually, member, post};
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use lab::{ok_if, throughout};
@@ -17,8 +16,11 @@ use tokio::time::sleep;
 
 /// Starts a mesh node with short timeouts and these limits.
 async fn limited(limits: &str) -> Daemon {
-    let spec = format!("mesh: {{enabled: true, {QUICK}}}\nlimits: {{{limits}}}");
-    support::start_node("ana", &spec).await
+    TestNode::new("ana")
+        .mesh(QUICK)
+        .limits(limits)
+        .start()
+        .await
 }
 
 /// A valid member record with one field replaced.
@@ -41,18 +43,8 @@ fn forged(ids: std::ops::Range<usize>) -> String {
     json!({ "nodes": nodes }).to_string()
 }
 
-async fn status(daemon: &Daemon) -> SystemStatus {
-    get(daemon, "/v1/system/status").await.json().unwrap()
-}
-
-/// The number of requests that were rejected at this limit.
-async fn rejections(daemon: &Daemon, limit: &str) -> u64 {
-    let counts = status(daemon).await.requests.turned_away;
-    counts.get(limit).copied().unwrap_or(0)
-}
-
 async fn counter(daemon: &Daemon, name: &str) -> u64 {
-    status(daemon).await.mesh.unwrap().counters[name]
+    daemon.status().await.mesh.unwrap().counters[name]
 }
 
 /// Waits until a mesh counter has the right value. The node updates the counters within one gossip interval.
@@ -126,7 +118,7 @@ async fn a_field_one_byte_too_long_is_rejected_with_its_name() {
             rejected += 1;
         }
     }
-    let counted = status(&daemon).await.requests.total["mesh_refused"];
+    let counted = daemon.status().await.requests.total["mesh_refused"];
     assert_eq!(counted, rejected);
 }
 
@@ -166,8 +158,10 @@ async fn a_record_one_byte_too_long_is_rejected_and_counted() {
 #[tokio::test(start_paused = true)]
 async fn a_node_whose_own_record_is_too_long_does_not_start() {
     let start = async |bytes: usize| {
-        let spec = format!("mesh: {{enabled: true}}\nlimits: {{record_bytes: {bytes}}}");
-        Daemon::start(support::settings("ana", &spec)).await
+        let node = TestNode::new("ana")
+            .in_mesh()
+            .limits(&format!("record_bytes: {bytes}"));
+        Daemon::start(node.settings()).await
     };
     let error = start(400).await.unwrap_err().to_string();
     assert_eq!(error, "cannot take part in a mesh");
@@ -184,7 +178,7 @@ async fn a_body_one_byte_too_long_is_rejected_and_counted() {
         ("gossip", "gossip_body_bytes", 3_000),
         ("reconcile", "gossip_body_bytes", 3_000),
     ] {
-        let before = rejections(&daemon, limit).await;
+        let before = daemon.rejections(limit).await;
         let path = format!("/v1/mesh/{path}");
         let answer = post(&daemon, &path, &" ".repeat(max_bytes)).await;
         assert_eq!(answer.status, 400, "{path}: {}", answer.detail());
@@ -202,7 +196,7 @@ async fn a_body_one_byte_too_long_is_rejected_and_counted() {
             format!("POST {path} HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n{body}");
         let (status, _) = status_and_detail(&send_raw(&daemon, chunked.as_bytes()).await);
         assert_eq!(status, "413", "{path}");
-        assert_eq!(rejections(&daemon, limit).await, before + 2, "{path}");
+        assert_eq!(daemon.rejections(limit).await, before + 2, "{path}");
     }
 }
 
@@ -242,7 +236,7 @@ async fn headers_over_the_limit_are_rejected_and_counted() {
         (head(&fields(9)), head(&fields(10))),
         (long(8_192), long(8_193)),
     ] {
-        let before = rejections(&daemon, "headers").await;
+        let before = daemon.rejections("headers").await;
         let closing = valid.replace("x-0: 1", "connection: close");
         let closing = closing.replacen(
             "x-long: aaaaaaaaaaaaaaaaaaa",
@@ -256,7 +250,7 @@ async fn headers_over_the_limit_are_rejected_and_counted() {
         );
         let answer = send_raw(&daemon, invalid.as_bytes()).await;
         assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
-        assert_eq!(rejections(&daemon, "headers").await, before + 1);
+        assert_eq!(daemon.rejections("headers").await, before + 1);
     }
     let answer = send_raw(&daemon, b"NONSENSE\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
@@ -293,10 +287,10 @@ async fn every_timeout_is_counted_under_its_name() {
             "HTTP/1.1 200",
         ),
     ] {
-        let before = rejections(&daemon, limit).await;
+        let before = daemon.rejections(limit).await;
         let received = send_raw(&daemon, bytes).await;
         assert!(received.starts_with(answer), "{limit}: {received}");
-        assert!(rejections(&daemon, limit).await > before, "{limit}");
+        assert!(daemon.rejections(limit).await > before, "{limit}");
     }
 }
 
@@ -309,7 +303,7 @@ async fn a_run_with_a_body_over_the_limit_is_rejected_and_counted() {
     );
     let (status, _) = status_and_detail(&send_raw(&daemon, head.as_bytes()).await);
     assert_eq!(status, "413");
-    assert_eq!(rejections(&daemon, "run_body_bytes").await, 1);
+    assert_eq!(daemon.rejections("run_body_bytes").await, 1);
 }
 
 /// Sends `count` requests at the same time, each on its own connection. Returns the answers.
@@ -364,7 +358,7 @@ async fn gossip_over_the_limit_is_rejected_with_retry_after() {
             assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
             assert!(answer.contains("retry-after: 1\r\n"), "{answer}");
         }
-        let counted = rejections(&daemon, "concurrent_gossip").await;
+        let counted = daemon.rejections("concurrent_gossip").await;
         assert_eq!(counted, rejected.len() as u64, "{path}");
     }
 }
@@ -387,7 +381,7 @@ async fn each_of_many_simultaneous_joins_gets_200_or_503() {
     assert_eq!(accepted + rejected.count(), 300);
     assert!(accepted >= 64, "{accepted} requests were accepted");
     assert_eq!(
-        status(&daemon).await.mesh.unwrap().members.len(),
+        daemon.status().await.mesh.unwrap().members.len(),
         1,
         "unverified nodes are not listed"
     );
@@ -397,18 +391,17 @@ async fn each_of_many_simultaneous_joins_gets_200_or_503() {
 #[tokio::test(start_paused = true)]
 async fn nodes_that_join_a_busy_seed_become_one_mesh() {
     const JOINERS: usize = 20;
-    let seed = support::start_node(
-        "seed",
-        "mesh: {enabled: true, gossip_interval: 1}\nlimits: {concurrent_gossip: 2}",
-    )
-    .await;
-    let spec = format!(
-        "mesh: {{enabled: true, gossip_interval: 1, seeds: [\"{}\"]}}",
-        seed.url()
-    );
+    let seed = TestNode::new("seed")
+        .mesh("gossip_interval: 1")
+        .limits("concurrent_gossip: 2")
+        .start()
+        .await;
     let mut all = vec![seed];
     for n in 0..JOINERS {
-        all.push(support::start_node(&format!("n{n}"), &spec).await);
+        let node = TestNode::new(&format!("n{n}"))
+            .mesh("gossip_interval: 1")
+            .seed(&all[0]);
+        all.push(node.start().await);
     }
     eventually("all nodes see each other", || {
         all.iter()
@@ -441,7 +434,7 @@ async fn slow_bodies_do_not_interrupt_gossip() {
         let answer = post(&victim, path, r#"{"nodes":[],"wanted":[]}"#).await;
         assert_eq!(answer.status, 200, "{path}");
     }
-    let timeouts = rejections(&victim, "body_timeout").await;
+    let timeouts = victim.rejections("body_timeout").await;
     assert!(timeouts >= 100, "{timeouts} requests have timed out");
 }
 
@@ -494,7 +487,7 @@ async fn slow_uploads_block_no_request_and_their_memory_is_limited() {
     let mut answer = [0; 12];
     first.read_exact(&mut answer).await.unwrap();
     assert_eq!(&answer, b"HTTP/1.1 503");
-    assert!(rejections(&daemon, "all_bodies_bytes").await >= 1);
+    assert!(daemon.rejections("all_bodies_bytes").await >= 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -510,7 +503,7 @@ async fn a_connection_over_the_limit_replaces_one_without_requests() {
     sleep(Duration::from_millis(1_100)).await;
     let _other = lab::connect(daemon.address()).await;
     // This request uses a fourth connection, and it is answered.
-    assert_eq!(rejections(&daemon, "connections").await, 1);
+    assert_eq!(daemon.rejections("connections").await, 1);
     let closed = tokio::time::timeout(Duration::from_secs(2), unused.read(&mut answer)).await;
     assert!(
         matches!(closed.unwrap(), Ok(0) | Err(_)),
@@ -524,10 +517,7 @@ async fn a_connection_over_the_limit_replaces_one_without_requests() {
 /// New ids from unknown senders have a rate limit, and can fill only half of the member list.
 #[tokio::test(start_paused = true)]
 async fn an_unknown_id_over_the_limit_is_rejected_and_counted() {
-    let start = async |limits: &str| {
-        let spec = format!("mesh: {{enabled: true}}\nlimits: {{{limits}}}");
-        support::start_node("ana", &spec).await
-    };
+    let start = async |limits: &str| TestNode::new("ana").in_mesh().limits(limits).start().await;
     let send_ids = async |daemon: &Daemon, ids: std::ops::Range<usize>| {
         let answer = post(daemon, "/v1/mesh/gossip", &forged(ids)).await;
         assert_eq!(answer.status, 200);

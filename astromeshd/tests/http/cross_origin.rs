@@ -1,13 +1,10 @@
 //! Requests from browsers and proxies: allowed origins and host names, and headers that are not forwarded.
 
 use crate::support::backend::{Backend, message};
-use crate::support::{
-    PATIENCE, QUICK, folder_with_agent, settings_in, settings_with, start_node, wait_for_members,
-};
+use crate::support::{PATIENCE, QUICK, TestNode, wait_for_members};
 use astromeshd::Daemon;
 use maia::key::{Key, Keys, Scope};
 use serde_json::Value;
-use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
@@ -23,11 +20,11 @@ const CLIENT_HEADER: &str = "Sec-Astromesh-Client: test";
 
 /// Starts the only node of a mesh, with additional settings.
 async fn node(spec: &str) -> Daemon {
-    start_node(
-        "node.example.com",
-        &format!("mesh: {{enabled: true, {QUICK}}}\n{spec}"),
-    )
-    .await
+    TestNode::new("node.example.com")
+        .mesh(QUICK)
+        .spec(spec)
+        .start()
+        .await
 }
 
 /// Sends a request with these headers, one per line. Returns the answer.
@@ -240,9 +237,11 @@ async fn a_request_with_conflicting_host_names_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_accepts_the_host_name_that_it_advertises() {
-    let mesh =
-        format!("mesh: {{enabled: true, {QUICK}, advertise: 'http://node-7.example.com:8000'}}");
-    let node = start_node("node", &mesh).await;
+    let node = TestNode::new("node")
+        .mesh(QUICK)
+        .advertise("http://node-7.example.com:8000")
+        .start()
+        .await;
     for (host, expected) in [
         ("node-7.example.com:9000", 200),
         ("node-8.example.com", 403),
@@ -358,11 +357,13 @@ const PAGE: &str = "HTTP/1.1 200 OK\r\ndate: today\r\ncontent-type: text/html\r\
 #[tokio::test(start_paused = true)]
 async fn only_an_open_node_serves_public_clients_of_a_proxy() {
     let worker = node("").await;
-    let spec = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: ['{}']}}\napi: {{open: true}}\nservices: {{agents: false}}",
-        worker.url()
-    );
-    let gateway = start_node("gateway", &spec).await;
+    let gateway = TestNode::new("gateway")
+        .mesh(QUICK)
+        .seed(&worker)
+        .api("open: true")
+        .services("agents: false")
+        .start()
+        .await;
     wait_for_members(&[&gateway, &worker]).await;
     let fields = "Host: x\nX-Forwarded-For: 203.0.113.9";
     for call in [RUN, CHAT, STATUS, "GET /"] {
@@ -383,11 +384,12 @@ async fn only_an_open_node_serves_public_clients_of_a_proxy() {
 /// A browser adds the saved password for a node to the requests of every web page.
 #[tokio::test(start_paused = true)]
 async fn other_web_pages_cannot_use_a_token_saved_in_the_browser() {
-    let (key, folder) = (Key::generate(), TempDir::new().unwrap());
-    let variables = [("ASTROMESH_KEY", &*key.expose())];
-    let spec = format!("mesh: {{enabled: true, {QUICK}}}");
-    let settings = settings_with(&folder, "node", &spec, &variables);
-    let node = Daemon::start(settings).await.unwrap();
+    let key = Key::generate();
+    let node = TestNode::new("node")
+        .mesh(QUICK)
+        .key(&key.expose())
+        .start()
+        .await;
     let token = Keys::from(key).sign_token("browser", [Scope::Run]).unwrap();
     let token = format!("Authorization: Bearer {token}");
     for (fields, expected) in [
@@ -418,15 +420,15 @@ async fn other_web_pages_cannot_use_a_token_saved_in_the_browser() {
 #[tokio::test(start_paused = true)]
 async fn no_answer_can_run_scripts_or_set_cookies_in_a_browser() {
     let backend = Backend::with_response(PAGE).await;
-    let folder = folder_with_agent("page", &format!("http: {{url: '{}/run'}}", backend.url));
-    let own = Daemon::start(settings_in(&folder, "own", ""))
-        .await
-        .unwrap();
-    let peers = format!(
-        "services: {{agents: false}}\npeers: [{{name: a, url: '{}'}}]",
-        backend.url
-    );
-    let gateway = start_node("gateway", &peers).await;
+    let own = TestNode::new("own")
+        .agent("page", &format!("http: {{url: '{}/run'}}", backend.url))
+        .start()
+        .await;
+    let gateway = TestNode::new("gateway")
+        .services("agents: false")
+        .peer("a", &backend.url)
+        .start()
+        .await;
     let run = "POST /v1/agents/page/run";
     for (node, call, fields, expected) in [
         (&own, run, "Host: x", 200),
@@ -463,11 +465,11 @@ async fn no_answer_can_run_scripts_or_set_cookies_in_a_browser() {
 #[tokio::test(start_paused = true)]
 async fn credentials_are_not_forwarded_to_other_nodes() {
     let backend = Backend::with_response(PAGE).await;
-    let peers = format!(
-        "services: {{agents: false}}\npeers: [{{name: a, url: '{}'}}]",
-        backend.url
-    );
-    let gateway = start_node("gateway", &peers).await;
+    let gateway = TestNode::new("gateway")
+        .services("agents: false")
+        .peer("a", &backend.url)
+        .start()
+        .await;
     for header in [
         "Authorization: Bearer secret",
         "Proxy-Authorization: Basic secret",

@@ -2,9 +2,7 @@
 
 use crate::support::backend::Backend;
 use crate::support::browser::Browser;
-use crate::support::{PATIENCE, STEADY, eventually, get, start_node};
-use astromeshd::Daemon;
-use serde_json::Value;
+use crate::support::{PATIENCE, Reports, STEADY, TestNode, eventually};
 use tokio::time::timeout;
 
 /// A page that tries to remove a node from its mesh and to run an agent, first with forms, then with `fetch`. The query of
@@ -35,26 +33,22 @@ const post = (path, body, headers) =>
 })();
 </script>"#;
 
-async fn rejections(node: &Daemon, limit: &str) -> u64 {
-    let status: Value = get(node, "/v1/system/status").await.json().unwrap();
-    status["requests"]["turned_away"][limit]
-        .as_u64()
-        .unwrap_or(0)
-}
-
 #[tokio::test]
 #[ignore = "needs chromium"]
 async fn no_page_in_a_real_browser_can_administer_a_node() {
     let server = Backend::with_response(ATTACK).await;
     for (origins, statuses, rejected) in [("", "blocked,blocked", 4), (&server.url, "200,403", 2)] {
-        let spec = format!("mesh: {{enabled: true, {STEADY}}}\napi: {{origins: [{origins}]}}");
-        let node = start_node("node.example.com", &spec).await;
+        let node = TestNode::new("node.example.com")
+            .mesh(STEADY)
+            .api(&format!("origins: [{origins}]"))
+            .start()
+            .await;
         let mut browser = Browser::start().await;
         let page = format!("{}/?{}", server.url, node.url());
         browser.open(&page).await;
         let done = format!("GET /done?{statuses} ");
         eventually(&done, || server.request().starts_with(&done)).await;
-        assert_eq!(rejections(&node, "origins").await, rejected);
+        assert_eq!(node.rejections("origins").await, rejected);
         assert!(!node.view().unwrap().left);
 
         // DNS rebinding: the host name of the page resolves to the node's address.
@@ -62,7 +56,7 @@ async fn no_page_in_a_real_browser_can_administer_a_node() {
         browser.open(&rebound).await;
         let rejection = async {
             eventually("the request is rejected", async || {
-                rejections(&node, "hosts").await != 0
+                node.rejections("hosts").await != 0
             })
             .await;
         };

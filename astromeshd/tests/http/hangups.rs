@@ -1,6 +1,6 @@
 //! Clients that disconnect at any time: the forwarded request is cancelled, and nothing stays in flight.
 
-use crate::support::{PATIENCE, eventually, start_node};
+use crate::support::{PATIENCE, TestNode, eventually};
 use astromeshd::Daemon;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -76,10 +76,13 @@ async fn gateway(threads: usize, url: &str) -> Daemon {
 }
 
 async fn limited(threads: usize, url: &str, limits: &str) -> Daemon {
-    let spec = format!(
-        "api: {{threads: {threads}}}\nservices: {{agents: false}}\npeers: [{{name: a, url: \"{url}\"}}]\nlimits: {{{limits}}}"
-    );
-    start_node("gateway", &spec).await
+    TestNode::new("gateway")
+        .api(&format!("threads: {threads}"))
+        .services("agents: false")
+        .peer("a", url)
+        .limits(limits)
+        .start()
+        .await
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Timeouts and size limits of one connection, and graceful shutdown.
 
 use crate::support;
-use crate::support::{eventually, get};
+use crate::support::{TestNode, eventually, get};
 use astromeshd::Daemon;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 async fn start_with_short_timeouts() -> Daemon {
-    let mut settings = support::settings("solo", "");
+    let mut settings = TestNode::new("solo").settings();
     settings.limits.first_byte_timeout = SHORT_TIMEOUT;
     settings.limits.headers_timeout = SHORT_TIMEOUT;
     settings.limits.body_timeout = SHORT_TIMEOUT;
@@ -68,7 +68,7 @@ async fn incomplete_headers_time_out() {
 /// A slow upload must not block complete requests.
 #[tokio::test(start_paused = true)]
 async fn an_upload_takes_no_slot_before_it_is_complete() {
-    let mut settings = support::settings("solo", "");
+    let mut settings = TestNode::new("solo").settings();
     (
         settings.limits.concurrent_requests,
         settings.limits.queued_requests,
@@ -209,7 +209,7 @@ async fn at_the_limit_of_connections_an_idle_one_is_closed_before_a_new_one() {
         stream.write_all(CHECK).await.is_ok()
             && matches!(stream.read(&mut [0; 4_096]).await, Ok(1..))
     }
-    let mut settings = support::settings("solo", "");
+    let mut settings = TestNode::new("solo").settings();
     settings.limits.connections = 8;
     let daemon = Daemon::start(settings).await.unwrap();
     let mut idle = Vec::new();

@@ -1,6 +1,6 @@
 //! A client sends a document where a name belongs. The node refuses it, and repeats only a line.
 
-use crate::support::{QUICK, client, post, post_with, settings};
+use crate::support::{CHAT, QUICK, TestNode, client, post, post_json, post_with};
 use astromesh_core::http::{Answer, full};
 use astromesh_core::model_api::ModelApi;
 use astromeshd::Daemon;
@@ -10,22 +10,21 @@ use lab::servers::scripted::{MockServer, text_response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const CHAT: &str = "/v1/chat/completions";
-
 /// Starts a node whose only model has a name of the greatest length.
 async fn start() -> (Daemon, MockServer, TempDir) {
     let server = MockServer::new(|_, _| text_response("yes")).await;
-    let spec = format!(
-        "mesh: {{enabled: true, {QUICK}}}\nproviders: [{{name: p, base_url: '{}', models: [{}]}}]",
-        server.url("/v1"),
-        "m".repeat(1_024)
-    );
     let home = TempDir::new().unwrap();
-    let mut settings = settings("ana", &spec);
-    settings.environment = settings
-        .environment
-        .with_own_file(home.path().join("runtime.yaml"));
-    (Daemon::start(settings).await.unwrap(), server, home)
+    let node = TestNode::new("ana")
+        .mesh(QUICK)
+        .provider(&format!(
+            "{{name: p, base_url: '{}', models: [{}]}}",
+            server.url("/v1"),
+            "m".repeat(1_024)
+        ))
+        .home(&home)
+        .start()
+        .await;
+    (node, server, home)
 }
 
 /// Sends a request in which a long text takes the place of each `LONG`.
@@ -54,11 +53,11 @@ async fn the_name_of_a_model_has_a_limit_in_each_api() {
                 .await
                 .unwrap()
         } else {
-            post(&node, api.path(), &json!({"model": name}).to_string()).await
+            post_json(&node, api.path(), &json!({"model": name})).await
         };
         answers.push(answer);
     }
-    answers.push(post(&node, "/api/show", &json!({"name": name}).to_string()).await);
+    answers.push(post_json(&node, "/api/show", &json!({"name": name})).await);
     let form =
         format!("--x\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\n{name}\r\n--x--\r\n");
     let kind = "multipart/form-data; boundary=x".parse().unwrap();

@@ -1,14 +1,14 @@
 //! A client whose token has ended stops, and the record of its request says who was refused and why.
 
-use crate::support::chats::{CHAT, chat};
-use crate::support::{eventually, get, post_with, settings_with, write_agent};
-use astromesh_core::api::{Refusal, RequestList, RequestOutcome, RequestRecord};
+use crate::support::chats::chat;
+use crate::support::{CHAT, Reports, TestNode, eventually, header_map, post_with};
+use astromesh_core::api::{Refusal, RequestOutcome};
 use astromesh_core::clock;
 use astromesh_core::http::{Answer, Body, Client};
 use astromeshd::Daemon;
 use futures_util::stream;
 use http_body_util::StreamBody;
-use hyper::{HeaderMap, Response};
+use hyper::Response;
 use lab::servers::scripted::{MockServer, reply_json};
 use maia::key::{Key, Keys, Scope};
 use maia::tokio::Tls;
@@ -21,7 +21,7 @@ struct Node {
     daemon: Daemon,
     keys: Keys,
     server: MockServer,
-    _folder: TempDir,
+    _home: TempDir,
 }
 
 impl Node {
@@ -37,32 +37,24 @@ impl Node {
         })
         .await;
         let keys = Keys::from(Key::generate());
-        let folder = TempDir::new().unwrap();
-        write_agent(
-            folder.path(),
-            "slow",
-            "model: {primary: {provider: p, model: m}}",
-        );
-        let spec = format!(
-            "api: {{trust_local: true}}\nproviders: [{{name: p, base_url: '{}'}}]\n{more}",
-            server.url("/v1")
-        );
-        let mut settings =
-            settings_with(&folder, "desk", &spec, &[("ASTROMESH_KEY", &keys.expose())]);
-        settings.environment = settings
-            .environment
-            .with_own_file(folder.path().join("own/runtime.yaml"));
+        let home = TempDir::new().unwrap();
+        let node = TestNode::new("desk")
+            .api("trust_local: true")
+            .provider(&format!("{{name: p, base_url: '{}'}}", server.url("/v1")))
+            .agent("slow", "model: {primary: {provider: p, model: m}}")
+            .spec(more)
+            .key(&keys.expose())
+            .home(home.path().join("own"));
         Self {
-            daemon: Daemon::start(settings).await.unwrap(),
+            daemon: node.start().await,
             keys,
             server,
-            _folder: folder,
+            _home: home,
         }
     }
 
     async fn post(&self, path: &str, body: &Value, token: &str) -> Answer {
-        let headers =
-            HeaderMap::from_iter([("x-api-key".parse().unwrap(), token.parse().unwrap())]);
+        let headers = header_map(&[("x-api-key", token)]);
         post_with(&self.daemon.url(), path, &body.to_string(), headers).await
     }
 
@@ -72,11 +64,6 @@ impl Node {
             .post(&self.daemon.url(), "/v1/mesh/revocations", request)
             .await
             .unwrap()
-    }
-
-    async fn records(&self, query: &str) -> Vec<RequestRecord> {
-        let answer = get(&self.daemon, &format!("/v1/mesh/requests?{query}")).await;
-        answer.json::<RequestList>().unwrap().requests
     }
 }
 
@@ -103,7 +90,10 @@ async fn a_trusted_machine_may_send_a_dummy_key_but_no_token_that_has_ended() {
                 .status,
             401
         );
-        let records = node.records(&format!("failed=true&client={client}")).await;
+        let records = node
+            .daemon
+            .request_records(&format!("failed=true&client={client}"))
+            .await;
         assert_eq!(records[0].refusal, Some(refusal));
     }
 }
@@ -126,7 +116,7 @@ async fn an_answer_that_an_expiry_cuts_is_refused_and_not_abandoned() {
             .await
             .is_err()
     );
-    let record = node.records("").await.remove(0);
+    let record = node.daemon.request_records("").await.remove(0);
     assert_eq!(
         (record.outcome, record.refusal),
         (RequestOutcome::Refused, Some(Refusal::Expired))
@@ -145,7 +135,7 @@ async fn a_revocation_ends_a_background_run() {
         )
         .await;
     let run: Value = run.json().unwrap();
-    assert_eq!(node.records("name=slow").await.len(), 1);
+    assert_eq!(node.daemon.request_records("name=slow").await.len(), 1);
     eventually("it has begun", || {
         node.server
             .requests()

@@ -1,7 +1,7 @@
 //! Tests protection against request smuggling: bytes that a proxy takes for a body must never run as a separate request.
 
 use crate::support;
-use crate::support::{eventually, get, run, start_node};
+use crate::support::{Reports, TestNode, eventually, run};
 use astromeshd::Daemon;
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -43,8 +43,11 @@ async fn answer_all(mut stream: TcpStream, received: Arc<Mutex<Vec<u8>>>) {
 }
 
 async fn gateway(backend: &Backend) -> Daemon {
-    let peers = format!("peers: [{{name: a, url: \"{}\"}}]", backend.url);
-    start_node("gateway", &format!("services: {{agents: false}}\n{peers}")).await
+    TestNode::new("gateway")
+        .services("agents: false")
+        .peer("a", &backend.url)
+        .start()
+        .await
 }
 
 /// Sends `bytes` and returns everything that the gateway sends until it closes the connection.
@@ -220,10 +223,7 @@ async fn an_invalid_or_ambiguous_request_returns_400_and_closes_the_connection()
         let answer = send(&gateway, head.as_bytes()).await;
         assert!(answer.starts_with("HTTP/1.1 400 "), "{what}: {answer}");
     }
-    let status = get(&gateway, "/v1/system/status")
-        .await
-        .json::<serde_json::Value>()
-        .unwrap();
+    let status = gateway.get_json("/v1/system/status").await;
     let rejected = &status["requests"]["turned_away"];
     assert!(rejected["ambiguous"].as_u64() >= Some(5), "{rejected}");
     assert!(rejected["unreadable"].as_u64() > Some(5), "{rejected}");

@@ -1,6 +1,6 @@
 //! Tests clients whose tokens are no longer accepted while the node runs.
 
-use crate::support::{PATIENCE, QUICK, eventually, settings_with};
+use crate::support::{PATIENCE, QUICK, TestNode, eventually};
 use astromeshd::Daemon;
 use lab::ok_if;
 use maia::key::{Key, Keys, Scope};
@@ -56,10 +56,13 @@ async fn a_client_loses_its_access_when_it_is_revoked_or_its_key_is_removed() {
     let key_file = folder.path().join("mesh.key");
     fs::write(&key_file, format!("{},{}", old.expose(), new.expose())).unwrap();
     let variable = ("ASTROMESH_KEY_FILE", key_file.to_str().unwrap());
-    let spec =
-        format!("services: {{agents: false, inference: false}}\nmesh: {{enabled: true, {QUICK}}}");
-    let settings = settings_with(&folder, "ana", &spec, &[variable]);
-    let node = Daemon::start(settings).await.unwrap();
+    let node = TestNode::new("ana")
+        .mesh(QUICK)
+        .services("agents: false, inference: false")
+        .folder(&folder)
+        .variables(&[variable])
+        .start()
+        .await;
     let token = |key: &Key, name| {
         let token = Keys::from(key.clone()).sign_token(name, [Scope::Read]);
         token.unwrap()
@@ -107,8 +110,11 @@ async fn a_client_is_revoked_although_the_settings_were_read_before_the_node_loo
     let (folder, key) = (TempDir::new().unwrap(), Key::generate().expose());
     let keys: Keys = key.parse().unwrap();
     let token = keys.sign_token("ci", [Scope::Read]).unwrap();
-    let variables = [("ASTROMESH_KEY", key.as_str())];
-    let settings = settings_with(&folder, "solo", "api: {revoked: []}", &variables);
+    let settings = TestNode::new("solo")
+        .api("revoked: []")
+        .folder(&folder)
+        .key(&key)
+        .settings();
     let node = Daemon::start(settings.clone()).await.unwrap();
     until(&node, &token, |status, _| status == "200").await;
 

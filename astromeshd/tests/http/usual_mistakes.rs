@@ -1,6 +1,6 @@
 //! A request with a usual mistake is served, or gets an error that names the mistake.
 
-use crate::support::{get, post, post_with, start_node};
+use crate::support::{TestNode, get, post, post_with, start_node};
 use astromesh_core::api::CLIENT_HEADER;
 use hyper::HeaderMap;
 use lab::servers::scripted::{MockServer, reply_json};
@@ -8,11 +8,13 @@ use serde_json::json;
 
 #[tokio::test(start_paused = true)]
 async fn a_path_with_a_part_too_many_is_served() {
-    let provider = format!(
-        "providers: [{{name: p, base_url: 'http://{}/v1', models: [/models/x.gguf]}}]",
-        lab::free_address()
-    );
-    let node = start_node("one", &provider).await;
+    let node = TestNode::new("one")
+        .provider(&format!(
+            "{{name: p, base_url: 'http://{}/v1', models: [/models/x.gguf]}}",
+            lab::free_address()
+        ))
+        .start()
+        .await;
     let message = r#"{"model":"echo","max_tokens":9,"messages":[{"role":"user","content":"hi"}]}"#;
     let answers = [
         post(&node, "/v1/agents/echo/run/", r#"{"query":"hi"}"#).await,
@@ -55,10 +57,13 @@ async fn the_error_for_an_unreadable_body_names_its_header() {
 #[tokio::test(start_paused = true)]
 async fn a_static_peer_that_is_off_does_not_make_a_model_count_as_its_agent() {
     let closed = lab::free_address();
-    let spec = format!(
-        "peers: [{{name: off, url: 'http://{closed}'}}]\nproviders: [{{name: p, base_url: 'http://{closed}/v1', models: [m]}}]"
-    );
-    let node = start_node("one", &spec).await;
+    let node = TestNode::new("one")
+        .peer("off", format!("http://{closed}"))
+        .provider(&format!(
+            "{{name: p, base_url: 'http://{closed}/v1', models: [m]}}"
+        ))
+        .start()
+        .await;
     // After a 404, `astromeshctl run` asks the model.
     for (name, status) in [("m", 404), ("coder", 503)] {
         let headers = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/1".parse().unwrap())]);
@@ -73,10 +78,14 @@ async fn an_alias_or_a_prefix_names_a_model_while_agents_may_be_missing() {
     let list = json!({"data": [{"id": "m", "aliases": ["fim"], "owned_by": "llamacpp"}]});
     let server = MockServer::with_list(move |_, _| reply_json(200, &list)).await;
     let (closed, url) = (lab::free_address(), server.url("/v1"));
-    let spec = format!(
-        "peers: [{{name: off, url: 'http://{closed}'}}]\nproviders: [{{name: a, base_url: '{url}'}}, {{name: b, base_url: 'http://{closed}/v1', models: ['qwen*']}}]"
-    );
-    let node = start_node("one", &spec).await;
+    let node = TestNode::new("one")
+        .peer("off", format!("http://{closed}"))
+        .provider(&format!("{{name: a, base_url: '{url}'}}"))
+        .provider(&format!(
+            "{{name: b, base_url: 'http://{closed}/v1', models: ['qwen*']}}"
+        ))
+        .start()
+        .await;
     // llama.cpp would answer for `coder` too, which may be an agent of the peer.
     for (name, status) in [("fim", 404), ("qwen3", 404), ("coder", 503)] {
         let headers = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/1".parse().unwrap())]);

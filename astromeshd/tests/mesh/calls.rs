@@ -1,7 +1,6 @@
 //! Tests the six calls of the mesh API with valid and invalid input.
 
-use crate::support;
-use crate::support::{client, get, member, post, start_node};
+use crate::support::{QUICK, Reports, TestNode, client, get, member, post, start_node};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -157,7 +156,7 @@ async fn invalid_input_is_rejected_and_changes_nothing() {
             answer.detail()
         );
     }
-    let state: Value = get(&daemon, "/v1/mesh/state").await.json().unwrap();
+    let state = daemon.get_json("/v1/mesh/state").await;
     assert_eq!(state["nodes"].as_array().unwrap().len(), 1);
     assert_eq!(daemon.view().unwrap().members.len(), 1);
 }
@@ -212,11 +211,11 @@ async fn an_election_call_returns_the_leader_known_to_the_node() {
 /// A request counts for `concurrent_gossip` only after its body has arrived.
 #[tokio::test(start_paused = true)]
 async fn a_slowly_sent_exchange_does_not_block_other_gossip() {
-    let mesh = format!(
-        "mesh: {{enabled: true, {}}}\nlimits: {{concurrent_gossip: 1}}",
-        support::QUICK
-    );
-    let daemon = start_node("ana", &mesh).await;
+    let daemon = TestNode::new("ana")
+        .mesh(QUICK)
+        .limits("concurrent_gossip: 1")
+        .start()
+        .await;
     let mut stream = lab::connect(daemon.address()).await;
     let head = b"POST /v1/mesh/exchange HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 12\r\n\r\n";
     stream.write_all(head).await.unwrap();

@@ -1,11 +1,10 @@
 //! Requests to nodes that die, fail or are overloaded: retries, failover and queueing.
 
-use crate::support;
 use crate::support::{
-    QUICK, eventually, folder_with_agent, get, kill_and_wait, node_that_ran, post, post_with, run,
-    settings_in, start_node, write_agent,
+    CHAT, QUICK, Reports, TestNode, eventually, kill_and_wait, member, node_that_ran, post,
+    post_with, run, start_node,
 };
-use astromesh_core::api::{IDEMPOTENCY_KEY, SystemStatus};
+use astromesh_core::api::IDEMPOTENCY_KEY;
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
@@ -13,14 +12,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 const ANSWER: &str = r#"{"answer":"yes"}"#;
-
-const CHAT: &str = "/v1/chat/completions";
 
 /// A valid body for agents and for models.
 const QUESTION: &str =
@@ -87,35 +83,20 @@ async fn run_with(daemon: &Daemon, agent: &str, header: Option<&'static str>) ->
     post_with(&daemon.url(), &path, r#"{"query":"hello"}"#, headers).await
 }
 
-/// A node and the folder of its agents. The folder must exist while the node runs.
-struct Worker {
-    daemon: Daemon,
-    _folder: TempDir,
-}
-
 /// Starts a mesh node with the agent `served`, which runs on the server at `address`.
-async fn worker(name: &str, seed: &Daemon, address: SocketAddr, idempotent: bool) -> Worker {
+async fn worker(name: &str, seed: &Daemon, address: SocketAddr, idempotent: bool) -> Daemon {
     let spec = format!("http: {{url: \"http://{address}/\"}}\n  idempotent: {idempotent}");
     worker_with(name, seed, &spec).await
 }
 
 /// As [`worker`], with this agent.
-async fn worker_with(name: &str, seed: &Daemon, spec: &str) -> Worker {
-    let folder = folder_with_agent("served", spec);
-    let mesh = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: [\"{}\"]}}",
-        seed.url()
-    );
-    let settings = settings_in(&folder, name, &mesh);
-    Worker {
-        daemon: Daemon::start(settings).await.unwrap(),
-        _folder: folder,
-    }
-}
-
-async fn gateway() -> Daemon {
-    let spec = format!("mesh: {{enabled: true, {QUICK}}}\nservices: {{agents: false}}");
-    start_node("gateway", &spec).await
+async fn worker_with(name: &str, seed: &Daemon, spec: &str) -> Daemon {
+    TestNode::new(name)
+        .mesh(QUICK)
+        .seed(seed)
+        .agent("served", spec)
+        .start()
+        .await
 }
 
 fn count_hosts(gateway: &Daemon) -> usize {
@@ -126,18 +107,17 @@ fn count_hosts(gateway: &Daemon) -> usize {
 #[tokio::test(start_paused = true)]
 async fn a_run_with_an_unknown_outcome_is_repeated_only_if_its_file_permits_it() {
     let (broken, _) = broken_server(false).await;
-    let (server, folder) = (agent_server("200 OK").await, TempDir::new().unwrap());
+    let server = agent_server("200 OK").await;
+    let mut good = TestNode::new("good");
     for (agent, rule) in [
         ("once", ""),
         ("keyed", "idempotency_key: true"),
         ("any", "idempotent: true"),
     ] {
         let spec = format!("http: {{url: \"http://{server}/\"}}\n  {rule}");
-        write_agent(folder.path(), agent, &spec);
+        good = good.agent(agent, &spec);
     }
-    let good = Daemon::start(settings_in(&folder, "good", ""))
-        .await
-        .unwrap();
+    let good = good.start().await;
     for (agent, header, status) in [
         ("once", None, 502),
         ("once", Some("idempotency-key"), 502),
@@ -145,12 +125,12 @@ async fn a_run_with_an_unknown_outcome_is_repeated_only_if_its_file_permits_it()
         ("keyed", Some("idempotency-key"), 200),
         ("any", None, 200),
     ] {
-        let peers = format!(
-            "{{name: a, url: \"http://{broken}\"}}, {{name: b, url: \"{}\"}}",
-            good.url()
-        );
-        let spec = format!("services: {{agents: false}}\npeers: [{peers}]");
-        let gateway = start_node("gateway", &spec).await;
+        let gateway = TestNode::new("gateway")
+            .services("agents: false")
+            .peer("a", format!("http://{broken}"))
+            .peer("b", good.url())
+            .start()
+            .await;
         let started = Instant::now();
         let answer = run_with(&gateway, agent, header).await;
         assert!(started.elapsed() < Duration::from_secs(5), "{agent}");
@@ -205,7 +185,7 @@ async fn a_payment_is_booked_once_although_its_node_dies() {
             });
         }
     });
-    let gateway = gateway().await;
+    let gateway = member("gateway", &[], "agents: false").await;
     let mut workers = Vec::new();
     for name in ["one", "two"] {
         let spec = format!("http: {{url: \"http://{address}/\"}}\n  idempotency_key: true");
@@ -226,17 +206,15 @@ async fn a_payment_is_booked_once_although_its_node_dies() {
         booked.lock().unwrap().len() == 1
     })
     .await;
-    let busy = workers
-        .iter()
-        .position(|worker| worker.daemon.in_flight() == 1);
-    workers.remove(busy.unwrap()).daemon.kill().await;
+    let busy = workers.iter().position(|worker| worker.in_flight() == 1);
+    workers.remove(busy.unwrap()).kill().await;
     assert_eq!(paying.await.unwrap().status, 200);
     assert_eq!(*booked.lock().unwrap(), ["order-7", "order-7"]);
 }
 
 /// Waits until the gateway has this text so often in its list of servers.
 async fn wait_for_servers(gateway: &Daemon, text: &str, count: usize) {
-    let servers = async || String::from_utf8(get(gateway, "/v1/mesh/servers").await.body).unwrap();
+    let servers = async || gateway.get_text("/v1/mesh/servers").await;
     eventually("the gateway knows the servers", async || {
         servers().await.matches(text).count() >= count
     })
@@ -267,9 +245,11 @@ async fn a_request_on_a_closing_connection_is_retried_only_if_it_may_run_twice()
                 });
             }
         });
-        let peer = format!("{{name: a, url: \"http://{address}\"}}");
-        let spec = format!("services: {{agents: false}}\npeers: [{peer}]");
-        let gateway = start_node("gateway", &spec).await;
+        let gateway = TestNode::new("gateway")
+            .services("agents: false")
+            .peer("a", format!("http://{address}"))
+            .start()
+            .await;
         assert_eq!(post(&gateway, path, QUESTION).await.status, 200);
         assert_eq!(post(&gateway, path, QUESTION).await.status, status);
     }
@@ -280,9 +260,14 @@ async fn an_idempotent_request_returns_502_if_every_node_fails() {
     // A closed connection of a living node is no failed run, and a dead node does not get the last run.
     for (is_alive, attempts) in [(true, 3), (false, 1)] {
         let (broken, count) = broken_server(is_alive).await;
-        let peers = ["a", "b", "c"].map(|name| format!("{{name: {name}, url: 'http://{broken}'}}"));
-        let spec = format!("services: {{agents: false}}\npeers: [{}]", peers.join(", "));
-        let gateway = start_node("gateway", &spec).await;
+        let url = format!("http://{broken}");
+        let gateway = TestNode::new("gateway")
+            .services("agents: false")
+            .peer("a", &url)
+            .peer("b", &url)
+            .peer("c", &url)
+            .start()
+            .await;
         let answer = post(&gateway, CHAT, QUESTION).await;
         assert_eq!(answer.status, 502, "{}", answer.detail());
         assert!(!answer.headers.contains_key("x-should-retry"));
@@ -293,7 +278,7 @@ async fn an_idempotent_request_returns_502_if_every_node_fails() {
 #[tokio::test(start_paused = true)]
 async fn a_run_of_an_idempotent_agent_is_retried_if_its_node_dies() {
     let first = agent_server("200 OK").await;
-    let gateway = gateway().await;
+    let gateway = member("gateway", &[], "agents: false").await;
     let mut workers = vec![worker("one", &gateway, first, true).await];
     eventually("the gateway knows the worker", || {
         count_hosts(&gateway) == 1
@@ -312,10 +297,7 @@ async fn a_run_of_an_idempotent_agent_is_retried_if_its_node_dies() {
             post_with(&url, "/v1/agents/served/run", body, HeaderMap::new()).await
         })
     };
-    eventually("the request is in flight", || {
-        workers[0].daemon.in_flight() == 1
-    })
-    .await;
+    eventually("the request is in flight", || workers[0].in_flight() == 1).await;
     // The server of the second worker also answers the query `wait`.
     let second = always_answering_server().await;
     workers.push(worker("two", &gateway, second, true).await);
@@ -323,7 +305,7 @@ async fn a_run_of_an_idempotent_agent_is_retried_if_its_node_dies() {
         count_hosts(&gateway) == 2
     })
     .await;
-    workers.remove(0).daemon.kill().await;
+    workers.remove(0).kill().await;
     let answer = waiting.await.unwrap();
     assert_eq!(node_that_ran(&answer), "two");
     assert_eq!(answer.headers["x-astromesh-attempts"], "2");
@@ -349,7 +331,7 @@ async fn always_answering_server() -> SocketAddr {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_fails_quickly_gets_almost_no_requests() {
-    let gateway = gateway().await;
+    let gateway = member("gateway", &[], "agents: false").await;
     let mut workers = Vec::new();
     for (name, status) in [("good", "200 OK"), ("fine", "200 OK"), ("bad", "500 Oh")] {
         workers.push(worker(name, &gateway, agent_server(status).await, false).await);
@@ -376,12 +358,12 @@ async fn a_node_that_fails_quickly_gets_almost_no_requests() {
 #[tokio::test(start_paused = true)]
 async fn a_dead_node_gets_requests_again_after_its_restart() {
     let (one, two) = (start_node("one", "").await, start_node("two", "").await);
-    let peers = format!(
-        "peers: [{{name: one, url: \"{}\"}}, {{name: two, url: \"{}\"}}]",
-        one.url(),
-        two.url()
-    );
-    let gateway = start_node("gateway", &format!("services: {{agents: false}}\n{peers}")).await;
+    let gateway = TestNode::new("gateway")
+        .services("agents: false")
+        .peer("one", one.url())
+        .peer("two", two.url())
+        .start()
+        .await;
     let port = one.address().port();
     kill_and_wait(one).await;
     let mut attempts = 0;
@@ -392,9 +374,7 @@ async fn a_dead_node_gets_requests_again_after_its_restart() {
         attempts += count.parse::<usize>().unwrap();
     }
     assert_eq!(attempts, 51, "only one request was sent to the dead node");
-    let mut settings = support::settings("one", "");
-    settings.api.port = port;
-    let one = Daemon::start(settings).await.unwrap();
+    let one = TestNode::new("one").port(port).start().await;
     eventually("the restarted node gets requests", async || {
         node_that_ran(&run(&gateway, "echo", "hello").await) == "one"
     })
@@ -405,11 +385,11 @@ async fn a_dead_node_gets_requests_again_after_its_restart() {
 #[tokio::test(start_paused = true)]
 async fn a_request_is_rejected_if_the_queue_is_full() {
     let server = agent_server("200 OK").await;
-    let folder = folder_with_agent("served", &format!("http: {{url: \"http://{server}/\"}}"));
-    let limits = "limits: {concurrent_requests: 1, queued_requests: 1}";
-    let node = Daemon::start(settings_in(&folder, "solo", limits))
-        .await
-        .unwrap();
+    let node = TestNode::new("solo")
+        .limits("concurrent_requests: 1, queued_requests: 1")
+        .agent("served", &format!("http: {{url: \"http://{server}/\"}}"))
+        .start()
+        .await;
     let ask = |query: &'static str| {
         let url = node.url();
         let body = format!("{{\"query\":\"{query}\"}}");
@@ -425,7 +405,7 @@ async fn a_request_is_rejected_if_the_queue_is_full() {
     assert_eq!(answer.status, 429, "{}", answer.detail());
     assert!(answer.headers.contains_key("retry-after"));
     assert!(!answer.headers.contains_key("x-astromesh-routed-to"));
-    let status: SystemStatus = get(&node, "/v1/system/status").await.json().unwrap();
+    let status = node.status().await;
     assert_eq!(status.requests.turned_away["concurrent_requests"], 1);
 
     running.abort();
@@ -436,7 +416,7 @@ async fn a_request_is_rejected_if_the_queue_is_full() {
 
 #[tokio::test(start_paused = true)]
 async fn a_429_from_another_node_is_returned_without_retry() {
-    let gateway = gateway().await;
+    let gateway = member("gateway", &[], "agents: false").await;
     let full = worker("full", &gateway, agent_server("429 Enough").await, false).await;
     eventually("the gateway knows the worker", || {
         count_hosts(&gateway) == 1

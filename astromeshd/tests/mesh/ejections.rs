@@ -1,8 +1,8 @@
 //! Status, metrics and readiness when nodes fail, die or cannot be reached.
 
 use crate::support::{
-    QUICK, alive, client, eventually, folder_with_agent, get, kill_and_wait, member, run, settings,
-    settings_in, wait_for_members,
+    QUICK, Reports, TestNode, alive, client, eventually, get, kill_and_wait, member, run,
+    wait_for_members,
 };
 use astromesh_core::api::{AgentStatus, MemberStatus, SystemStatus};
 use astromeshd::Daemon;
@@ -12,24 +12,18 @@ use lab::servers::scripted::{MockServer, reply};
 use maia::{Host, Url};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tempfile::TempDir;
 
 const GATEWAY: &str = "agents: false, inference: false";
 
-/// Starts a worker with the agent `served`, which runs on `server`. Also returns the folder of the agent.
-async fn worker(name: &str, gateway: &Daemon, server: &MockServer) -> (Daemon, TempDir) {
-    let url = format!("http: {{url: \"http://{}/ask\"}}", server.address);
-    let folder = folder_with_agent("served", &url);
-    let seeds = gateway.url();
-    let spec = format!("mesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}");
-    let daemon = Daemon::start(settings_in(&folder, name, &spec)).await;
-    (daemon.unwrap(), folder)
-}
-
-async fn status_of(gateway: &Daemon, name: &str) -> MemberStatus {
-    let status: SystemStatus = get(gateway, "/v1/system/status").await.json().unwrap();
-    let mut members = status.mesh.unwrap().members.into_iter();
-    members.find(|member| member.name == name).unwrap()
+/// Starts a worker with the agent `served`, which runs on `server`.
+async fn worker(name: &str, gateway: &Daemon, server: &MockServer) -> Daemon {
+    let agent = format!("http: {{url: \"http://{}/ask\"}}", server.address);
+    TestNode::new(name)
+        .mesh(QUICK)
+        .seed(gateway)
+        .agent("served", &agent)
+        .start()
+        .await
 }
 
 /// Sends requests until the gateway reports this state for the node `name`.
@@ -38,7 +32,7 @@ async fn run_until(gateway: &Daemon, name: &str, state: &str) -> MemberStatus {
         for _ in 0..4 {
             run(gateway, "served", "hello").await;
         }
-        let member = status_of(gateway, name).await;
+        let member = gateway.member_status(name).await;
         ok_if(member.routing.state.as_str() == state, member)
     })
     .await
@@ -59,11 +53,11 @@ async fn the_status_shows_why_a_node_was_ejected() {
     .await;
     let good = MockServer::new(|_, _| reply(200, "application/json", r#"{"answer":"yes"}"#)).await;
     let gateway = member("gateway", &[], GATEWAY).await;
-    let (failing, _agent) = worker("failing", &gateway, &bad).await;
-    let (healthy, _agent) = worker("healthy", &gateway, &good).await;
+    let failing = worker("failing", &gateway, &bad).await;
+    let healthy = worker("healthy", &gateway, &good).await;
     wait_for_members(&[&gateway, &failing, &healthy]).await;
     assert_eq!(
-        status_of(&gateway, "failing").await.routing.state,
+        gateway.member_status("failing").await.routing.state,
         "healthy".into()
     );
 
@@ -76,11 +70,10 @@ async fn the_status_shows_why_a_node_was_ejected() {
     );
     assert!(member.routing.failures >= 3);
     assert_eq!(
-        status_of(&gateway, "healthy").await.routing.state,
+        gateway.member_status("healthy").await.routing.state,
         "healthy".into()
     );
-    let metrics = get(&gateway, "/metrics").await;
-    let metrics = String::from_utf8(metrics.body).unwrap();
+    let metrics = gateway.metrics().await;
     let ejected = r#"astromesh_nodes_ejected{node="failing"} 1"#;
     assert!(metrics.contains(ejected), "{metrics}");
 
@@ -101,11 +94,11 @@ async fn the_status_shows_why_a_node_was_ejected() {
 async fn an_unreachable_node_is_reported_by_itself_and_by_other_nodes() {
     let gateway = member("gateway", &[], GATEWAY).await;
     // Two rounds of two seconds pass before the alarm.
-    let spec = format!(
-        "mesh: {{enabled: true, seeds: [{}], advertise: \"http://127.0.0.77:9\"}}",
-        gateway.url()
-    );
-    let hidden = Daemon::start(settings("hidden", &spec)).await.unwrap();
+    let hidden = TestNode::new("hidden")
+        .seed(&gateway)
+        .advertise("http://127.0.0.77:9")
+        .start()
+        .await;
     eventually("the node has joined", || hidden.view().unwrap().joined).await;
     // Clients on the same machine can still reach the node.
     let local = Url::from_parts(Host::Ip(hidden.address().ip()), hidden.address().port());
@@ -159,11 +152,12 @@ async fn an_unreachable_node_is_reported_by_itself_and_by_other_nodes() {
 #[tokio::test(start_paused = true)]
 async fn a_node_is_not_ready_if_all_other_nodes_are_on_loopback() {
     let gateway = member("gateway", &[], GATEWAY).await;
-    let spec = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: [{}], advertise: \"http://192.0.2.7:8000\"}}",
-        gateway.url()
-    );
-    let worker = Daemon::start(settings("worker", &spec)).await.unwrap();
+    let worker = TestNode::new("worker")
+        .mesh(QUICK)
+        .seed(&gateway)
+        .advertise("http://192.0.2.7:8000")
+        .start()
+        .await;
     eventually("the node has joined", || worker.view().unwrap().joined).await;
     let local = Url::from_parts(Host::Ip(worker.address().ip()), worker.address().port());
     eventually("the node says why it is not ready", async || {
@@ -184,11 +178,17 @@ async fn a_node_is_not_ready_if_all_other_nodes_are_on_loopback() {
 /// The Debian package listens on 127.0.0.1 until its configuration is changed.
 #[tokio::test(start_paused = true)]
 async fn a_node_on_loopback_says_why_other_machines_reject_it() {
-    let spec = format!("mesh: {{enabled: true, {QUICK}, advertise: \"http://192.0.2.7:8000\"}}");
-    let remote = Daemon::start(settings("remote", &spec)).await.unwrap();
+    let remote = TestNode::new("remote")
+        .mesh(QUICK)
+        .advertise("http://192.0.2.7:8000")
+        .start()
+        .await;
     let seed = remote.address();
-    let spec = format!("mesh: {{enabled: true, {QUICK}, seeds: [\"http://{seed}\"]}}");
-    let local = Daemon::start(settings("local", &spec)).await.unwrap();
+    let local = TestNode::new("local")
+        .mesh(QUICK)
+        .seed_url(format!("http://{seed}"))
+        .start()
+        .await;
     let expected = format!("other machines cannot call this node at {}", local.url());
     eventually("the node says why it is not ready", async || {
         let ready = get(&local, "/readyz").await;
@@ -207,7 +207,7 @@ async fn an_agent_whose_only_node_is_dead_is_unavailable_and_not_unknown() {
     let server =
         MockServer::new(|_, _| reply(200, "application/json", r#"{"answer":"yes"}"#)).await;
     let gateway = member("gateway", &[], GATEWAY).await;
-    let (only, _agent) = worker("only", &gateway, &server).await;
+    let only = worker("only", &gateway, &server).await;
     wait_for_members(&[&gateway, &only]).await;
     kill_and_wait(only).await;
     eventually("the gateway is the only alive node", || {
@@ -215,7 +215,7 @@ async fn an_agent_whose_only_node_is_dead_is_unavailable_and_not_unknown() {
     })
     .await;
     eventually("the node is dead", async || {
-        status_of(&gateway, "only").await.status.as_str() == "dead"
+        gateway.member_status("only").await.status.as_str() == "dead"
     })
     .await;
     let answer = run(&gateway, "served", "hello").await;

@@ -1,6 +1,6 @@
 //! The settings `expected_nodes` and `lease_duration`: how soon the leader moves, and what operators see if the number is wrong.
 
-use crate::support::{eventually, get, kill_and_wait, start_node, wait_for_members};
+use crate::support::{TestNode, eventually, get, kill_and_wait, wait_for_members};
 use astromesh_core::api::SystemStatus;
 use astromesh_core::report::mesh_summary::{self, Severity};
 use astromeshd::Daemon;
@@ -10,10 +10,10 @@ use std::time::Duration;
 async fn start(count: usize, settings: &str) -> Vec<Daemon> {
     let mut nodes: Vec<Daemon> = Vec::new();
     for number in 0..count {
-        let seed = nodes.first().map(|seed| seed.url().to_string());
-        let seed = seed.unwrap_or_default();
-        let mesh = format!("mesh: {{enabled: true, {settings}, seeds: [{seed}]}}");
-        nodes.push(start_node(&format!("n{number}"), &mesh).await);
+        let node = TestNode::new(&format!("n{number}"))
+            .mesh(settings)
+            .seed_urls(nodes.first().map(Daemon::url));
+        nodes.push(node.start().await);
     }
     wait_for_members(&nodes.iter().collect::<Vec<_>>()).await;
     nodes

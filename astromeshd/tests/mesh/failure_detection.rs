@@ -1,15 +1,18 @@
 //! The failure detector that the settings choose.
 
-use crate::support::{eventually, kill_and_wait, start_node, wait_for_members};
+use crate::support::{TestNode, eventually, kill_and_wait, wait_for_members};
 use astromeshd::Daemon;
 use maia::Status;
 
 /// A node whose `dead_timeout` is longer than any test.
 async fn start(name: &str, detector: &str, seed: Option<&Daemon>) -> Daemon {
     let times = "gossip_interval: 0.2, failure_timeout: 1.5, dead_timeout: 1h";
-    let seed = seed.map(|seed| seed.url().to_string()).unwrap_or_default();
-    let mesh = format!("enabled: true, {times}, failure_detector: {detector}, seeds: [{seed}]");
-    start_node(name, &format!("mesh: {{{mesh}}}")).await
+    TestNode::new(name)
+        .mesh(times)
+        .mesh(&format!("failure_detector: {detector}"))
+        .seeds(seed.as_slice())
+        .start()
+        .await
 }
 
 #[tokio::test(start_paused = true)]

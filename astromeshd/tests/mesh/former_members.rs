@@ -1,8 +1,6 @@
 //! What a node remembers of its members across a restart, and what `mesh leave` and `mesh forget` make all nodes forget.
 
-use crate::support::{
-    QUICK, alive, folder_with_agent, get, post, run, settings_in, wait_for_members,
-};
+use crate::support::{QUICK, TestNode, alive, folder_with_agent, get, post, run, wait_for_members};
 use astromesh_core::config::settings::Environment;
 use astromeshd::Daemon;
 use lab::{eventually, free_port};
@@ -54,16 +52,17 @@ impl Machine {
 
     async fn start(&self, seeds: &[&Self]) -> Daemon {
         fs::create_dir_all(self.seeds_file().parent().unwrap()).unwrap();
-        let seeds: Vec<String> = seeds.iter().map(|seed| seed.url()).collect();
-        let mut mesh = format!("enabled: true, {QUICK}, seeds: {seeds:?}");
+        let mut node = TestNode::new(self.name)
+            .mesh(QUICK)
+            .seed_urls(seeds.iter().map(|seed| seed.url()))
+            .folder(&self.folder)
+            .port(self.port);
         if self.has_seeds_file {
-            mesh += &format!(", seeds_file: '{}'", self.seeds_file().display());
+            node = node.mesh(&format!("seeds_file: '{}'", self.seeds_file().display()));
         }
-        let mut settings = settings_in(&self.folder, self.name, &format!("mesh: {{{mesh}}}"));
+        let mut settings = node.settings();
         let own_file = self.folder.path().join("own").join("runtime.yaml");
         settings.environment = Environment::empty().with_own_file(own_file);
-        settings.api.port = self.port;
-        lab::follow_test_clock(&mut settings);
         Daemon::start(settings).await.unwrap()
     }
 }

@@ -1,6 +1,6 @@
 //! Tests how a machine gets the key of a mesh with a code.
 
-use crate::support::{PATIENCE, QUICK, post, settings_with};
+use crate::support::{PATIENCE, QUICK, TestNode, post};
 use astromesh_core::api::{JoinCode, JoinCodeRequest, Spake2Answer};
 use astromesh_core::http::Client;
 use astromeshd::Daemon;
@@ -12,21 +12,20 @@ use maia::Url;
 use maia::key::Key;
 use maia::tokio::Tls;
 use serde_json::json;
-use std::net::Ipv4Addr;
-use tempfile::TempDir;
 
 const UNKNOWN: &str = "does not know this code. Get a new one there: astromeshctl mesh invite";
 
 /// A node that shows codes. Other nodes reach it at 127.0.0.1 only.
 async fn inviting_node(key: &Key) -> Daemon {
     let port = free_port(&["127.0.0.1", "0.0.0.0"]);
-    let spec = format!("mesh: {{enabled: true, {QUICK}, advertise: 'http://127.0.0.1:{port}'}}");
-    let key = key.expose();
-    let variables = [("ASTROMESH_KEY", key.as_str())];
-    let mut settings = settings_with(&TempDir::new().unwrap(), "desk", &spec, &variables);
-    settings.api.host = Ipv4Addr::UNSPECIFIED.into();
-    settings.api.port = port;
-    Daemon::start(settings).await.unwrap()
+    TestNode::new("desk")
+        .mesh(QUICK)
+        .advertise(&format!("http://127.0.0.1:{port}"))
+        .key(&key.expose())
+        .host("0.0.0.0")
+        .port(port)
+        .start()
+        .await
 }
 
 async fn new_code(node: &Daemon) -> Code {

@@ -1,8 +1,6 @@
 //! Tests meshes with a key: which nodes can join, and key rotation while requests run.
 
-use crate::support::{
-    PATIENCE, QUICK, eventually, keep_until_the_test_ends, settings_with, wait_for_members,
-};
+use crate::support::{PATIENCE, QUICK, TestNode, eventually, wait_for_members};
 use astromesh_core::api::{RunAnswer, SystemStatus, Topic};
 use astromesh_core::http::Client;
 use astromeshd::Daemon;
@@ -38,13 +36,13 @@ pub(crate) async fn node(
     services: &str,
     key: (&str, &str),
 ) -> Daemon {
-    let seed = seed.map(|seed| seed.url().to_string()).unwrap_or_default();
-    let spec =
-        format!("mesh: {{enabled: true, {QUICK}, seeds: [{seed}]}}\nservices: {{{services}}}");
-    let folder = TempDir::new().unwrap();
-    let settings = settings_with(&folder, name, &spec, &[key]);
-    keep_until_the_test_ends(folder);
-    Daemon::start(settings).await.unwrap()
+    TestNode::new(name)
+        .mesh(QUICK)
+        .seeds(seed.as_slice())
+        .services(services)
+        .variables(&[key])
+        .start()
+        .await
 }
 
 /// Fails if `node` has ever marked a member as suspect.

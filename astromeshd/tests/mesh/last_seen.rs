@@ -1,8 +1,8 @@
 //! A restart does not make a node forget which members, agents and models are missing.
 
-use crate::support::chats::CHAT;
 use crate::support::{
-    QUICK, eventually, get, post, post_with, run, settings_in, wait_for_members, write_agent,
+    CHAT, QUICK, Reports, TestNode, eventually, get, post, post_json, post_with, run,
+    wait_for_members, write_agent,
 };
 use astromesh_core::api::CLIENT_HEADER;
 use astromesh_core::clock;
@@ -27,7 +27,7 @@ const DAY: u64 = 24 * HOUR;
 struct Machine {
     name: &'static str,
     port: u16,
-    spec: String,
+    node: TestNode,
     folder: TempDir,
 }
 
@@ -36,17 +36,16 @@ impl Machine {
         Self {
             name,
             port: lab::free_address().port(),
-            spec: spec.to_owned(),
+            node: TestNode::new(name).spec(spec),
             folder: TempDir::new().unwrap(),
         }
     }
 
     fn member(name: &'static str, seeds: &[&Self], spec: &str) -> Self {
-        let seeds: Vec<_> = seeds.iter().map(|seed| seed.address()).collect();
-        Self::alone(
-            name,
-            &format!("mesh: {{enabled: true, {QUICK}, seeds: {seeds:?}}}\n{spec}"),
-        )
+        let mut machine = Self::alone(name, spec);
+        let seeds = seeds.iter().map(|seed| seed.address());
+        machine.node = machine.node.mesh(QUICK).seed_urls(seeds);
+        machine
     }
 
     fn address(&self) -> String {
@@ -65,10 +64,14 @@ impl Machine {
     }
 
     async fn start(&self) -> Daemon {
-        let mut settings = settings_in(&self.folder, self.name, &self.spec);
+        let mut settings = self
+            .node
+            .clone()
+            .folder(&self.folder)
+            .port(self.port)
+            .settings();
         settings.environment =
             Environment::empty().with_own_file(self.folder.path().join("own/runtime.yaml"));
-        settings.api.port = self.port;
         let node = Daemon::start(settings).await.unwrap();
         eventually("it is ready", async || {
             get(&node, "/readyz").await.status == 200
@@ -124,7 +127,7 @@ fn providers(servers: &[&Llama]) -> String {
 /// Asserts which model answers a chat and an embedding for `model`, or the status of the error.
 async fn assert_answer(node: &Daemon, model: &str, expected: &str) {
     for path in [CHAT, "/v1/embeddings"] {
-        let answer = post(node, path, &json!({"model": model}).to_string()).await;
+        let answer = post_json(node, path, &json!({"model": model})).await;
         let body: Value = answer.json().unwrap();
         let found = body["model"].as_str().unwrap_or(answer.status.as_str());
         assert_eq!(
@@ -137,17 +140,11 @@ async fn assert_answer(node: &Daemon, model: &str, expected: &str) {
 }
 
 async fn is_target(node: &Daemon, address: &str) -> bool {
-    let targets = get(node, "/v1/mesh/targets").await.body;
-    String::from_utf8(targets).unwrap().contains(address)
+    node.get_text("/v1/mesh/targets").await.contains(address)
 }
 
 async fn forget(node: &Daemon, who: &str) {
-    let answer = post(
-        node,
-        "/v1/mesh/forget",
-        &json!({"node_id": who}).to_string(),
-    )
-    .await;
+    let answer = post_json(node, "/v1/mesh/forget", &json!({"node_id": who})).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
     pass_timeouts().await;
 }
@@ -176,7 +173,7 @@ async fn no_other_model_answers_for_an_own_server_that_is_loading_at_the_start()
     pass_timeouts().await;
     assert_answer(&node, "wanted", "other").await;
     assert_answer(&node, "newer", "503").await;
-    machine.spec = providers(&[&other]);
+    machine.node = TestNode::new(machine.name).spec(&providers(&[&other]));
     assert_answer(&machine.restart(node).await, "newer", "other").await;
 }
 

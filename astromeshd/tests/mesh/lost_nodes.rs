@@ -2,10 +2,10 @@
 
 use crate::support::provider_node::{KEY, openai};
 use crate::support::{
-    QUICK, eventually, folder_with_agent, get, kill_and_wait, post, run, settings_with, settle,
-    start_node, wait_for_members,
+    CHAT, QUICK, Reports, TestNode, eventually, get, kill_and_wait, post, run, settle,
+    wait_for_members,
 };
-use astromesh_core::api::{RunAnswer, SystemStatus};
+use astromesh_core::api::RunAnswer;
 use astromesh_core::http::{Answer, CallError, Client, full};
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
@@ -15,27 +15,25 @@ use lab::servers::scripted::{MockServer, text_response};
 use lab::{ok_if, within};
 use serde_json::json;
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
-
-const CHAT: &str = "/v1/chat/completions";
 
 const HELLO: &str = r#"{"model":"m","stream":true,"messages":[{"role":"user","content":"hi"}]}"#;
 
 /// A node without agents and models.
 async fn gateway(mesh: &str) -> Daemon {
-    let spec =
-        format!("mesh: {{enabled: true, {mesh}}}\nservices: {{agents: false, inference: false}}");
-    start_node("gateway", &spec).await
+    TestNode::new("gateway")
+        .mesh(mesh)
+        .services("agents: false, inference: false")
+        .start()
+        .await
 }
 
-async fn start(folder: &TempDir, name: &str, seed: &Daemon, mesh: &str, providers: &str) -> Daemon {
-    let seed = seed.url();
-    let spec =
-        format!("mesh: {{enabled: true, {mesh}, seeds: ['{seed}']}}\nproviders: [{providers}]");
-    let settings = settings_with(folder, name, &spec, &[KEY]);
-    Daemon::start(settings).await.unwrap()
+fn worker_of(gateway: &Daemon, name: &str, provider: &str) -> TestNode {
+    TestNode::new(name)
+        .seed(gateway)
+        .provider(provider)
+        .variables(&[KEY])
 }
 
 /// Repeats a request until the response has this status and names this reason.
@@ -63,9 +61,13 @@ async fn what_a_node_had_is_unavailable_and_not_unknown() {
     let address = listener.local_addr().unwrap();
     let server = tokio::spawn(answer_checks(listener));
     let agent = format!("http: {{url: 'http://{address}/'}}");
-    let (folder, models) = (folder_with_agent("ana", &agent), Mock::with(&["m"]).await);
+    let models = Mock::with(&["m"]).await;
     let gateway = gateway(QUICK).await;
-    let worker = start(&folder, "one", &gateway, QUICK, &openai("p", &models)).await;
+    let worker = worker_of(&gateway, "one", &openai("p", &models))
+        .mesh(QUICK)
+        .agent("ana", &agent)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &worker]).await;
     let hosts = |count| {
         let (name, gateway) = ("ana".parse().unwrap(), &gateway);
@@ -113,10 +115,10 @@ async fn a_stream_of_an_http_1_0_server_does_not_look_complete_when_its_node_die
     let listener = lab::listen();
     let address = listener.local_addr().unwrap();
     tokio::spawn(stream_with_http_1_0(listener));
-    let folder = folder_with_agent("ana", &format!("http: {{url: 'http://{address}/'}}"));
-    let node = Daemon::start(settings_with(&folder, "one", "", &[]))
-        .await
-        .unwrap();
+    let node = TestNode::new("one")
+        .agent("ana", &format!("http: {{url: 'http://{address}/'}}"))
+        .start()
+        .await;
     eventually("the agent is available", async || {
         get(&node, "/v1/agents/ana").await.status == 200
     })
@@ -133,7 +135,7 @@ async fn a_stream_of_an_http_1_0_server_does_not_look_complete_when_its_node_die
 }
 
 async fn status_problems(node: &Daemon) -> Vec<String> {
-    let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
+    let status = node.status().await;
     let problems = problems(&status.mesh.unwrap()).into_iter();
     problems.map(|problem| problem.text).collect()
 }
@@ -143,15 +145,11 @@ async fn status_problems(node: &Daemon) -> Vec<String> {
 async fn a_node_that_breaks_off_a_response_is_tested_at_once() {
     let models = Mock::with(&["m"]).await;
     models.respond_with(vec![stream(), part("data: {}\n\n"), Step::Await]);
-    let (gateway, folder) = (gateway("").await, TempDir::new().unwrap());
-    let worker = start(
-        &folder,
-        "one",
-        &gateway,
-        "gossip_interval: 2",
-        &openai("p", &models),
-    )
-    .await;
+    let gateway = gateway("").await;
+    let worker = worker_of(&gateway, "one", &openai("p", &models))
+        .mesh("gossip_interval: 2")
+        .start()
+        .await;
     settle(&[&gateway, &worker]).await;
 
     let mut connection = lab::connect(gateway.address()).await;
@@ -183,11 +181,15 @@ async fn a_node_that_breaks_off_a_response_is_tested_at_once() {
 async fn an_answer_says_that_the_conversation_is_lost() {
     let model = MockServer::new(|_, _| text_response("hello")).await;
     let gateway = gateway(QUICK).await;
-    let folder = folder_with_agent("ana", "model: {primary: {provider: p, model: m}}");
+    let agent = "model: {primary: {provider: p, model: m}}";
     let provider = format!("{{name: p, base_url: '{}', models: [m]}}", model.url("/v1"));
+    let worker = |name| {
+        let node = worker_of(&gateway, name, &provider).mesh(QUICK);
+        node.agent("ana", agent).start()
+    };
     let mut workers = Vec::new();
     for name in ["one", "two"] {
-        workers.push(start(&folder, name, &gateway, QUICK, &provider).await);
+        workers.push(worker(name).await);
     }
     wait_for_members(&[&gateway, &workers[0], &workers[1]]).await;
     let ask = async |session: Option<&str>| {
@@ -207,7 +209,7 @@ async fn an_answer_says_that_the_conversation_is_lost() {
     for worker in std::mem::take(&mut workers) {
         kill_and_wait(worker).await;
     }
-    workers.push(start(&folder, "three", &gateway, QUICK, &provider).await);
+    workers.push(worker("three").await);
     eventually("the gateway sees the new worker", || {
         gateway.view().unwrap().members.iter().any(|member| {
             member.name().as_str() == "three" && member.confirmed && !member.agents().is_empty()
@@ -222,10 +224,9 @@ async fn an_answer_says_that_the_conversation_is_lost() {
         "{reason}"
     );
     assert!(ask(Some(&session)).await.1.is_empty(), "it has begun again");
-    let status: SystemStatus = get(&workers[0], "/v1/system/status").await.json().unwrap();
+    let status = workers[0].status().await;
     assert_eq!(status.node.sessions.lost, 1);
-    let metrics = get(&workers[0], "/metrics").await.body;
-    let metrics = String::from_utf8_lossy(&metrics).into_owned();
+    let metrics = workers[0].metrics().await;
     assert!(
         metrics.contains("\nastromesh_sessions_lost_total 1\n"),
         "{metrics}"

@@ -1,11 +1,10 @@
 //! Tests a mesh of daemons: joining, leaving, failures, and forwarding of agent requests.
 
-use crate::support;
 use crate::support::{
-    QUICK, alive, eventually, folder_with_agent, get, kill_and_wait, member, node_that_ran, post,
-    post_with, run, settings_in, steady_member, wait_for_members,
+    QUICK, Reports, TestNode, alive, eventually, get, kill_and_wait, member, node_that_ran, post,
+    post_with, run, steady_member, wait_for_members,
 };
-use astromesh_core::api::{AgentList, HOPS_HEADER, Readiness, SystemStatus};
+use astromesh_core::api::{AgentList, HOPS_HEADER, Readiness};
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use lab::servers::scripted::{MockServer, reply};
@@ -150,7 +149,7 @@ async fn a_stopped_worker_leaves_the_mesh_before_it_stops() {
     one.stop().await;
     // A node that only fell silent would become suspect and dead.
     eventually("the gateway knows that the worker has left", async || {
-        let status: SystemStatus = get(&gateway, "/v1/system/status").await.json().unwrap();
+        let status = gateway.status().await;
         let departed = status.mesh.unwrap().departed;
         departed
             .iter()
@@ -212,7 +211,7 @@ async fn a_node_without_api_answers_only_other_nodes() {
 #[tokio::test(start_paused = true)]
 async fn the_system_status_lists_members_and_seeds() {
     let (gateway, one, two) = gateway_and_workers().await;
-    let status: SystemStatus = get(&one, "/v1/system/status").await.json().unwrap();
+    let status = one.status().await;
     let mesh = status.mesh.unwrap();
     assert_eq!(mesh.members.len(), 3);
     assert!(mesh.joined && !mesh.left && !mesh.draining);
@@ -225,14 +224,7 @@ async fn the_system_status_lists_members_and_seeds() {
 #[tokio::test(start_paused = true)]
 async fn readiness_names_an_unreachable_seed_until_it_answers() {
     let seed = member("seed", &[], "").await;
-    let mut settings = support::settings(
-        "late",
-        &format!(
-            "mesh: {{enabled: true, {}, seeds: [{}]}}",
-            QUICK,
-            seed.url()
-        ),
-    );
+    let mut settings = TestNode::new("late").mesh(QUICK).seed(&seed).settings();
     let port = seed.address().port();
     seed.kill().await;
     let late = Daemon::start(settings.clone()).await.unwrap();
@@ -351,20 +343,18 @@ async fn no_request_fails_if_one_worker_is_full_and_another_idle() {
     .await;
     let spec = format!("http: {{url: \"{}\"}}", server.url("/"));
     let gateway = member("gateway", &[], GATEWAY).await;
-    let (mut workers, mut folders) = (Vec::new(), Vec::new());
+    let mut workers = Vec::new();
     for name in ["worker-1", "worker-2"] {
-        let folder = folder_with_agent("slow", &spec);
-        let mesh = format!(
-            "mesh: {{enabled: true, {QUICK}, seeds: [{}]}}",
-            gateway.url()
-        );
-        let mut settings = settings_in(&folder, name, &mesh);
+        let mut settings = TestNode::new(name)
+            .mesh(QUICK)
+            .seed(&gateway)
+            .agent("slow", &spec)
+            .settings();
         (
             settings.limits.concurrent_requests,
             settings.limits.queued_requests,
         ) = (1, 0);
         workers.push(Daemon::start(settings).await.unwrap());
-        folders.push(folder);
     }
     wait_for_members(&[&gateway, &workers[0], &workers[1]]).await;
     eventually("both workers host the agent", || {

@@ -2,7 +2,7 @@
 
 mod timing;
 
-use crate::support::{QUICK, member, post, post_with, run, start_node, wait_for_members};
+use crate::support::{QUICK, TestNode, member, post, post_with, run, wait_for_members};
 use astromesh_core::clock;
 use hyper::HeaderMap;
 use hyper::StatusCode;
@@ -77,8 +77,11 @@ async fn the_headers_of_messages_are_as_long_as_in_the_simulator() {
     let seed = member("seed", &[], "").await;
     let listener = lab::listen();
     let address = listener.local_addr().unwrap();
-    let mesh = format!("mesh: {{enabled: true, {QUICK}, seeds: ['http://{address}']}}");
-    let _node = start_node("node", &mesh).await;
+    let _node = TestNode::new("node")
+        .mesh(QUICK)
+        .seed_url(format!("http://{address}"))
+        .start()
+        .await;
     let (mut node, _) = listener.accept().await.unwrap();
     let mut seed = lab::connect(seed.address()).await;
     let (request, head_bytes) = read_message(&mut node).await;

@@ -1,7 +1,7 @@
 //! Tests that daemons form one mesh with nodes of release 0.40.
 
 use crate::mesh::older_node::{Behavior, OlderDaemon};
-use crate::support::{eventually, get, start_node};
+use crate::support::{TestNode, eventually, get};
 use astromeshd::Daemon;
 use maia::view::Status;
 use maia::{NodeId, Url};
@@ -15,13 +15,11 @@ const TIMEOUTS: &str = "gossip_interval: 0.2, heartbeat_interval: 0.5, failure_t
 const PAST_DEAD_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 async fn daemon(name: &str, seeds: &[Url]) -> Daemon {
-    let seeds: Vec<_> = seeds.iter().map(ToString::to_string).collect();
-    let seeds = seeds.join(", ");
-    start_node(
-        name,
-        &format!("mesh: {{enabled: true, {TIMEOUTS}, seeds: [{seeds}]}}"),
-    )
-    .await
+    TestNode::new(name)
+        .mesh(TIMEOUTS)
+        .seed_urls(seeds)
+        .start()
+        .await
 }
 
 /// Status of a member as `daemon` sees it; `None` if it is not a verified member.

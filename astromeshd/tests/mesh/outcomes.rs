@@ -1,11 +1,12 @@
 //! Each attempt has one outcome, which is known when its body has ended. Health, the metrics, the log and the explanation agree on it.
 
 use crate::program;
-use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
+use crate::support::agent_nodes::{agent_worker, gateway, http_agent, wait_for_replicas};
 use crate::support::{
-    eventually, get, node_that_ran, open, post, post_with, run, start_node, steady_member,
+    Reports, TestNode, eventually, node_that_ran, open, post_with, run, run_in_session, start_node,
+    steady_member,
 };
-use astromesh_core::api::{AttemptOutcome, ChoiceReason, EXPLAIN_HEADER, SystemStatus};
+use astromesh_core::api::{AttemptOutcome, ChoiceReason, EXPLAIN_HEADER};
 use astromesh_core::http::{Body, BoxError};
 use astromeshd::Daemon;
 use futures_util::{StreamExt, stream};
@@ -55,9 +56,9 @@ async fn server(status: impl Fn(&str) -> Option<u16> + Send + Sync + 'static) ->
     .await
 }
 
-async fn worker(name: &str, gateway: &Daemon, server: &MockServer) -> Worker {
+async fn worker(name: &str, gateway: &Daemon, server: &MockServer) -> Daemon {
     let agents = [("coder", http_agent(server, "/run", ""))];
-    Worker::start(name, Some(gateway), &agents).await
+    agent_worker(name, Some(gateway), &agents).await
 }
 
 async fn is_finished(gateway: &Daemon) -> bool {
@@ -68,17 +69,14 @@ async fn is_finished(gateway: &Daemon) -> bool {
 
 /// The status of a run in a session, and the node that ran it.
 async fn run_in(gateway: &Daemon, session: &str, query: &str) -> (u16, String) {
-    let body = json!({"query": query, "session_id": session}).to_string();
-    let answer = post(gateway, RUN, &body).await;
+    let answer = run_in_session(gateway, "coder", session, query).await;
     let node = answer.headers["x-astromesh-routed-to"].to_str().unwrap();
     (answer.status.as_u16(), node.to_owned())
 }
 
 /// Why the gateway has ejected the node, if it has.
 async fn ejection(gateway: &Daemon, name: &str) -> Option<String> {
-    let status: SystemStatus = get(gateway, "/v1/system/status").await.json().unwrap();
-    let mut members = status.mesh.unwrap().members.into_iter();
-    let routing = members.find(|member| member.name == name).unwrap().routing;
+    let routing = gateway.member_status(name).await.routing;
     routing
         .reason
         .filter(|_| routing.state.as_str() == "ejected")
@@ -92,15 +90,9 @@ async fn run_until_ejected(gateway: &Daemon, name: &str) {
     .await;
 }
 
-async fn metric(node: &Daemon, series: &str) -> u64 {
-    let metrics = String::from_utf8(get(node, "/metrics").await.body).unwrap();
-    let mut values = metrics.lines().filter_map(|line| line.strip_prefix(series));
-    values.next().map_or(0, |it| it.trim().parse().unwrap())
-}
-
 async fn attempts(node: &Daemon, result: &str) -> u64 {
     let series = format!("astromesh_attempts_total{{result=\"{result}\"}}");
-    metric(node, &series).await
+    node.metric_sum(&[&series]).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,7 +113,7 @@ async fn a_replica_whose_streams_fail_after_the_status_200_is_ejected() {
         assert!((5..=25).contains(&failed), "{result}: {failed}");
         let ejection = ejection(&gateway, "bad").await.unwrap();
         assert!(ejection.ends_with(reason), "{ejection}");
-        for node in [&gateway, &bad.daemon] {
+        for node in [&gateway, &bad] {
             assert_eq!(attempts(node, result).await, failed, "{result}");
         }
         assert_eq!(attempts(&gateway, "success").await, 120 - failed);
@@ -260,17 +252,17 @@ async fn a_retry_has_its_cause_in_the_explanation_and_the_metrics() {
         "echo-2",
         format!("http: {{url: 'http://{}/'}}", lab::free_address()),
     )];
-    let without_server = Worker::start("without-server", None, &down).await;
+    let without_server = agent_worker("without-server", None, &down).await;
     let server = server(|_| Some(200)).await;
     let up = [("echo-2", http_agent(&server, "/run", ""))];
-    let working = Worker::start("working", None, &up).await;
-    let spec = format!(
-        "services: {{agents: false}}\npeers: [{{name: a, url: 'http://{}'}}, {{name: b, url: '{}'}}, {{name: c, url: '{}'}}]",
-        lab::free_address(),
-        without_server.daemon.url(),
-        working.daemon.url()
-    );
-    let front = start_node("front", &spec).await;
+    let working = agent_worker("working", None, &up).await;
+    let front = TestNode::new("front")
+        .services("agents: false")
+        .peer("a", format!("http://{}", lab::free_address()))
+        .peer("b", without_server.url())
+        .peer("c", working.url())
+        .start()
+        .await;
     let headers = HeaderMap::from_iter([(EXPLAIN_HEADER, HeaderValue::from_static("1"))]);
     let (path, body) = ("/v1/agents/echo-2/run", r#"{"query":"hi"}"#);
     let answer = post_with(&front.url(), path, body, headers).await;
@@ -287,7 +279,7 @@ async fn a_retry_has_its_cause_in_the_explanation_and_the_metrics() {
     assert!(detail.starts_with(expected), "{detail}");
     for (cause, expected) in [("not_sent", 1), ("unavailable", 1), ("broken", 0)] {
         let series = format!("astromesh_retries_total{{cause=\"{cause}\"}}");
-        assert_eq!(metric(&front, &series).await, expected, "{cause}");
+        assert_eq!(front.metric_sum(&[&series]).await, expected, "{cause}");
     }
 }
 

@@ -1,38 +1,24 @@
 //! Tests forwarding to static peers: order, retries and headers.
 
 use crate::support;
-use crate::support::{
-    folder_with_agent, get, kill_and_wait, node_that_ran, post_with, run, settings_in, start_node,
-};
+use crate::support::{TestNode, get, kill_and_wait, node_that_ran, post_with, run, start_node};
 use astromesh_core::api::AgentList;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const NO_AGENTS: &str = "services: {agents: false}";
 
 async fn gateway(peers: &[(&str, &Daemon)]) -> Daemon {
-    let peers: Vec<_> = peers
-        .iter()
-        .map(|(name, peer)| format!("{{name: {name}, url: \"{}\"}}", peer.url()))
-        .collect();
-    start_node(
-        "gateway",
-        &format!("{NO_AGENTS}\npeers: [{}]", peers.join(", ")),
-    )
-    .await
-}
-
-/// Starts a node with this agent. Also returns the folder of the agent.
-async fn with_agent(name: &str, agent: &str) -> (Daemon, TempDir) {
-    let folder = folder_with_agent(agent, "model: {primary: {provider: echo, model: echo}}");
-    let daemon = Daemon::start(settings_in(&folder, name, "")).await;
-    (daemon.unwrap(), folder)
+    let mut gateway = TestNode::new("gateway").spec(NO_AGENTS);
+    for (name, peer) in peers {
+        gateway = gateway.peer(name, peer.url());
+    }
+    gateway.start().await
 }
 
 #[tokio::test(start_paused = true)]
@@ -70,8 +56,9 @@ async fn peers_are_used_in_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_is_retried_if_a_peer_lacks_the_agent() {
-    let (one, _red) = with_agent("one", "red").await;
-    let (two, _blue) = with_agent("two", "blue").await;
+    let spec = "model: {primary: {provider: echo, model: echo}}";
+    let one = TestNode::new("one").agent("red", spec).start().await;
+    let two = TestNode::new("two").agent("blue", spec).start().await;
     let gateway = gateway(&[("a", &one), ("b", &two)]).await;
     for _ in 0..4 {
         assert_eq!(node_that_ran(&run(&gateway, "red", "hello").await), "one");
@@ -93,11 +80,7 @@ async fn a_request_is_retried_if_a_peer_lacks_the_agent() {
 #[tokio::test(start_paused = true)]
 async fn a_node_prefers_its_own_agents_to_those_of_peers() {
     let one = start_node("one", "").await;
-    let gateway = start_node(
-        "gateway",
-        &format!("peers: [{{name: a, url: \"{}\"}}]", one.url()),
-    )
-    .await;
+    let gateway = TestNode::new("gateway").peer("a", one.url()).start().await;
     assert_eq!(
         node_that_ran(&run(&gateway, "echo", "hello").await),
         "gateway"
@@ -106,13 +89,9 @@ async fn a_node_prefers_its_own_agents_to_those_of_peers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_with_too_many_hops_is_rejected() {
-    let mut one = support::settings("one", NO_AGENTS);
+    let mut one = TestNode::new("one").spec(NO_AGENTS).settings();
     let two = start_node("two", NO_AGENTS).await;
-    let peers = support::settings(
-        "x",
-        &format!("peers: [{{name: two, url: \"{}\"}}]", two.url()),
-    )
-    .peers;
+    let peers = TestNode::new("x").peer("two", two.url()).settings().peers;
     one.peers = peers;
     let one = Daemon::start(one).await.unwrap();
     let answer = run(&one, "nobody", "hello").await;
@@ -133,11 +112,11 @@ async fn a_request_with_too_many_hops_is_rejected() {
 async fn headers_are_rewritten_and_bodies_are_forwarded_unchanged() {
     let listener = lab::listen();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let gateway = start_node(
-        "gateway",
-        &format!("{NO_AGENTS}\npeers: [{{name: a, url: \"{url}\"}}]"),
-    )
-    .await;
+    let gateway = TestNode::new("gateway")
+        .spec(NO_AGENTS)
+        .peer("a", &url)
+        .start()
+        .await;
     let mut client = lab::connect(gateway.address()).await;
     client
         .write_all(
@@ -192,11 +171,11 @@ async fn a_request_that_a_peer_may_have_run_is_not_retried() {
             drop(stream.read(&mut [0; 4_096]).await);
         }
     });
-    let gateway = start_node(
-        "gateway",
-        &format!("{NO_AGENTS}\npeers: [{{name: a, url: \"{url}\"}}]"),
-    )
-    .await;
+    let gateway = TestNode::new("gateway")
+        .spec(NO_AGENTS)
+        .peer("a", &url)
+        .start()
+        .await;
     let answer = run(&gateway, "echo", "hello").await;
     assert_eq!(answer.status, 502);
     assert!(
@@ -225,13 +204,8 @@ async fn a_404_from_the_agent_itself_is_not_retried() {
     let runs = Arc::new(AtomicUsize::new(0));
     let server = agent_that_returns_404(Arc::clone(&runs)).await;
     let agent = format!("http: {{url: \"http://{server}/\"}}");
-    let folder = folder_with_agent("picky", &agent);
-    let one = Daemon::start(settings_in(&folder, "one", ""))
-        .await
-        .unwrap();
-    let other = Daemon::start(settings_in(&folder, "other", ""))
-        .await
-        .unwrap();
+    let one = TestNode::new("one").agent("picky", &agent).start().await;
+    let other = TestNode::new("other").agent("picky", &agent).start().await;
     let gateway = gateway(&[("one", &one), ("other", &other)]).await;
     let answer = run(&gateway, "picky", "anything").await;
     assert_eq!(answer.status, 404);

@@ -1,11 +1,11 @@
 //! Health is kept for each agent and each model on a node, and a replica that refuses requests does not attract them.
 
-use crate::support::agent_nodes::{Worker, gateway, http_agent, wait_for_replicas};
-use crate::support::provider_node::{KEY, node, openai, settings};
+use crate::support::agent_nodes::{agent_worker, gateway, http_agent, wait_for_replicas};
+use crate::support::provider_node::{KEY, node, openai};
 use crate::support::{
-    QUICK, eventually, get, node_that_ran, post, run, start_node, wait_for_members,
+    CHAT, QUICK, Reports, TestNode, eventually, node_that_ran, post, run, wait_for_members,
 };
-use astromesh_core::api::{MeshStatus, SystemStatus};
+use astromesh_core::api::MeshStatus;
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use hyper::Method;
@@ -24,18 +24,14 @@ async fn server(status: u16) -> MockServer {
     .await
 }
 
-async fn worker(name: &str, gateway: Option<&Daemon>, server: &MockServer) -> Worker {
-    Worker::start(name, gateway, &[("coder", http_agent(server, "/run", ""))]).await
-}
-
-async fn status(node: &Daemon) -> SystemStatus {
-    get(node, "/v1/system/status").await.json().unwrap()
+async fn worker(name: &str, gateway: Option<&Daemon>, server: &MockServer) -> Daemon {
+    agent_worker(name, gateway, &[("coder", http_agent(server, "/run", ""))]).await
 }
 
 /// Waits until the status has a problem that begins with `start`, and returns it.
 async fn problem(node: &Daemon, start: &str) -> String {
     eventually(start, async || {
-        let mesh: MeshStatus = status(node).await.mesh.unwrap();
+        let mesh: MeshStatus = node.status().await.mesh.unwrap();
         let mut problems = problems(&mesh).into_iter().map(|problem| problem.text);
         problems
             .find(|text| text.starts_with(start))
@@ -47,7 +43,7 @@ async fn problem(node: &Daemon, start: &str) -> String {
 /// Waits until `node` has ejected the member `name` for some kinds of requests, and returns why.
 async fn ejection(node: &Daemon, name: &str) -> String {
     eventually(name, async || {
-        let members = status(node).await.mesh.unwrap().members;
+        let members = node.status().await.mesh.unwrap().members;
         let mut named = members.iter().filter(|member| member.name == name);
         let ejected = named.find(|member| !member.routing.ejected_for.is_empty());
         let reason = ejected.and_then(|member| member.routing.reason.clone());
@@ -69,7 +65,7 @@ async fn failed_chats(node: &Daemon, count: usize) -> usize {
     let body = json!({"model": "m", "messages": [{"role": "user", "content": "hi"}]});
     let mut failed = 0;
     for _ in 0..count {
-        let answer = post(node, "/v1/chat/completions", &body.to_string()).await;
+        let answer = post(node, CHAT, &body.to_string()).await;
         failed += usize::from(answer.status != 200);
     }
     failed
@@ -117,8 +113,8 @@ async fn a_node_whose_own_agent_refuses_each_run_uses_another_node() {
     let seed = gateway().await;
     let _good = worker("good", Some(&seed), &good).await;
     let own = worker("own", Some(&seed), &bad).await;
-    wait_for_replicas(&own.daemon, "coder", 2).await;
-    let failed = failed_runs(&own.daemon, 120).await;
+    wait_for_replicas(&own, "coder", 2).await;
+    let failed = failed_runs(&own, 120).await;
     assert!(failed <= 25, "{failed}");
 }
 
@@ -129,9 +125,10 @@ async fn a_static_peer_that_refuses_each_run_is_avoided() {
         worker("good", None, &good).await,
         worker("bad", None, &bad).await,
     );
-    let (good, bad) = (good.daemon.url(), bad.daemon.url());
-    let peers = format!("peers: [{{name: good, url: '{good}'}}, {{name: bad, url: '{bad}'}}]");
-    let failed = failed_runs(&start_node("front", &peers).await, 120).await;
+    let front = TestNode::new("front")
+        .peer("good", good.url())
+        .peer("bad", bad.url());
+    let failed = failed_runs(&front.start().await, 120).await;
     assert!(failed <= 25, "{failed}");
 }
 
@@ -152,7 +149,7 @@ async fn a_client_that_sends_bad_requests_ejects_nobody() {
         );
         assert_eq!(run(&gateway, "coder", "hi").await.status, 200);
     }
-    for member in status(&gateway).await.mesh.unwrap().members {
+    for member in gateway.status().await.mesh.unwrap().members {
         // On a busy machine, one may have been slow.
         let reason = member.routing.reason.unwrap_or_default();
         assert!(!reason.contains("refused"), "{reason}");
@@ -167,7 +164,7 @@ async fn a_node_with_a_failing_agent_still_runs_its_other_agents() {
         ("coder", http_agent(&good, "/run", "")),
         ("faulty", http_agent(&bad, "/run", "")),
     ];
-    let _one = Worker::start("one", Some(&gateway), &agents).await;
+    let _one = agent_worker("one", Some(&gateway), &agents).await;
     let _two = worker("two", Some(&gateway), &good).await;
     wait_for_replicas(&gateway, "coder", 2).await;
     let mut on_one = 0;
@@ -196,7 +193,7 @@ async fn a_model_server_that_refuses_each_request_is_ejected_and_named() {
             let node = node(&[openai(names[0], &good), openai(names[1], &bad)], &[KEY]).await;
             let failed = failed_chats(&node, 100).await;
             assert!(failed <= 4, "{code}: {failed}");
-            let providers = status(&node).await.providers.into_iter();
+            let providers = node.status().await.providers.into_iter();
             troubles.extend(providers.filter_map(|provider| provider.trouble));
         }
         let is_named = |text: &String| text.starts_with("is ejected for model \"m\"");
@@ -214,9 +211,9 @@ async fn requests_that_all_model_servers_refuse_eject_none() {
     .await;
     let body = json!({"model": "m", "messages": []}).to_string();
     for _ in 0..30 {
-        assert_eq!(post(&node, "/v1/chat/completions", &body).await.status, 400);
+        assert_eq!(post(&node, CHAT, &body).await.status, 400);
     }
-    let providers = status(&node).await.providers;
+    let providers = node.status().await.providers;
     assert!(
         providers.iter().all(|it| it.trouble.is_none()),
         "{providers:?}"
@@ -229,10 +226,14 @@ async fn a_node_whose_model_server_refuses_each_request_is_ejected_for_that_mode
     let servers = [model_server(200).await, model_server(200).await];
     let mut nodes = Vec::new();
     for (name, server) in ["one", "two"].into_iter().zip(&servers) {
-        let (seed, provider) = (gateway.url(), openai("p", server));
-        let spec =
-            format!("mesh: {{enabled: true, {QUICK}, seeds: [{seed}]}}\nproviders: [{provider}]");
-        nodes.push(Daemon::start(settings(name, &spec, &[KEY])).await.unwrap());
+        let provider = openai("p", server);
+        let node = TestNode::new(name)
+            .mesh(QUICK)
+            .seed(&gateway)
+            .provider(&provider)
+            .variables(&[KEY])
+            .default_stop_delay();
+        nodes.push(node.start().await);
     }
     wait_for_members(&[&gateway, &nodes[0], &nodes[1]]).await;
     assert_eq!(failed_chats(&gateway, 10).await, 0);
@@ -251,7 +252,7 @@ async fn an_idle_model_server_may_take_two_seconds_for_its_health_check() {
     let node = node(&[openai("p", &server)], &[KEY]).await;
     let wait_for_trouble = async |has_trouble| {
         eventually("the provider's state changes", async || {
-            status(&node).await.providers[0].trouble.is_some() == has_trouble
+            node.status().await.providers[0].trouble.is_some() == has_trouble
         })
         .await;
     };

@@ -3,8 +3,10 @@
 use crate::program;
 use crate::support;
 use crate::support::dns::Dns;
-use crate::support::{QUICK, STEADY, alive, eventually, get, run, settings, wait_for_members};
-use astromesh_core::api::{Readiness, SeedStatus, SystemStatus};
+use crate::support::{
+    QUICK, Reports, STEADY, TestNode, alive, eventually, get, run, wait_for_members,
+};
+use astromesh_core::api::{Readiness, SeedStatus};
 use astromeshd::Daemon;
 use lab::{DaemonProcess, free_port, ok_if, wrap};
 use maia::Url;
@@ -19,13 +21,14 @@ const SEED: &str = "srv://_maia._tcp.mesh.test";
 /// A node with that seed and these DNS servers.
 async fn node(name: &str, host: &str, port: u16, seed: &str, servers: &[SocketAddr]) -> Daemon {
     let servers: Vec<String> = servers.iter().map(|server| format!("'{server}'")).collect();
-    let spec = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: ['{seed}'], name_servers: [{}]}}",
-        servers.join(", ")
-    );
-    let mut settings = settings(name, &spec);
-    (settings.api.host, settings.api.port) = (host.parse().unwrap(), port);
-    Daemon::start(settings).await.unwrap()
+    TestNode::new(name)
+        .mesh(QUICK)
+        .mesh(&format!("name_servers: [{}]", servers.join(", ")))
+        .seed_url(seed)
+        .host(host)
+        .port(port)
+        .start()
+        .await
 }
 
 async fn node_with_service_seed(name: &str, dns: &Dns) -> Daemon {
@@ -39,8 +42,7 @@ async fn readiness(daemon: &Daemon) -> (u16, String) {
 }
 
 async fn seed_of(daemon: &Daemon) -> SeedStatus {
-    let status: SystemStatus = get(daemon, "/v1/system/status").await.json().unwrap();
-    status.mesh.unwrap().seeds.remove(0)
+    daemon.mesh_status().await.seeds.remove(0)
 }
 
 async fn wait_until_joined(daemon: &Daemon) {

@@ -1,6 +1,6 @@
 //! The file in which a node keeps the addresses of the members.
 
-use crate::support::{QUICK, eventually, member, post, settings};
+use crate::support::{QUICK, TestNode, eventually, member, post};
 use astromeshd::Daemon;
 use std::fs::read_to_string;
 use std::path::Path;
@@ -9,9 +9,12 @@ use tempfile::TempDir;
 
 /// Starts a node that joins `seed`, and waits until its file has the address.
 async fn join(seed: &Daemon, file: &Path) -> Daemon {
-    let (url, path) = (seed.url(), file.display());
-    let spec = format!("mesh: {{enabled: true, {QUICK}, seeds: [{url}], seeds_file: '{path}'}}");
-    let node = Daemon::start(settings("moved", &spec)).await.unwrap();
+    let node = TestNode::new("moved")
+        .mesh(QUICK)
+        .mesh(&format!("seeds_file: '{}'", file.display()))
+        .seed(seed)
+        .start()
+        .await;
     wait_for_address(seed, file).await;
     node
 }

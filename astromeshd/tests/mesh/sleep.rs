@@ -4,7 +4,7 @@ use crate::mesh::key::{assert_never_suspected, client, node};
 use crate::models::continuity::{
     ask, beginning, hear_two, in_order, provider, read, read_on, rest,
 };
-use crate::support::{eventually, get, wait_for_members};
+use crate::support::{QUICK, TestNode, eventually, get, wait_for_members};
 use astromesh_core::api::{MeshStatus, ModelList, SleepAnswer, SleepRequest, SystemStatus};
 use astromesh_core::http::{Body, Client};
 use astromesh_core::report::mesh_summary::{Severity, problems, tally};
@@ -59,17 +59,22 @@ struct Talk {
 
 impl Talk {
     async fn begin(key: (&str, &str)) -> Self {
-        let gateway = "agents: false, inference: false}\napi: {trust_local: true";
-        let gateway = node("gateway", None, gateway, key).await;
+        let member = |name| TestNode::new(name).mesh(QUICK).variables(&[key]);
+        let gateway = member("gateway")
+            .services("agents: false, inference: false")
+            .api("trust_local: true")
+            .start()
+            .await;
         let servers = [Mock::with(&["m"]).await, Mock::with(&["m"]).await];
         let mut nodes = Vec::new();
         for (name, server) in ["desk", "shelf"].into_iter().zip(&servers) {
             server.respond_with(beginning(Step::Hang));
-            let services = format!(
-                "agents: false}}\nproviders: [{}]\nmodels: {{",
-                provider("p", server)
-            );
-            nodes.push(node(name, Some(&gateway), &services, key).await);
+            let node = member(name)
+                .seed(&gateway)
+                .services("agents: false")
+                .provider(&provider("p", server))
+                .spec("models: {}");
+            nodes.push(node.start().await);
         }
         wait_for_members(&[&gateway, &nodes[0], &nodes[1]]).await;
         let mut stream = ask(&gateway, &json!({})).await;
@@ -213,10 +218,15 @@ async fn models_leave_the_memory_of_a_machine_that_its_user_needs() {
     server.has_loaded(vec![answer(200, r#"{"models":[{"name":"m:latest"}]}"#)]);
     server.respond_with(vec![answer(200, r#"{"done":true}"#)]);
     let address = server.address;
-    let ollama = format!(
-        "agents: false}}\nproviders: [{{name: o, type: ollama, base_url: 'http://{address}'}}]\nmodels: {{"
-    );
-    let node = node("desk", None, &ollama, ("ASTROMESH_KEY", &text)).await;
+    let ollama = format!("{{name: o, type: ollama, base_url: 'http://{address}'}}");
+    let node = TestNode::new("desk")
+        .mesh(QUICK)
+        .services("agents: false")
+        .provider(&ollama)
+        .spec("models: {}")
+        .key(&text)
+        .start()
+        .await;
     let wanted = json!({"node_id": "self", "drain": true, "now": true});
     let url = node.url();
     let drained = member.post::<Value>(&url, "/v1/mesh/drain", &wanted);

@@ -3,10 +3,9 @@
 //! The kernel sends a lost packet again on the real clock. A test on the paused clock has to wait for that with `Gate::open_late`.
 
 use crate::support::{
-    PATIENCE, alive, eventually, folder_with_agent, get, node_that_ran, run, settings_in,
-    settings_with, start_node,
+    PATIENCE, Reports, TestNode, alive, eventually, node_that_ran, run, start_node,
 };
-use astromesh_core::api::{RunAnswer, SystemStatus};
+use astromesh_core::api::RunAnswer;
 use astromesh_core::http::Client;
 use astromeshd::Daemon;
 use maia::key::Key;
@@ -15,7 +14,6 @@ use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -23,7 +21,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-const GATEWAY: &str = "services: {agents: false, inference: false}";
+const GATEWAY: &str = "agents: false, inference: false";
 
 /// A server that forwards connections to another one. While it is closed, the system drops the packets that open a connection,
 /// and the client's system sends them again after a second, as if they were lost.
@@ -155,28 +153,18 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duratio
 }
 
 async fn gateway_to(peers: &[SocketAddr]) -> Daemon {
-    let peers = peers.iter().enumerate();
-    let peers: Vec<String> = peers
-        .map(|(number, peer)| format!("{{name: peer-{number}, url: \"http://{peer}\"}}"))
-        .collect();
-    start_node(
-        "gateway",
-        &format!("{GATEWAY}\npeers: [{}]", peers.join(", ")),
-    )
-    .await
+    let mut gateway = TestNode::new("gateway").services(GATEWAY);
+    for (number, peer) in peers.iter().enumerate() {
+        gateway = gateway.peer(&format!("peer-{number}"), format!("http://{peer}"));
+    }
+    gateway.start().await
 }
 
 async fn assert_never_ejected(gateway: &Daemon) {
-    let metrics = String::from_utf8(get(gateway, "/metrics").await.body).unwrap();
+    let metrics = gateway.metrics().await;
     let mut ejections = metrics.lines().filter(|line| line.contains("_ejections"));
     let last = ejections.next_back().unwrap();
     assert!(last.ends_with(" 0"), "{last}");
-}
-
-/// The requests that a node has run.
-async fn ran(node: &Daemon) -> u64 {
-    let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
-    status.requests.total.get("local").copied().unwrap_or(0)
 }
 
 #[tokio::test(start_paused = true)]
@@ -202,13 +190,13 @@ async fn while_a_connection_opens_the_next_node_gets_the_request() {
     }
     gate.open();
     let mut requests = 3;
-    while ran(&slow).await == 0 {
+    while slow.request_count("local").await == 0 {
         run(&gateway, "echo", "hello").await;
         requests += 1;
         assert!(requests < 10_000, "the slow node gets no requests");
     }
     assert_eq!(
-        ran(&slow).await + ran(&good).await,
+        slow.request_count("local").await + good.request_count("local").await,
         requests,
         "each request ran once"
     );
@@ -217,13 +205,18 @@ async fn while_a_connection_opens_the_next_node_gets_the_request() {
 
 #[tokio::test]
 async fn while_a_request_waits_for_a_node_a_new_one_can_run_it() {
-    let gateway = start_node("gateway", &format!("mesh: {{enabled: true}}\n{GATEWAY}")).await;
-    let seed = gateway.url();
-    let mesh = format!("mesh: {{enabled: true, seeds: ['{seed}']");
+    let gateway = TestNode::new("gateway")
+        .in_mesh()
+        .services(GATEWAY)
+        .start()
+        .await;
     let mut gate = Gate::closed(Duration::ZERO).await;
     let address = gate.address();
-    let slow = format!("{mesh}, advertise: 'http://{address}'}}");
-    let slow = start_node("slow", &slow).await;
+    let slow = TestNode::new("slow")
+        .seed(&gateway)
+        .advertise(&format!("http://{address}"))
+        .start()
+        .await;
     gate.target.set(slow.address()).unwrap();
     gate.open();
     eventually("the gateway sees the worker", || alive(&gateway) == 2).await;
@@ -232,11 +225,11 @@ async fn while_a_request_waits_for_a_node_a_new_one_can_run_it() {
     let waiting = run(&gateway, "echo", "hello");
     let join = async {
         let is_waiting = async || {
-            let status: SystemStatus = get(&gateway, "/v1/system/status").await.json().unwrap();
+            let status = gateway.status().await;
             status.requests.forwarded > 0
         };
         eventually("the request waits", is_waiting).await;
-        start_node("new", &format!("{mesh}}}")).await
+        TestNode::new("new").seed(&gateway).start().await
     };
     let (answer, _new) = tokio::join!(waiting, join);
     assert_eq!(node_that_ran(&answer), "new");
@@ -250,13 +243,13 @@ async fn a_lost_packet_delays_a_run_of_an_agent_with_a_server() {
     // The gate accepts the connection that fills its backlog.
     sleep(Duration::from_millis(1)).await;
     let url = format!("http://{}/v1/agents/echo/run", gate.address());
-    let folder = folder_with_agent(
-        "served",
-        &format!("http: {{url: \"{url}\", health: /healthz}}"),
-    );
-    let node = Daemon::start(settings_in(&folder, "solo", ""))
-        .await
-        .unwrap();
+    let node = TestNode::new("solo")
+        .agent(
+            "served",
+            &format!("http: {{url: \"{url}\", health: /healthz}}"),
+        )
+        .start()
+        .await;
     assert_eq!(run(&node, "served", "hello").await.status, 200);
     gate.close().await;
     let (answer, ()) = tokio::join!(run(&node, "served", "hello"), gate.open_late());
@@ -266,23 +259,21 @@ async fn a_lost_packet_delays_a_run_of_an_agent_with_a_server() {
 /// A message takes 300 ms from one node to the other. With TLS, a connection needs two messages and their answers.
 #[tokio::test]
 async fn nodes_that_are_far_apart_serve_each_other() {
-    let key = Key::generate();
-    let key = [("ASTROMESH_KEY", key.expose())];
-    let key = key.each_ref().map(|(name, key)| (*name, key.as_str()));
+    let key = Key::generate().expose();
     let mut gate = Gate::closed(Duration::from_millis(300)).await;
-    let node = async |name, spec: &str| {
-        let spec = format!("limits: {{exchange_timeout: 5s}}\n{spec}");
-        let settings = settings_with(&TempDir::new().unwrap(), name, &spec, &key);
-        Daemon::start(settings).await.unwrap()
+    let node = |name| {
+        TestNode::new(name)
+            .in_mesh()
+            .limits("exchange_timeout: 5s")
+            .key(&key)
     };
-    let gateway = node("gateway", &format!("mesh: {{enabled: true}}\n{GATEWAY}")).await;
-    let (address, seed) = (gate.address(), gateway.url());
-    let mesh = format!("mesh: {{enabled: true, seeds: [{seed}], advertise: \"http://{address}\"}}");
-    let worker = node("worker", &mesh).await;
+    let gateway = node("gateway").services(GATEWAY).start().await;
+    let url = format!("http://{}", gate.address());
+    let worker = node("worker").seed(&gateway).advertise(&url).start().await;
     gate.target.set(worker.address()).unwrap();
     gate.open();
     eventually("the gateway sees the worker", || alive(&gateway) == 2).await;
-    let tls = Tls::new(&key[0].1.parse().unwrap());
+    let tls = Tls::new(&key.parse().unwrap());
     let client = Client::with_key(PATIENCE, Some(tls));
     let (url, query) = (gateway.url(), json!({ "query": "hello" }));
     let answer = client.post::<RunAnswer>(&url, "/v1/agents/echo/run", &query);

@@ -1,7 +1,7 @@
 //! Servers whose models have one name and can do different things: see, speak with certain voices, or take requests without a model.
 
 use crate::support::provider_node::{KEY, node, openai};
-use crate::support::{get, post, post_with};
+use crate::support::{CHAT, get, post, post_with};
 use astromesh_core::api::ServerList;
 use hyper::HeaderMap;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -9,8 +9,6 @@ use lab::servers::raw::{Mock, answer};
 use lab::servers::scripted::{reply_json, text_response};
 use lab::servers::vendors::{ModelServer, model_requests};
 use serde_json::json;
-
-const CHAT: &str = "/v1/chat/completions";
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_cannot_see_gets_no_more_pictures() {

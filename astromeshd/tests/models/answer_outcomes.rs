@@ -8,9 +8,9 @@ mod odd_servers;
 mod passed_on;
 mod unfinished;
 
-use crate::support::{STEADY, eventually, get, settings_in, settle, write_agent};
+use crate::support::{Reports, STEADY, TestNode, eventually, settle};
 use answers::Ending;
-use astromesh_core::api::{MeshHealth, ServerList, ServiceKind};
+use astromesh_core::api::ServiceKind;
 use astromesh_core::model_api::ModelApi;
 use astromeshd::Daemon;
 use clients::{Client, Got};
@@ -31,7 +31,7 @@ struct Mesh {
     nodes: Vec<Daemon>,
     arrivals: Arrivals,
     _servers: Vec<MockServer>,
-    _folder: TempDir,
+    _home: TempDir,
 }
 
 fn model_name(api: ModelApi, ending: Ending) -> String {
@@ -63,7 +63,7 @@ async fn server(name: &'static str, arrivals: Arrivals) -> MockServer {
 impl Mesh {
     /// One node with both servers, or a gateway and a node for each.
     async fn start(models: &[String], has_gateway: bool) -> Self {
-        let folder = TempDir::new().unwrap();
+        let home = TempDir::new().unwrap();
         let arrivals = Arrivals::default();
         let mut servers = Vec::new();
         let mut providers = Vec::new();
@@ -73,27 +73,23 @@ impl Mesh {
             providers.push(format!("{{name: {name}, type: ollama, base_url: '{}', models: {models:?}, apis: {apis:?}, continues: false}}", server.url("")));
             servers.push(server);
         }
+        let mut first = TestNode::new("first").home(home.path().join("home"));
         for model in models {
-            write_agent(
-                folder.path(),
+            first = first.agent(
                 model,
                 &format!("model: {{primary: {{provider: a, model: {model}}}}}"),
             );
         }
-        let mesh = |seed: &str| format!("mesh: {{enabled: true, {STEADY}, seeds: [{seed}]}}");
-        let mut spec = format!("providers: [{}]", providers.join(", "));
         if has_gateway {
-            spec = format!("{}\nservices: {{inference: false}}", mesh(""));
+            first = first.mesh(STEADY).services("inference: false");
+        } else {
+            first = first.providers(&providers);
         }
-        let mut settings = settings_in(&folder, "first", &spec);
-        settings.environment = settings
-            .environment
-            .with_own_file(folder.path().join("home/runtime.yaml"));
-        let mut nodes = vec![Daemon::start(settings).await.unwrap()];
+        let mut nodes = vec![first.start().await];
         if has_gateway {
             for (name, provider) in SERVERS.iter().zip(providers) {
-                let spec = format!("{}\nproviders: [{provider}]", mesh(nodes[0].url().as_str()));
-                nodes.push(crate::support::start_node(name, &spec).await);
+                let node = TestNode::new(name).mesh(STEADY).seed(&nodes[0]);
+                nodes.push(node.provider(&provider).start().await);
             }
             settle(&nodes.iter().collect::<Vec<_>>()).await;
         }
@@ -102,7 +98,7 @@ impl Mesh {
             nodes,
             arrivals,
             _servers: servers,
-            _folder: folder,
+            _home: home,
         }
     }
 
@@ -166,7 +162,7 @@ impl Mesh {
             .iter()
             .find(|it| it.name() == servers[0])
             .unwrap_or(node);
-        let health: MeshHealth = get(owner, "/v1/mesh/health").await.json().unwrap();
+        let health = owner.health().await;
         let replicas = &health.service(ServiceKind::Model, &model).unwrap().replicas;
         let replica = replicas
             .iter()
@@ -182,12 +178,7 @@ impl Mesh {
 
 /// How many requests of clients the views show for this node, and how many of them as failed.
 async fn client_requests(node: &Daemon) -> (u64, u64) {
-    let list: ServerList = get(node, "/v1/mesh/servers").await.json().unwrap();
-    let own = list
-        .nodes
-        .into_iter()
-        .find(|it| it.node == node.name())
-        .unwrap();
+    let own = node.own_servers().await;
     own.clients
         .map_or((0, 0), |it| (it.traffic.requests, it.traffic.errors))
 }

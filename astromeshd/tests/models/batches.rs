@@ -8,10 +8,9 @@ mod servers;
 mod shutdown;
 
 use crate::support::{
-    QUICK, client, eventually, folder_with_agent, kill_and_wait, post_with, settings_with,
-    wait_for_members,
+    QUICK, TestNode, bearer, client, eventually, folder_with_agent, kill_and_wait, post_with,
+    send_request, wait_for_members,
 };
-use astromesh_core::config::settings::Settings;
 use astromesh_core::http::{Answer, empty, full};
 use astromeshd::Daemon;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
@@ -52,38 +51,28 @@ impl Mesh {
 
     /// Starts a node that keeps its lists in `home`.
     async fn start(&self, name: &str, home: &TempDir, seeds: &[&Daemon]) -> Daemon {
-        Daemon::start(self.settings(name, home, seeds))
-            .await
-            .unwrap()
+        self.node(name, home, seeds).start().await
     }
 
-    fn settings(&self, name: &str, home: &TempDir, seeds: &[&Daemon]) -> Settings {
-        let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
-        let (provider, more, seeds) = (&self.provider, &self.spec, seeds.join(", "));
-        let spec = format!(
-            "providers: [{provider}]\n{more}\nmesh: {{enabled: true, {}, seeds: [{seeds}]}}",
-            self.timeouts
-        );
-        let variables = [("ASTROMESH_KEY", &*self.keys.expose())];
-        let mut settings = settings_with(&self.agents, name, &spec, &variables);
-        let own_file = home.path().join("runtime.yaml");
-        settings.environment = settings.environment.with_own_file(own_file);
-        settings
+    fn node(&self, name: &str, home: &TempDir, seeds: &[&Daemon]) -> TestNode {
+        TestNode::new(name)
+            .mesh(self.timeouts)
+            .seeds(seeds)
+            .provider(&self.provider)
+            .spec(&self.spec)
+            .key(&self.keys.expose())
+            .folder(&self.agents)
+            .home(home)
     }
 
     fn headers(&self, client: &str) -> HeaderMap {
         let scopes = [Scope::Models, Scope::Run, Scope::Read];
         let token = self.keys.sign_token(client, scopes).unwrap();
-        let token = HeaderValue::from_str(&format!("Bearer {token}")).unwrap();
-        HeaderMap::from_iter([(AUTHORIZATION, token)])
+        bearer(&token)
     }
 
     async fn call(&self, name: &str, node: &Daemon, method: Method, path: &str) -> Answer {
-        let mut request = Request::new(empty());
-        *request.method_mut() = method;
-        *request.uri_mut() = path.parse().unwrap();
-        *request.headers_mut() = self.headers(name);
-        client().send_request(&node.url(), request).await.unwrap()
+        send_request(&node.url(), method, path, empty(), self.headers(name)).await
     }
 
     async fn post_form(&self, name: &str, node: &Daemon, form: Vec<u8>) -> Answer {

@@ -4,12 +4,11 @@
 mod complete_answers;
 mod restarts;
 
-use crate::support::provider_node::{node, node_with, settings};
+use crate::support::provider_node::{node, node_with};
 use crate::support::{
-    PATIENCE, QUICK, eventually, folder_with_agent, get, member, open, settings_in, settle,
+    CHAT, PATIENCE, QUICK, Reports, TestNode, eventually, get, member, open, settle,
     wait_for_members,
 };
-use astromesh_core::api::SystemStatus;
 use astromesh_core::http::Body;
 use astromesh_core::report::mesh_summary;
 use astromesh_models::Providers;
@@ -20,8 +19,6 @@ use hyper::Response;
 use lab::servers::raw::{Mock, ReceivedRequest, Step, answer, end, part, stream};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
-
-const CHAT: &str = "/v1/chat/completions";
 
 /// An event of Chat Completions of the answer `id`.
 fn event(id: &str, delta: &Value) -> Step {
@@ -198,8 +195,7 @@ async fn another_server_finishes_the_sentence() {
         let asked = json_of(&second.only());
         assert_eq!(asked["messages"][1]["content"], "One two ");
         assert_eq!(asked["max_tokens"], 7);
-        let metrics = get(&node, "/metrics").await;
-        let metrics = String::from_utf8_lossy(&metrics.body).into_owned();
+        let metrics = node.metrics().await;
         let is_counted = |line: &str| line.contains("\"continued\"") && line.ends_with(" 1");
         assert!(metrics.lines().any(is_counted), "{metrics}");
     }
@@ -272,8 +268,7 @@ async fn what_cannot_go_on_ends_with_the_reason() {
         assert!(!got.is_complete && got.text == "One two ", "{got:?}");
         assert!(got.error.contains(reason), "{got:?}");
         assert!(second.requests().is_empty(), "{then:?}");
-        let metrics = get(&node, "/metrics").await;
-        let metrics = String::from_utf8_lossy(&metrics.body).into_owned();
+        let metrics = node.metrics().await;
         let is_counted = |line: &str| line.contains("\"lost\"") && line.ends_with(" 1");
         assert!(metrics.lines().any(is_counted), "{metrics}");
     }
@@ -437,11 +432,13 @@ async fn a_sentence_outlives_its_node() {
     let gateway = member("gateway", &[], "api: true").await;
     let mut nodes = Vec::new();
     for (name, server) in ["one", "other"].into_iter().zip(&servers) {
-        let services = format!(
-            "inference: true}}\nproviders: [{}]\ndefaults: {{echo: false",
-            provider("p", server)
-        );
-        nodes.push(member(name, &[&gateway], &services).await);
+        let node = TestNode::new(name)
+            .mesh(QUICK)
+            .seed(&gateway)
+            .services("inference: true")
+            .provider(&provider("p", server))
+            .without_echo();
+        nodes.push(node.start().await);
     }
     wait_for_members(&[&gateway, &nodes[0], &nodes[1]]).await;
     let mut stream = ask(&gateway, &json!({})).await;
@@ -452,8 +449,7 @@ async fn a_sentence_outlives_its_node() {
     nodes.remove(place).kill().await;
     let got = read_on(stream, heard).await;
     assert_eq!(got.text, "One two three", "{got:?}");
-    let status: SystemStatus = get(&gateway, "/v1/system/status").await.json().unwrap();
-    let mesh = status.mesh.unwrap();
+    let mesh = gateway.mesh_status().await;
     let [from, to] = [place, 1 - place].map(|place| ["one/p", "other/p"][place]);
     let text = format!("{from} broke off 1 answer; {to} went on");
     let problems = mesh_summary::problems(&mesh);
@@ -470,17 +466,19 @@ async fn the_only_node_continues_when_it_is_back() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(beginning(Step::Hang));
     let gateway = member("gateway", &[], "api: true").await;
-    let services = format!(
-        "inference: true}}\nproviders: [{}]\ndefaults: {{echo: false",
-        provider("p", &server)
-    );
-    let worker = member("worker", &[&gateway], &services).await;
+    let node = TestNode::new("worker")
+        .mesh(QUICK)
+        .seed(&gateway)
+        .services("inference: true")
+        .provider(&provider("p", &server))
+        .without_echo();
+    let worker = node.clone().start().await;
     wait_for_members(&[&gateway, &worker]).await;
     let mut stream = ask(&gateway, &json!({})).await;
     let heard = hear_two(&mut stream).await;
     server.respond_with(rest());
     worker.kill().await;
-    let _again = member("worker", &[&gateway], &services).await;
+    let _again = node.start().await;
     let got = read_on(stream, heard).await;
     assert_eq!(got.text, "One two three", "{got:?}");
     assert!(got.is_complete, "{got:?}");
@@ -494,15 +492,20 @@ async fn a_lost_answer_is_a_problem_of_the_mesh() {
         "{{name: p, base_url: 'http://{}/v1', continues: false}}",
         server.address
     );
-    let services = format!("inference: true}}\nproviders: [{provider}]\ndefaults: {{echo: false");
-    let node = member("one", &[], &services).await;
+    let node = TestNode::new("one")
+        .mesh(QUICK)
+        .services("inference: true")
+        .provider(&provider)
+        .without_echo()
+        .start()
+        .await;
     let stream = ask(&node, &json!({})).await;
     server.go_on();
     let got = read(stream).await;
     let reason = "none that has \"m\" can continue an answer";
     assert!(got.error.starts_with("one/p broke off"), "{got:?}");
     assert!(got.error.contains(reason), "{got:?}");
-    let status: SystemStatus = get(&node, "/v1/system/status").await.json().unwrap();
+    let status = node.status().await;
     let problems = mesh_summary::problems(&status.mesh.unwrap());
     let is_named =
         |text: &str| text.starts_with("1 answer of one/p lost") && text.ends_with(reason);
@@ -515,8 +518,11 @@ async fn the_first_description_says_what_a_server_continues() {
     let list = r#"{"data":[{"id":"m","owned_by":"llamacpp"}]}"#;
     server.respond_to_list_with(vec![answer(200, list)]);
     let provider = format!("{{name: p, base_url: 'http://{}/v1'}}", server.address);
-    let spec = format!("defaults: {{echo: false}}\nproviders: [{provider}]");
-    let settings = settings("solo", &spec, &[]);
+    let settings = TestNode::new("solo")
+        .without_echo()
+        .provider(&provider)
+        .default_stop_delay()
+        .settings();
     let providers = Providers::new(&settings);
     providers.refresh().await;
     let [described] = &providers.servers()[..] else {
@@ -533,14 +539,15 @@ async fn the_first_description_says_what_a_server_continues() {
 async fn a_streamed_run_outlives_its_node() {
     let servers = two_servers(&Step::Hang).await;
     let gateway = member("gateway", &[], "agents: false, inference: false").await;
-    let folder = folder_with_agent("ana", "model: {primary: {provider: p, model: m}}");
     let mut workers = Vec::new();
     for (name, server) in ["one", "other"].into_iter().zip(&servers) {
-        let (seed, provider) = (gateway.url(), provider("p", server));
-        let spec =
-            format!("mesh: {{enabled: true, {QUICK}, seeds: ['{seed}']}}\nproviders: [{provider}]");
-        let worker = Daemon::start(settings_in(&folder, name, &spec)).await;
-        workers.push(worker.unwrap());
+        let provider = provider("p", server);
+        let worker = TestNode::new(name)
+            .mesh(QUICK)
+            .seed(&gateway)
+            .provider(&provider)
+            .agent("ana", "model: {primary: {provider: p, model: m}}");
+        workers.push(worker.start().await);
     }
     wait_for_members(&[&gateway, &workers[0], &workers[1]]).await;
     // The gateway then knows which workers can go on with a run.
@@ -576,13 +583,24 @@ async fn an_answer_that_reaches_a_limit_ends_with_its_name() {
     for limit in ["node_answer_timeout", "node_idle_timeout"] {
         let server = Mock::with(&["m"]).await;
         server.respond_with(beginning(Step::Hang));
-        let services = format!(
-            "inference: true}}\nproviders: [{{name: p, base_url: 'http://{}/v1', continues: false}}]\ndefaults: {{echo: false",
+        let provider = format!(
+            "{{name: p, base_url: 'http://{}/v1', continues: false}}",
             server.address
         );
-        let worker = member("one", &[], &services).await;
-        let services = format!("inference: false}}\nlimits: {{{limit}: 6s");
-        let gateway = member("gateway", &[&worker], &services).await;
+        let worker = TestNode::new("one")
+            .mesh(QUICK)
+            .services("inference: true")
+            .provider(&provider)
+            .without_echo()
+            .start()
+            .await;
+        let gateway = TestNode::new("gateway")
+            .mesh(QUICK)
+            .seed(&worker)
+            .services("inference: false")
+            .limits(&format!("{limit}: 6s"))
+            .start()
+            .await;
         settle(&[&gateway, &worker]).await;
         let error = read(ask(&gateway, &json!({})).await).await.error;
         assert!(error.contains(&format!("6s (limits.{limit})")), "{error}");

@@ -1,9 +1,9 @@
 //! Tests how models come to machines, with stand-ins for Ollama.
 
 use crate::support::{
-    QUICK, STEADY, client, eventually, get, post, settings_with, start_node, wait_for_members,
+    QUICK, Reports, STEADY, TestNode, client, eventually, get, post, wait_for_members,
 };
-use astromesh_core::api::{PullProgress, ServerList};
+use astromesh_core::api::PullProgress;
 use astromesh_core::http::Answer;
 use astromesh_core::streams::json_lines::JsonLines;
 use astromeshd::Daemon;
@@ -13,7 +13,6 @@ use maia::key::Key;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -25,7 +24,6 @@ const MB: u64 = 1_000_000;
 struct Machine {
     ollama: Ollama,
     node: Daemon,
-    _folder: TempDir,
 }
 
 impl Machine {
@@ -41,16 +39,12 @@ impl Machine {
     }
 
     async fn with(ollama: Ollama, name: &str, models: &str, key: &str, seeds: &[&Self]) -> Self {
-        let (node, folder) = node(&ollama.url(), name, models, key, seeds).await;
+        let node = node(&ollama.url(), name, models, key, seeds).await;
         eventually("the node knows its server", async || {
-            servers(&node).await.nodes[0].storage.is_some()
+            node.servers().await.nodes[0].storage.is_some()
         })
         .await;
-        Self {
-            ollama,
-            node,
-            _folder: folder,
-        }
+        Self { ollama, node }
     }
 
     /// Has the mesh pull a model, and returns the lines.
@@ -60,22 +54,19 @@ impl Machine {
 }
 
 /// A node with the Ollama at `url`.
-async fn node(
-    url: &str,
-    name: &str,
-    models: &str,
-    key: &str,
-    seeds: &[&Machine],
-) -> (Daemon, TempDir) {
-    let seeds: Vec<_> = seeds.iter().map(|it| it.node.url().to_string()).collect();
-    let seeds = seeds.join(", ");
+async fn node(url: &str, name: &str, models: &str, key: &str, seeds: &[&Machine]) -> Daemon {
     let times = if lab::is_paused() { QUICK } else { STEADY };
-    let spec = format!(
-        "api: {{trust_local: true}}\nproviders: [{{name: ollama, type: ollama, base_url: '{url}'}}]\nmodels: {{{models}}}\nmesh: {{enabled: true, {times}, seeds: [{seeds}]}}"
-    );
-    let folder = TempDir::new().unwrap();
-    let settings = settings_with(&folder, name, &spec, &[("ASTROMESH_KEY", key)]);
-    (Daemon::start(settings).await.unwrap(), folder)
+    TestNode::new(name)
+        .mesh(times)
+        .seed_urls(seeds.iter().map(|it| it.node.url()))
+        .api("trust_local: true")
+        .provider(&format!(
+            "{{name: ollama, type: ollama, base_url: '{url}'}}"
+        ))
+        .spec(&format!("models: {{{models}}}"))
+        .key(key)
+        .start()
+        .await
 }
 
 fn lines(answer: &Answer) -> Vec<PullProgress> {
@@ -93,10 +84,6 @@ fn refusal(lines: &[PullProgress]) -> (&str, Vec<&str>) {
 
 fn is_success(lines: &[PullProgress]) -> bool {
     lines.last().is_some_and(|line| line.status == "success")
-}
-
-async fn servers(node: &Daemon) -> ServerList {
-    get(node, "/v1/mesh/servers").await.json().unwrap()
 }
 
 fn library() -> OllamaLibrary {
@@ -120,7 +107,7 @@ async fn a_program_on_the_machine_pulls_as_from_ollama() {
     // Everybody can use the model at once.
     let list = get(&machine.node, "/v1/models").await;
     assert!(String::from_utf8_lossy(&list.body).contains("fox:latest"));
-    let size = servers(&machine.node).await.nodes[0].model_size("fox");
+    let size = machine.node.servers().await.nodes[0].model_size("fox");
     assert_eq!(size, Some(2 * MB + 200));
     assert_eq!(machine.ollama.models(), ["fox:latest"]);
 
@@ -154,7 +141,7 @@ async fn a_machine_never_gets_more_than_its_owner_permits() {
     assert!(machine.ollama.models().is_empty());
     assert!(machine.ollama.bytes() < 2 * MB, "the download has stopped");
     assert!(is_success(&machine.pull(&json!({"model": "fox"})).await));
-    let storage = servers(&machine.node).await.nodes[0].storage.unwrap();
+    let storage = machine.node.servers().await.nodes[0].storage.unwrap();
     assert_eq!(storage.limit_bytes, Some(3 * MB));
 }
 
@@ -175,13 +162,13 @@ async fn the_mesh_takes_the_machine_with_the_most_room_that_is_permitted() {
     desk.node.stop().await;
     tower.node.stop().await;
     drop((desk.ollama, tower.ollama));
-    let key_of_both = [("ASTROMESH_KEY", key.as_str())];
-    let spec = format!(
-        "api: {{trust_local: true}}\nmesh: {{enabled: true, {QUICK}, seeds: [{}]}}",
-        laptop.node.url()
-    );
-    let settings = settings_with(&TempDir::new().unwrap(), "gate", &spec, &key_of_both);
-    let gateway = Daemon::start(settings).await.unwrap();
+    let gateway = TestNode::new("gate")
+        .mesh(QUICK)
+        .seed(&laptop.node)
+        .api("trust_local: true")
+        .key(&key)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &laptop.node]).await;
     let refused = lines(&post(&gateway, "/api/pull", r#"{"model": "fox"}"#).await);
     let (reason, undecided) = refusal(&refused);
@@ -233,7 +220,7 @@ async fn two_machines(library: &OllamaLibrary, models: &str) -> [Machine; 2] {
     let second = Machine::start("laptop", library, models, &key, &[&first]).await;
     wait_for_members(&[&first.node, &second.node]).await;
     eventually("the other node knows the model", async || {
-        let nodes = servers(&second.node).await.nodes;
+        let nodes = second.node.servers().await.nodes;
         // The first list of a node that has just started may lack its storage, and such a node is no source of models.
         nodes[0].storage.is_some() && nodes[0].model_size("own").is_some()
     })
@@ -346,7 +333,7 @@ async fn a_server_that_stops_during_a_transfer_keeps_no_name_of_it() {
     // A request for an unknown model has the node look again.
     post(&desk.node, "/api/show", r#"{"model": "unknown"}"#).await;
     eventually("the laptop knows the model", async || {
-        let nodes = servers(&laptop.node).await.nodes;
+        let nodes = laptop.node.servers().await.nodes;
         nodes[0].model_size("long").is_some()
     })
     .await;
@@ -391,7 +378,7 @@ async fn two_machines_get_a_model_by_one_command_and_the_second_one_from_the_fir
     let tower = Machine::start("tower", &library, "disk: 6MB", &key, &[&desk]).await;
     wait_for_members(&[&desk.node, &tower.node]).await;
     eventually("both nodes can be managed", async || {
-        let nodes = servers(&desk.node).await.nodes;
+        let nodes = desk.node.servers().await.nodes;
         nodes.len() == 2 && nodes.iter().all(|node| node.storage.is_some())
     })
     .await;
@@ -442,7 +429,7 @@ async fn a_model_that_a_person_has_deleted_does_not_come_back_by_itself() {
     eventually("the laptop knows the room of the desk", async || {
         // A request for an unknown model has the node look again.
         post(&desk.node, "/api/show", r#"{"model": "unknown"}"#).await;
-        let nodes = servers(&laptop.node).await.nodes;
+        let nodes = laptop.node.servers().await.nodes;
         nodes[0].storage.is_some() && nodes[0].model_size("fox").is_none()
     })
     .await;
@@ -467,10 +454,10 @@ async fn a_model_that_has_answered_is_known_to_be_in_memory() {
     let body = json!({"model": "own", "prompt": "hi", "stream": false});
     let answer = post(&machine.node, "/api/generate", &body.to_string()).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
-    let nodes = servers(&machine.node).await.nodes;
+    let nodes = machine.node.servers().await.nodes;
     let server = &nodes[0].models[0];
     assert!(server.unloaded.is_empty() && server.loaded.contains_key("own:latest"));
-    let list: Value = get(&machine.node, "/api/ps").await.json().unwrap();
+    let list = machine.node.get_json("/api/ps").await;
     assert_eq!(list["models"][0]["context_length"], 4_096, "{list}");
 }
 
@@ -485,7 +472,7 @@ async fn a_list_from_before_a_model_was_loaded_does_not_count_after_its_answer()
         ollama.add("own", &[MB]);
         let machine = Machine::with(ollama, "box", "", "", &[]).await;
         let unloaded = async || {
-            let nodes = servers(&machine.node).await.nodes;
+            let nodes = machine.node.servers().await.nodes;
             nodes[0].models[0].unloaded.len()
         };
         eventually("the node has a list", async || unloaded().await == 1).await;
@@ -516,7 +503,7 @@ async fn check_warm_copy(model: &str, path: &str, request: &Value) {
     let [with, without] = machines;
     assert!(with.ollama.loaded().len() == 1 && without.ollama.loaded().is_empty());
     eventually("the other node knows it", async || {
-        let nodes = servers(&without.node).await.nodes;
+        let nodes = without.node.servers().await.nodes;
         let servers = nodes.iter().flat_map(|node| &node.models);
         servers.map(|server| server.unloaded.len()).sum::<usize>() == 3
     })
@@ -558,7 +545,7 @@ async fn a_machine_that_has_just_joined_can_be_named() {
             tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
         }
     });
-    let (laptop, _folder) = node(&url, "laptop", "", &key, &[&desk]).await;
+    let laptop = node(&url, "laptop", "", &key, &[&desk]).await;
     wait_for_members(&[&desk.node, &laptop]).await;
     let seen = desk.pull(&json!({"model": "fox", "on": ["laptop"]})).await;
     assert!(is_success(&seen), "{seen:?}");
@@ -590,17 +577,20 @@ async fn a_pull_is_not_obeyed_by_another_machine_at_the_address() {
     let other = Machine::start("other", &library, "disk: 1GB", "", &[&desk]).await;
     let relay = lab::listen();
     let ollama = Ollama::start(&library).await;
-    let spec = format!(
-        "providers: [{{name: ollama, type: ollama, base_url: '{}'}}]\nmesh: {{enabled: true, {QUICK}, seeds: [{}], advertise: 'http://{}'}}",
-        ollama.url(),
-        desk.node.url(),
-        relay.local_addr().unwrap()
-    );
-    let laptop = start_node("laptop", &spec).await;
+    let laptop = TestNode::new("laptop")
+        .mesh(QUICK)
+        .seed(&desk.node)
+        .advertise(&format!("http://{}", relay.local_addr().unwrap()))
+        .provider(&format!(
+            "{{name: ollama, type: ollama, base_url: '{}'}}",
+            ollama.url()
+        ))
+        .start()
+        .await;
     let relay = tokio::spawn(divert_pulls(relay, laptop.address(), other.node.address()));
     wait_for_members(&[&desk.node, &other.node, &laptop]).await;
     eventually("desk knows all servers", async || {
-        let nodes = servers(&desk.node).await.nodes;
+        let nodes = desk.node.servers().await.nodes;
         nodes.len() == 3 && nodes.iter().all(|node| node.storage.is_some())
     })
     .await;
@@ -625,7 +615,7 @@ async fn the_lists_are_whole_when_a_server_starts_after_its_node() {
     get(&machine.node, "/v1/models").await;
     machine.ollama.start_again().await;
     let size = async |model: &str| {
-        let list: Value = get(&machine.node, "/api/tags").await.json().unwrap();
+        let list = machine.node.get_json("/api/tags").await;
         let mut models = list["models"].as_array().unwrap().iter();
         models.find(|it| it["name"] == model)?["size"].as_u64()
     };
@@ -657,9 +647,9 @@ async fn commands_of_ollama_work_through_the_mesh() {
     let desk = Machine::with(ollama, "desk", "", &key, &[]).await;
     let laptop = Machine::start("laptop", &library, "", &key, &[&desk]).await;
     wait_for_members(&[&desk.node, &laptop.node]).await;
-    let has = |node, name: &'static str, copies| async move {
+    let has = async |node: &Daemon, name: &str, copies| {
         eventually("the node knows who has the model", async || {
-            let nodes = servers(node).await.nodes;
+            let nodes = node.servers().await.nodes;
             nodes
                 .iter()
                 .filter(|node| node.model_size(name).is_some())
@@ -672,7 +662,7 @@ async fn commands_of_ollama_work_through_the_mesh() {
     let seen = desk.pull(&json!({"model": "own", "on": ["laptop"]})).await;
     assert!(is_success(&seen), "{seen:?}");
     // The next command knows it.
-    let nodes = servers(&desk.node).await.nodes;
+    let nodes = desk.node.servers().await.nodes;
     assert!(nodes.iter().all(|node| node.model_size("own").is_some()));
 
     // `ollama cp`

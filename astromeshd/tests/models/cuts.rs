@@ -7,7 +7,7 @@ mod client;
 mod forms;
 
 use crate::support::provider_node::node;
-use crate::support::{PATIENCE, eventually, open, settle, start_node};
+use crate::support::{PATIENCE, TestNode, eventually, open, settle};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::row::Tokens;
 use astromesh_core::random;
@@ -187,19 +187,21 @@ impl Cut<'_> {
 }
 
 async fn gateway() -> Daemon {
-    start_node(
-        "gateway",
-        "mesh: {enabled: true}\nservices: {inference: false}",
-    )
-    .await
+    TestNode::new("gateway")
+        .in_mesh()
+        .services("inference: false")
+        .start()
+        .await
 }
 
 async fn worker(name: &str, model: &Arc<KnownText>, gateway: &Daemon) -> Daemon {
-    let (seed, provider) = (gateway.url(), model.start_server("p").await);
-    let spec = format!(
-        "mesh: {{enabled: true, seeds: ['{seed}']}}\nproviders: [{provider}]\ndefaults: {{echo: false}}"
-    );
-    start_node(name, &spec).await
+    let provider = model.start_server("p").await;
+    TestNode::new(name)
+        .seed(gateway)
+        .provider(&provider)
+        .without_echo()
+        .start()
+        .await
 }
 
 /// Runs the cuts one by one at the first of these `nodes`.

@@ -1,15 +1,13 @@
 //! Model requests to any node, answered by the built-in model `echo`.
 
 use crate::support::{
-    client, get, member, post, post_with, settings_with, start_node, wait_for_members,
+    CHAT, Reports, TestNode, bearer, get, get_with, member, post, post_with, start_node,
+    wait_for_members,
 };
 use astromesh_core::http::Answer;
-use astromeshd::Daemon;
-use hyper::{HeaderMap, Request};
 use maia::key::{Key, Keys, Scope};
 use serde_json::{Value, json};
 
-const CHAT: &str = "/v1/chat/completions";
 const MESSAGES: &str = "/v1/messages";
 
 fn hello(model: &str) -> String {
@@ -215,13 +213,9 @@ async fn the_model_list_has_the_fields_of_openai_and_anthropic() {
     assert_eq!(post(&without, CHAT, &hello("echo")).await.status, 404);
 }
 
-async fn without_inference(name: &str, seeds: &[&Daemon]) -> Daemon {
-    member(name, seeds, "inference: false").await
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_node_without_inference_forwards_model_requests() {
-    let gateway = without_inference("gateway", &[]).await;
+    let gateway = member("gateway", &[], "inference: false").await;
     let none = post(&gateway, CHAT, &hello("echo")).await;
     assert_eq!(
         (none.status.as_u16(), &body_json(&none)["error"]["type"]),
@@ -249,13 +243,13 @@ async fn agents_are_models_for_chat_programs() {
     let gateway = member("gateway", &[], "agents: false").await;
     let worker = member("worker", &[&gateway], "api: false").await;
     wait_for_members(&[&gateway, &worker]).await;
-    let list: Value = get(&gateway, "/v1/models").await.json().unwrap();
+    let list = gateway.get_json("/v1/models").await;
     assert_eq!(list["first_id"], "agent/echo");
     let chat = |stream: bool| {
         let messages = json!([{"role": "user", "content": "one two three four five"}]);
         json!({"model": "agent/echo", "stream": stream, "messages": messages}).to_string()
     };
-    let whole = post(&gateway, "/v1/chat/completions", &chat(false)).await;
+    let whole = post(&gateway, CHAT, &chat(false)).await;
     assert_eq!(whole.status, 200);
     assert_eq!(whole.headers["x-astromesh-routed-to"], "worker");
     let whole: Value = whole.json().unwrap();
@@ -266,7 +260,7 @@ async fn agents_are_models_for_chat_programs() {
         (&json!("stop"), &json!(10))
     );
 
-    let stream = post(&gateway, "/v1/chat/completions", &chat(true)).await;
+    let stream = post(&gateway, CHAT, &chat(true)).await;
     let stream = String::from_utf8(stream.body).unwrap();
     let events = stream
         .lines()
@@ -281,7 +275,7 @@ async fn agents_are_models_for_chat_programs() {
     assert!(stream.ends_with("data: [DONE]\n\n"), "{stream}");
 
     let unknown = chat(false).replace("agent/echo", "agent/nobody");
-    let answer = post(&gateway, "/v1/chat/completions", &unknown).await;
+    let answer = post(&gateway, CHAT, &unknown).await;
     let error: Value = answer.json().unwrap();
     assert_eq!(answer.status, 404);
     assert!(
@@ -329,24 +323,17 @@ async fn background_tasks_of_a_chat_program_run_no_agent() {
 #[tokio::test(start_paused = true)]
 async fn a_token_for_models_neither_lists_nor_runs_agents() {
     let key = Key::generate();
-    let folder = tempfile::TempDir::new().unwrap();
     let exposed = key.expose().to_string();
-    let node = settings_with(&folder, "node", "", &[("ASTROMESH_KEY", &exposed)]);
-    let node = Daemon::start(node).await.unwrap();
+    let node = TestNode::new("node").key(&exposed).start().await;
     let body = hello("agent/echo");
     for (scopes, status, is_listed) in [
         (vec![Scope::Models], 403, false),
         (vec![Scope::Models, Scope::Run], 200, true),
     ] {
         let token = Keys::from(key.clone()).sign_token("ui", scopes).unwrap();
-        let mut headers = HeaderMap::new();
-        headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
-        let answer = post_with(&node.url(), CHAT, &body, headers.clone()).await;
+        let answer = post_with(&node.url(), CHAT, &body, bearer(&token)).await;
         assert_eq!(answer.status, status);
-        let mut request = Request::new(astromesh_core::http::empty());
-        *request.uri_mut() = "/v1/models".parse().unwrap();
-        *request.headers_mut() = headers;
-        let list = client().send_request(&node.url(), request).await.unwrap();
+        let list = get_with(&node, "/v1/models", bearer(&token)).await;
         let list = String::from_utf8(list.body).unwrap();
         assert_eq!(list.contains("agent/echo"), is_listed, "{list}");
     }

@@ -1,7 +1,8 @@
 //! What a node makes of the list of a llama.cpp: its aliases, its command line, and its form of `/tokenize`.
 
-use crate::support::chats::CHAT;
-use crate::support::{STEADY, eventually, get, post, settle, start_node, steady_member};
+use crate::support::{
+    CHAT, Reports, STEADY, TestNode, eventually, get, post, settle, steady_member,
+};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, reply};
 use serde_json::{Value, json};
@@ -19,11 +20,12 @@ async fn mesh(entries: &[Value]) -> (Vec<Daemon>, Vec<MockServer>) {
             reply(200, "application/json", body.to_string())
         })
         .await;
-        let (seed, url) = (nodes[0].url(), server.url("/v1"));
-        let spec = format!(
-            "mesh: {{enabled: true, {STEADY}, seeds: [{seed}]}}\nproviders: [{{name: p, base_url: '{url}'}}]"
-        );
-        nodes.push(start_node(&format!("n{number}"), &spec).await);
+        let url = server.url("/v1");
+        let node = TestNode::new(&format!("n{number}"))
+            .mesh(STEADY)
+            .seed(&nodes[0])
+            .provider(&format!("{{name: p, base_url: '{url}'}}"));
+        nodes.push(node.start().await);
         servers.push(server);
     }
     settle(&nodes.iter().collect::<Vec<_>>()).await;
@@ -57,7 +59,7 @@ async fn the_list_begins_with_a_real_model_and_has_no_command_line() {
     let (nodes, _servers) =
         mesh(&[json!({"id": "llama", "owned_by": "llamacpp", "status": status, "meta": meta})])
             .await;
-    let list: Value = get(&nodes[0], "/v1/models").await.json().unwrap();
+    let list = nodes[0].get_json("/v1/models").await;
     assert_eq!([&list["first_id"], &list["last_id"]], ["llama", "echo"]);
     assert_eq!(
         list["data"][0]["status"],

@@ -1,21 +1,21 @@
 //! What one client does changes nothing for the others, and vectors for one name come from one model.
 
 use crate::support::provider_node::{KEY, node};
-use crate::support::{QUICK, eventually, get, post, post_with, wait_for_members};
+use crate::support::{
+    CHAT, QUICK, Reports, TestNode, eventually, post, post_with, wait_for_members,
+};
 use astromesh_core::http::{Answer, Body, Client};
 use astromeshd::Daemon;
 use hyper::{HeaderMap, Method, Response};
 use lab::ok_if;
 use lab::servers::scripted::{MockServer, ReceivedRequest, reply_json, text_response};
 use lab::servers::vendors::{ModelServer, model_requests};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
-
-const CHAT: &str = "/v1/chat/completions";
 
 fn question(text: &str) -> String {
     json!({"model": "m", "messages": [{"role": "user", "content": text}]}).to_string()
@@ -53,7 +53,7 @@ async fn a_client_that_leaves_moves_only_its_own_next_try() {
         false => "one",
     };
     let server = eventually("the request is cancelled", async || {
-        let list: Value = get(&node, "/v1/mesh/servers").await.json().unwrap();
+        let list = node.get_json("/v1/mesh/servers").await;
         let servers = list["nodes"][0]["models"].as_array().unwrap().iter();
         let mut servers = servers.filter(|server| server["name"] == first);
         let server = servers.next().unwrap();
@@ -115,13 +115,11 @@ async fn with_ollama(name: &str, models: &[&str], seeds: &[&Daemon]) -> (Daemon,
     let server = ModelServer::Ollama
         .start_with(models, |_, _| vectors(0.1))
         .await;
-    let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
-    let spec = format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: [{}]}}\nproviders: [{}]",
-        seeds.join(", "),
-        ModelServer::Ollama.provider("ollama", &server)
-    );
-    (crate::support::start_node(name, &spec).await, server)
+    let node = TestNode::new(name)
+        .mesh(QUICK)
+        .seeds(seeds)
+        .provider(&ModelServer::Ollama.provider("ollama", &server));
+    (node.start().await, server)
 }
 
 #[tokio::test(start_paused = true)]

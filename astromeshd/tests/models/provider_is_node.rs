@@ -1,8 +1,6 @@
 //! A provider whose URL leads to a node. vLLM and a node both take port 8000 by default, so this mistake is easy to make.
 
-use crate::support::chats::CHAT;
-use crate::support::{STEADY, eventually, get, post, settings, start_node};
-use astromesh_core::api::ServerList;
+use crate::support::{CHAT, Reports, STEADY, TestNode, eventually, post};
 use astromeshd::Daemon;
 use lab::ok_if;
 use lab::servers::engine::{Kind, Server};
@@ -10,8 +8,13 @@ use lab::servers::raw::{Mock, answer};
 use serde_json::json;
 
 async fn member(name: &str, mesh: &str, seed: Option<&Daemon>, provider: &str) -> Daemon {
-    let seed = seed.map(|seed| seed.url().to_string()).unwrap_or_default();
-    start_node(name, &format!("mesh: {{enabled: true, name: {mesh}, {STEADY}, seeds: [{seed}]}}\nproviders: [{provider}]")).await
+    TestNode::new(name)
+        .mesh(STEADY)
+        .mesh(&format!("name: {mesh}"))
+        .seeds(seed.as_slice())
+        .provider(provider)
+        .start()
+        .await
 }
 
 async fn chat_status(node: &Daemon) -> u16 {
@@ -22,12 +25,7 @@ async fn chat_status(node: &Daemon) -> u16 {
 /// Waits until the provider of `node` is reported as the node `name`, and has no model.
 async fn wait_for_report(node: &Daemon, name: &str) {
     eventually("the provider is reported", async || {
-        let list: ServerList = get(node, "/v1/mesh/servers").await.json().unwrap();
-        let own = list
-            .nodes
-            .into_iter()
-            .find(|it| it.node == node.name())
-            .unwrap();
+        let own = node.own_servers().await;
         let server = own.models.into_iter().find(|it| it.name == "vllm").unwrap();
         let is_reported = server
             .trouble
@@ -60,12 +58,13 @@ async fn a_member_is_no_replica_and_a_node_of_another_mesh_is_one() {
 #[tokio::test(start_paused = true)]
 async fn a_node_without_a_mesh_does_not_send_requests_to_itself() {
     let address = lab::free_address();
-    let mut settings = settings(
-        "solo",
-        &format!("providers: [{{name: vllm, base_url: 'http://{address}/v1', models: [m]}}]"),
-    );
-    settings.api.port = address.port();
-    let node = Daemon::start(settings).await.unwrap();
+    let node = TestNode::new("solo")
+        .provider(&format!(
+            "{{name: vllm, base_url: 'http://{address}/v1', models: [m]}}"
+        ))
+        .port(address.port())
+        .start()
+        .await;
     wait_for_report(&node, "solo").await;
     assert_eq!(chat_status(&node).await, 404);
 }
@@ -80,7 +79,7 @@ async fn a_provider_can_rename_a_model_through_a_member() {
     );
     let renaming = member("renaming", "ours", Some(&gpu), &provider).await;
     eventually("the provider has only the new name", async || {
-        let list: ServerList = get(&renaming, "/v1/mesh/servers").await.json().unwrap();
+        let list = renaming.servers().await;
         let mut servers = list.nodes.into_iter().flat_map(|node| node.models);
         let server = servers.find(|it| it.name == "names").unwrap();
         let names: Vec<_> = server.models.iter().map(|it| it.id.clone()).collect();
@@ -103,9 +102,8 @@ async fn a_request_passes_each_provider_once_between_nodes_that_name_each_other(
             format!("{{name: {name}, base_url: 'http://{address}/v1', models: [m]}}")
         };
         let providers = [provider("own", server.address), provider("site", next)];
-        let mut settings = settings("site", &format!("providers: [{}]", providers.join(", ")));
-        settings.api.port = own.port();
-        nodes.push(Daemon::start(settings).await.unwrap());
+        let node = TestNode::new("site").providers(&providers).port(own.port());
+        nodes.push(node.start().await);
     }
     assert_eq!(chat_status(&nodes[0]).await, 400);
     let requests = server.requests();

@@ -2,14 +2,17 @@
 
 use crate::program;
 use crate::support::provider_node::{KEY, anthropic, node, node_with, openai};
-use crate::support::{client, eventually, get, open, post, post_with, start_node};
+use crate::support::{
+    CHAT, Reports, TestNode, eventually, get, header_map, open, post, post_with, send_request,
+    start_node,
+};
 use astromesh_core::http::{Answer, Body, full};
 use astromesh_core::model_api::ModelApi;
 use astromeshd::Daemon;
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::{HeaderMap, Method, Request, Response};
+use hyper::{HeaderMap, Method, Response};
 use lab::servers::raw::{Mock, Step, answer, answer_with, end, part, stream};
 use lab::servers::vendors::{ModelServer, model_requests};
 use lab::{DaemonProcess, free_port};
@@ -19,7 +22,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio::time::timeout;
 
-const CHAT: &str = "/v1/chat/completions";
 const MESSAGES: &str = "/v1/messages";
 
 const COMPLETION: &str = r#"{"id":"c-1","object":"chat.completion","created":1,"model":"m","choices":[{"index":0,"message":{"role":"assistant","content":"hi"},"finish_reason":"stop"}],"usage":{"prompt_tokens":3,"completion_tokens":1,"total_tokens":4}}"#;
@@ -314,11 +316,11 @@ async fn requests_of_ollama_clients_pass_to_an_ollama_server() {
     }
     assert_eq!(other.requests().len(), 0);
     for path in ["/api/tags", "/api/ps"] {
-        let list: Value = get(&node, path).await.json().unwrap();
+        let list = node.get_json(path).await;
         assert_eq!(list["models"][0]["name"], "m:latest", "{path}");
         assert_eq!(list["models"].as_array().unwrap().len(), 1, "{path}");
     }
-    let version: Value = get(&node, "/api/version").await.json().unwrap();
+    let version = node.get_json("/api/version").await;
     assert_eq!(version["version"], "0.13.0");
     let unknown = post(&node, "/api/chat", &hello("n")).await;
     let error: Value = unknown.json().unwrap();
@@ -355,12 +357,9 @@ async fn a_provider_gets_the_headers_that_its_proxy_wants() {
 
 /// Sends a request that offers to continue with these protocols. Its body is valid for models and agents.
 async fn offer(node: &Daemon, method: Method, path: &str, protocols: &str) -> Answer {
-    let mut request = Request::new(full(hello("echo").replacen('{', r#"{"query":"hello","#, 1)));
-    (*request.method_mut(), *request.uri_mut()) = (method, path.parse().unwrap());
-    let headers = request.headers_mut();
-    headers.insert("connection", HeaderValue::from_static("Upgrade"));
-    headers.insert("upgrade", protocols.parse().unwrap());
-    client().send_request(&node.url(), request).await.unwrap()
+    let body = full(hello("echo").replacen('{', r#"{"query":"hello","#, 1));
+    let headers = header_map(&[("connection", "Upgrade"), ("upgrade", protocols)]);
+    send_request(&node.url(), method, path, body, headers).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -486,7 +485,7 @@ async fn client_errors_of_a_provider_are_returned_unchanged() {
     }
     let asked = both.iter().map(|mock| mock.requests().len()).sum::<usize>();
     assert_eq!(asked, 8, "the other provider is not asked");
-    let status: Value = get(&node, "/v1/system/status").await.json().unwrap();
+    let status = node.get_json("/v1/system/status").await;
     let providers = status["providers"].as_array().unwrap().iter();
     let refused = providers.filter_map(|provider| provider["requests"]["refused"].as_u64());
     assert_eq!(refused.sum::<u64>(), 8);
@@ -631,12 +630,13 @@ async fn a_provider_that_hangs_does_not_delay_the_model_list() {
     .await;
 
     // A list waits only for the first answer of each provider, or its timeout.
-    let spec = format!("providers: [{}]", both.join(", "));
-    let providers = astromesh_models::Providers::new(&crate::support::provider_node::settings(
-        "solo",
-        &spec,
-        &[KEY],
-    ));
+    let providers = astromesh_models::Providers::new(
+        &TestNode::new("solo")
+            .providers(&both)
+            .variables(&[KEY])
+            .default_stop_delay()
+            .settings(),
+    );
     providers.refresh().await;
     eventually("both first requests have ended", || {
         let mut status = providers.status().into_iter();
@@ -774,7 +774,7 @@ async fn requests_go_only_to_providers_that_list_the_model() {
     let answer = post(&node, CHAT, &hello("nobodys")).await;
     assert_eq!(answer.status, 404);
     assert_eq!((near.requests().len(), far.requests().len()), (0, 1));
-    let list: Value = get(&node, "/v1/models").await.json().unwrap();
+    let list = node.get_json("/v1/models").await;
     let ids: Vec<_> = list["data"]
         .as_array()
         .unwrap()
@@ -829,7 +829,7 @@ async fn a_provider_gets_requests_although_its_model_list_is_unavailable() {
         provider.respond_to_list_with(list);
         let node = node(&[openai("without", &provider)], &[KEY]).await;
         assert_eq!(post(&node, CHAT, &hello("m")).await.status, 200);
-        let list: Value = get(&node, "/v1/models").await.json().unwrap();
+        let list = node.get_json("/v1/models").await;
         assert_eq!(
             (&list["data"], &list["incomplete"]),
             (&json!([]), &json!(true))
@@ -904,7 +904,7 @@ async fn a_request_body_over_the_limit_is_rejected_and_counted() {
     let answer = post(&node, MESSAGES, &"x".repeat(1_001)).await;
     let error: Value = answer.json().unwrap();
     assert_eq!(error["error"]["type"], "request_too_large");
-    let status: Value = get(&node, "/v1/system/status").await.json().unwrap();
+    let status = node.get_json("/v1/system/status").await;
     assert_eq!(status["requests"]["turned_away"]["inference_body_bytes"], 2);
 }
 

@@ -5,8 +5,7 @@ mod fallback;
 mod pauses;
 mod table;
 
-use crate::support::chats::CHAT;
-use crate::support::{STEADY, eventually, post, settle, start_node};
+use crate::support::{CHAT, STEADY, TestNode, eventually, post, settle};
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use lab::servers::raw::{Mock, Step, answer};
@@ -60,22 +59,19 @@ impl Fleet {
 
     /// The nodes for servers that the test has started.
     async fn with_providers(layout: Layout, providers: &[String]) -> Self {
-        let spec = match layout {
-            Layout::OneNode => format!("providers: [{}]", providers.join(", ")),
-            Layout::Mesh => {
-                format!("mesh: {{enabled: true, {STEADY}}}\nservices: {{inference: false}}")
-            }
+        let gateway = TestNode::new("gateway");
+        let gateway = match layout {
+            Layout::OneNode => gateway.providers(providers),
+            Layout::Mesh => gateway.mesh(STEADY).services("inference: false"),
         };
-        let gateway = start_node("gateway", &spec).await;
+        let gateway = gateway.start().await;
         let mut nodes = Vec::new();
         if matches!(layout, Layout::Mesh) {
-            let mesh = format!(
-                "mesh: {{enabled: true, {STEADY}, seeds: [{}]}}",
-                gateway.url()
-            );
             for (number, provider) in providers.iter().enumerate() {
-                let spec = format!("{mesh}\nproviders: [{provider}]");
-                nodes.push(start_node(&format!("gpu-{number}"), &spec).await);
+                let node = TestNode::new(&format!("gpu-{number}"))
+                    .mesh(STEADY)
+                    .seed(&gateway);
+                nodes.push(node.provider(provider).start().await);
             }
             settle(&nodes.iter().chain([&gateway]).collect::<Vec<_>>()).await;
         }

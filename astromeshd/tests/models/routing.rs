@@ -1,12 +1,12 @@
 //! Tests that model requests reach a node that serves the model, also after failures and changes.
 
 use crate::support;
-use crate::support::provider_node::{KEY, openai, settings};
+use crate::support::provider_node::{KEY, openai};
 use crate::support::{
-    QUICK, STEADY, eventually, get, kill_and_wait, post, post_with, settle, wait_for_members,
+    CHAT, QUICK, Reports, STEADY, TestNode, eventually, kill_and_wait, post, post_with, say_hello,
+    settle, wait_for_members,
 };
-use astromesh_core::api::{self, ServerList};
-use astromesh_core::http::Answer;
+use astromesh_core::api;
 use astromesh_core::identity::session_owner::hmac_digits;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
@@ -17,8 +17,6 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const CHAT: &str = "/v1/chat/completions";
-
 /// Starts a node with these providers, in a mesh that suspects no member.
 async fn member(name: &str, seeds: &[&Daemon], providers: &[String]) -> Daemon {
     member_with(STEADY, name, seeds, providers).await
@@ -26,14 +24,16 @@ async fn member(name: &str, seeds: &[&Daemon], providers: &[String]) -> Daemon {
 
 /// Like `member`, with these `times` for the mesh.
 async fn member_with(times: &str, name: &str, seeds: &[&Daemon], providers: &[String]) -> Daemon {
-    let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
-    let serves = !providers.is_empty();
-    let spec = format!(
-        "mesh: {{enabled: true, {times}, seeds: [{}]}}\nservices: {{inference: {serves}}}\ndefaults: {{echo: false}}\nproviders: [{}]",
-        seeds.join(", "),
-        providers.join(", ")
-    );
-    Daemon::start(settings(name, &spec, &[KEY])).await.unwrap()
+    TestNode::new(name)
+        .mesh(times)
+        .seeds(seeds)
+        .services(&format!("inference: {}", !providers.is_empty()))
+        .without_echo()
+        .providers(providers)
+        .variables(&[KEY])
+        .default_stop_delay()
+        .start()
+        .await
 }
 
 async fn provider_of(models: &[&str]) -> Mock {
@@ -42,13 +42,8 @@ async fn provider_of(models: &[&str]) -> Mock {
     mock
 }
 
-async fn ask(node: &Daemon, model: &str) -> Answer {
-    let body = json!({"model": model, "messages": [{"role": "user", "content": "hello"}]});
-    post(node, CHAT, &body.to_string()).await
-}
-
 async fn model_ids(node: &Daemon) -> Vec<String> {
-    let list: Value = get(node, "/v1/models").await.json().unwrap();
+    let list = node.get_json("/v1/models").await;
     let models = list["data"].as_array().unwrap().iter();
     let ids = models.map(|model| model["id"].as_str().unwrap().to_owned());
     ids.filter(|id| !id.starts_with("agent/")).collect()
@@ -58,7 +53,7 @@ async fn model_ids(node: &Daemon) -> Vec<String> {
 /// busy machine its first list may lack their models.
 async fn wait_for_servers(node: &Daemon, count: usize, holds: impl Fn(&api::ModelServer) -> bool) {
     eventually("the node knows the servers", async || {
-        let list: ServerList = get(node, "/v1/mesh/servers").await.json().unwrap();
+        let list = node.servers().await;
         let servers = list.nodes.iter().flat_map(|node| &node.models);
         let servers = servers.filter(|server| server.trouble.is_none() && holds(server));
         ok_if(servers.count() == count, list)
@@ -96,16 +91,16 @@ async fn a_request_goes_straight_to_a_node_that_has_the_model() {
     for _ in 0..5 {
         for (model, name) in [("red", "one"), ("blue", "two")] {
             for node in [&gateway, &one, &two] {
-                let answer = ask(node, model).await;
+                let answer = say_hello(node, model).await;
                 assert_eq!(answer.status, 200);
                 assert_eq!(answer.headers["x-astromesh-inference-node"], name);
             }
-            let answer = ask(&gateway, model).await;
+            let answer = say_hello(&gateway, model).await;
             assert_eq!(answer.headers["x-astromesh-attempts"], "1");
         }
-        assert_eq!(ask(&gateway, "both").await.status, 200);
+        assert_eq!(say_hello(&gateway, "both").await.status, 200);
     }
-    let answer = ask(&gateway, "green").await;
+    let answer = say_hello(&gateway, "green").await;
     assert_eq!(
         (
             answer.status.as_u16(),
@@ -126,18 +121,18 @@ async fn a_model_of_another_node_is_found_without_its_tag() {
     let ollama = ModelServer::Ollama.provider("ollama", &server);
     let inference = member("inference", &[&gateway], &[ollama]).await;
     let model = "model: {primary: {provider: ollama, model: llama3.2}}";
-    let folder = support::folder_with_agent("helper", model);
-    let spec = format!(
-        "mesh: {{enabled: true, {STEADY}, seeds: ['{}']}}\nservices: {{inference: false}}",
-        gateway.url()
-    );
-    let settings = support::settings_in(&folder, "worker", &spec);
-    let worker = Daemon::start(settings).await.unwrap();
+    let worker = TestNode::new("worker")
+        .mesh(STEADY)
+        .seed(&gateway)
+        .services("inference: false")
+        .agent("helper", model)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &inference, &worker]).await;
     assert_eq!(model_ids(&gateway).await, ["llama3.2:latest"]);
     for node in [&gateway, &inference] {
-        assert_eq!(ask(node, "llama3.2").await.status, 200);
-        let model: Value = get(node, "/v1/models/llama3.2").await.json().unwrap();
+        assert_eq!(say_hello(node, "llama3.2").await.status, 200);
+        let model = node.get_json("/v1/models/llama3.2").await;
         assert_eq!(model["id"], "llama3.2");
     }
     let answer = support::run(&gateway, "helper", "hi").await;
@@ -171,7 +166,7 @@ async fn ollama_lists_have_the_digests_of_their_servers() {
     ];
     for path in ["/api/tags", "/api/ps"] {
         let list = eventually(path, async || {
-            let list: Value = get(&gateway, path).await.json().unwrap();
+            let list = gateway.get_json(path).await;
             let models = list["models"].as_array().unwrap();
             let fields = |model: &Value| json!([model["name"], model["digest"], model["size"]]);
             ok_if(models.iter().map(fields).eq(expected.clone()), list)
@@ -196,7 +191,7 @@ async fn a_model_request_is_retried_on_another_node_if_a_provider_fails() {
         r#"{"error":{"message":"model 'm' not found"}}"#,
     )]);
     for _ in 0..10 {
-        let answer = ask(&gateway, "m").await;
+        let answer = say_hello(&gateway, "m").await;
         assert_eq!(answer.status, 200);
         assert_eq!(answer.headers["x-astromesh-inference-node"], "two");
     }
@@ -206,7 +201,7 @@ async fn a_model_request_is_retried_on_another_node_if_a_provider_fails() {
     second.respond_with(vec![Step::Cut]);
     let before = second.requests().len();
     for _ in 0..10 {
-        let answer = ask(&gateway, "m").await;
+        let answer = say_hello(&gateway, "m").await;
         assert_eq!(
             (
                 answer.status.as_u16(),
@@ -218,7 +213,7 @@ async fn a_model_request_is_retried_on_another_node_if_a_provider_fails() {
     first.respond_with(vec![Step::Cut]);
     // Two servers that break off for the first time suggest that the request is the reason.
     let has_failed = second.requests().len() > before;
-    let answer = ask(&gateway, "m").await;
+    let answer = say_hello(&gateway, "m").await;
     let expected = if has_failed { 503 } else { 502 };
     assert_eq!(answer.status, expected, "{}", answer.detail());
     assert_eq!(answer.headers.contains_key("retry-after"), has_failed);
@@ -238,7 +233,7 @@ async fn a_request_that_breaks_its_servers_breaks_at_most_two() {
     let all: Vec<&Daemon> = nodes.iter().chain([&gateway]).collect();
     settle(&all).await;
     assert_eq!(model_ids(&gateway).await, ["m"]);
-    let answer = ask(&gateway, "m").await;
+    let answer = say_hello(&gateway, "m").await;
     assert_eq!(answer.status, 502, "{}", answer.detail());
     assert_eq!(answer.headers["x-should-retry"], "false");
     let broken = servers
@@ -253,11 +248,11 @@ async fn a_model_added_later_is_found() {
     let gateway = member("gateway", &[], &[]).await;
     let one = member("one", &[&gateway], &[openai("p", &mock)]).await;
     wait_for_members(&[&gateway, &one]).await;
-    assert_eq!(ask(&gateway, "old").await.status, 200);
-    assert_eq!(ask(&gateway, "new").await.status, 404);
+    assert_eq!(say_hello(&gateway, "old").await.status, 200);
+    assert_eq!(say_hello(&gateway, "new").await.status, 404);
     mock.lists(&["old", "new"]);
     eventually("the new model is found", async || {
-        ask(&gateway, "new").await.status == 200
+        say_hello(&gateway, "new").await.status == 200
     })
     .await;
 }
@@ -271,47 +266,44 @@ async fn a_model_whose_only_node_was_killed_returns_503_instead_of_404() {
     settle(&[&gateway, &one, &two]).await;
     assert_eq!(model_ids(&gateway).await, ["blue", "red"]);
     kill_and_wait(one).await;
-    assert_eq!(ask(&gateway, "red").await.status, 503);
-    assert_eq!(ask(&gateway, "blue").await.status, 200);
+    assert_eq!(say_hello(&gateway, "red").await.status, 503);
+    assert_eq!(say_hello(&gateway, "blue").await.status, 200);
     eventually("the killed node is dead", || support::alive(&gateway) == 2).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn model_requests_reach_static_peers_at_most_two_hops_away() {
     let mock = provider_of(&["m"]).await;
-    let spec = |peers: &str| format!("services: {{inference: false}}\npeers: [{peers}]");
-    let serves = format!(
-        "defaults: {{echo: false}}\nproviders: [{}]",
-        openai("p", &mock)
-    );
-    let inference = Daemon::start(settings("inference", &serves, &[KEY]))
-        .await
-        .unwrap();
-    let bare = Daemon::start(settings("bare", "defaults: {echo: false}", &[]))
-        .await
-        .unwrap();
-    let entry = |daemon: &Daemon| format!("{{name: {}, url: '{}'}}", daemon.name(), daemon.url());
-    let worker = spec(&format!("{}, {}", entry(&bare), entry(&inference)));
-    let worker = Daemon::start(settings("worker", &worker, &[]))
-        .await
-        .unwrap();
-    let gateway = Daemon::start(settings("gateway", &spec(&entry(&worker)), &[]))
-        .await
-        .unwrap();
-    let front = Daemon::start(settings("front", &spec(&entry(&gateway)), &[]))
-        .await
-        .unwrap();
+    let node = |name| TestNode::new(name).default_stop_delay();
+    let forwarder = |name, peer: &Daemon| {
+        node(name)
+            .services("inference: false")
+            .peer(peer.name(), peer.url())
+    };
+    let inference = node("inference")
+        .without_echo()
+        .provider(&openai("p", &mock))
+        .variables(&[KEY])
+        .start()
+        .await;
+    let bare = node("bare").without_echo().start().await;
+    let worker = forwarder("worker", &bare)
+        .peer(inference.name(), inference.url())
+        .start()
+        .await;
+    let gateway = forwarder("gateway", &worker).start().await;
+    let front = forwarder("front", &gateway).start().await;
     for node in [&worker, &gateway] {
         assert_eq!(model_ids(node).await, ["m"]);
         for _ in 0..4 {
-            let answer = ask(node, "m").await;
+            let answer = say_hello(node, "m").await;
             assert_eq!(answer.status, 200);
             assert_eq!(answer.headers["x-astromesh-inference-node"], "inference");
         }
-        assert_eq!(ask(node, "n").await.status, 404);
+        assert_eq!(say_hello(node, "n").await.status, 404);
     }
     // The model is three hops away, which is one too many.
-    assert_eq!(ask(&front, "m").await.status, 404);
+    assert_eq!(say_hello(&front, "m").await.status, 404);
     assert_eq!(model_ids(&front).await, [""; 0]);
 }
 
@@ -326,7 +318,7 @@ async fn a_node_whose_provider_is_rate_limited_is_tried_last() {
     settle(&[&gateway, &one, &two]).await;
     let mut retries = 0;
     for _ in 0..20 {
-        let answer = ask(&gateway, "m").await;
+        let answer = say_hello(&gateway, "m").await;
         assert_eq!(answer.status, 200);
         assert_eq!(answer.headers["x-astromesh-inference-node"], "two");
         retries += u32::from(answer.headers["x-astromesh-attempts"] != "1");
@@ -336,7 +328,7 @@ async fn a_node_whose_provider_is_rate_limited_is_tried_last() {
         "{retries} of 20 requests went to the rate-limited node first"
     );
     free.respond_with(vec![answer_with(429, "retry-after: 30\r\n", quota)]);
-    let answer = ask(&gateway, "m").await;
+    let answer = say_hello(&gateway, "m").await;
     assert_eq!(answer.status, 429);
     assert!(answer.headers.contains_key("retry-after"));
 }
@@ -353,7 +345,7 @@ async fn a_request_goes_to_a_node_that_supports_its_api() {
     for _ in 0..5 {
         let answer = post(&gateway, "/v1/embeddings", body).await;
         assert_eq!(answer.headers["x-astromesh-inference-node"], "two");
-        let answer = ask(&gateway, "m").await;
+        let answer = say_hello(&gateway, "m").await;
         assert_eq!(answer.headers["x-astromesh-inference-node"], "one");
     }
     let answer = post(&gateway, "/v1/responses", body).await;
@@ -416,7 +408,7 @@ async fn a_request_is_retried_if_its_node_dies_before_the_model_answers() {
         mocks[1 - chosen].respond_with(vec![answer(200, "{}")]);
         kill_and_wait(nodes.swap_remove(chosen)).await;
     };
-    let (answer, ()) = tokio::join!(ask(&gateway, "m"), kill);
+    let (answer, ()) = tokio::join!(say_hello(&gateway, "m"), kill);
     assert_eq!(answer.status, 200);
     assert_eq!(answer.headers["x-astromesh-attempts"], "2");
 }
@@ -434,8 +426,7 @@ async fn a_node_that_has_the_model_in_memory_is_preferred_until_it_is_busy() {
     let one = member("one", &[&gateway], &[ollama(&cold)]).await;
     let two = member("two", &[&gateway], &[ollama(&warm)]).await;
     wait_for_members(&[&gateway, &one, &two]).await;
-    let unloaded =
-        async |node| get(node, "/v1/models").await.json::<Value>().unwrap()["unloaded"].clone();
+    let unloaded = async |node: &Daemon| node.get_json("/v1/models").await["unloaded"].clone();
     for node in [&gateway, &one] {
         wait_for_servers(node, 1, |server| server.unloaded.contains("m")).await;
         wait_for_servers(node, 1, |server| server.loaded.contains_key("m")).await;
@@ -461,7 +452,7 @@ async fn a_node_that_has_the_model_in_memory_is_preferred_until_it_is_busy() {
         assert!(!cold.requests().is_empty());
         (0..8).for_each(|_| [&cold, &warm].into_iter().for_each(Mock::go_on));
     };
-    let ask = || ask(&gateway, "m");
+    let ask = || say_hello(&gateway, "m");
     tokio::join!(ask(), ask(), ask(), ask(), ask(), ask(), ask(), ask(), busy);
 }
 
@@ -513,7 +504,7 @@ async fn a_node_without_a_server_for_one_model_still_gets_requests_for_others() 
     assert_eq!(model_ids(&gateway).await, ["lost", "m"]);
     // More failures in a row than a healthy node may have.
     for _ in 0..8 {
-        assert_eq!(ask(&gateway, "lost").await.status, 503);
+        assert_eq!(say_hello(&gateway, "lost").await.status, 503);
     }
     for number in 0..40 {
         let message = json!({"role": "user", "content": format!("question {number}")});

@@ -7,8 +7,8 @@ mod mesh;
 mod overload;
 mod shared_context;
 
-use crate::support::get;
-use astromesh_core::api::{ChoiceReason, SystemStatus};
+use crate::support::Reports;
+use astromesh_core::api::ChoiceReason;
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use futures_util::future::join_all;
@@ -45,17 +45,11 @@ fn reasons(answer: &Answer) -> Vec<String> {
     choices.into_iter().map(|choice| choice.reason).collect()
 }
 
-/// How many requests a node has declined.
-async fn declined(node: &Daemon) -> u64 {
-    let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
-    status.requests.total.get("declined").copied().unwrap_or(0)
-}
-
 /// The calls that nodes have got for reservations and quotes, and their responses with 429, by their metrics.
 async fn counted(mesh: &Mesh, words: &[&str]) -> Vec<String> {
     let mut lines = Vec::new();
     for node in &mesh.nodes {
-        let text = String::from_utf8(get(node, "/metrics").await.body).unwrap();
+        let text = node.metrics().await;
         let counters = text
             .lines()
             .filter(|line| line.starts_with("astromesh_requests_total"));
@@ -84,7 +78,7 @@ async fn machines_get_requests_by_their_slots() {
         assert!(start.elapsed() < Duration::from_secs(2));
         join_all(requests.into_iter().map(succeeded)).await;
     }
-    assert_eq!(declined(&mesh.nodes[1]).await, 0);
+    assert_eq!(mesh.nodes[1].request_count("declined").await, 0);
     // On idle servers, a short request needs no further message.
     assert_eq!(
         counted(&mesh, &["/reserve", "/release", "/quote"]).await,
@@ -126,7 +120,8 @@ async fn requests_of_all_gateways_take_the_first_free_slot_in_their_order() {
             "{reasons:?}"
         );
         assert_eq!(reasons[1..], ["it had the first free slot"]);
-        let declines = declined(&mesh.nodes[0]).await + declined(&mesh.nodes[1]).await;
+        let declines = mesh.nodes[0].request_count("declined").await
+            + mesh.nodes[1].request_count("declined").await;
         assert_eq!(
             declines, 2,
             "only the first request of each gateway asks a node, and only once"
@@ -380,8 +375,8 @@ async fn a_gateway_limits_how_many_requests_wait_and_how_long() {
         ["one", "two"].map(|name| mesh.send(0, Model, name, 1.0)),
     );
     eventually("two wait", async || {
-        let metrics = get(&mesh.gateways[0], "/metrics").await.body;
-        String::from_utf8_lossy(&metrics).contains("astromesh_requests_queued{for=\"models\"} 2")
+        let metrics = mesh.gateways[0].metrics().await;
+        metrics.contains("astromesh_requests_queued{for=\"models\"} 2")
     })
     .await;
     let third = mesh.send(0, Model, "three", 1.0);

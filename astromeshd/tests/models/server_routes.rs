@@ -1,7 +1,7 @@
 //! A program that was written for one model server calls a gateway instead.
 
-use crate::support::provider_node::{node, settings};
-use crate::support::{STEADY, get, post, post_with, settle, steady_member};
+use crate::support::provider_node::node;
+use crate::support::{Reports, STEADY, TestNode, get, post, post_with, settle, steady_member};
 use astromeshd::Daemon;
 use hyper::{HeaderMap, Method};
 use lab::servers::scripted::{MockServer, reply, reply_json};
@@ -43,15 +43,12 @@ fn provider(name: &str, server: &MockServer, more: &str) -> String {
 async fn mesh(providers: &[String]) -> Vec<Daemon> {
     let mut nodes = vec![steady_member("gateway", &[], "agents: false, inference: false").await];
     for provider in providers {
-        let spec = format!(
-            "mesh: {{enabled: true, {STEADY}, seeds: [{}]}}\nproviders: [{provider}]",
-            nodes[0].url()
-        );
-        nodes.push(
-            Daemon::start(settings(&format!("node-{}", nodes.len()), &spec, &[]))
-                .await
-                .unwrap(),
-        );
+        let node = TestNode::new(&format!("node-{}", nodes.len()))
+            .mesh(STEADY)
+            .seed(&nodes[0])
+            .provider(provider)
+            .default_stop_delay();
+        nodes.push(node.start().await);
     }
     settle(&nodes.iter().collect::<Vec<_>>()).await;
     nodes
@@ -75,11 +72,11 @@ async fn the_routes_of_llama_cpp_have_aliases_and_usage_and_show_no_folders() {
             [path, r#"{"model": "m"}"#]
         );
     }
-    let usage: Value = get(&nodes[1], "/v1/mesh/usage").await.json().unwrap();
+    let usage = nodes[1].get_json("/v1/mesh/usage").await;
     for tokens in ["\"prompt_tokens\":18", "\"completion_tokens\":24"] {
         assert!(usage.to_string().contains(tokens), "{usage}");
     }
-    let properties: Value = get(&nodes[0], "/props?model=fast").await.json().unwrap();
+    let properties = nodes[0].get_json("/props?model=fast").await;
     assert_eq!(
         properties,
         json!({"total_slots": 2, "model_path": "m.gguf", "lora": [{"path": "l.bin"}], "got": "/props?model=m"})
@@ -172,7 +169,7 @@ async fn a_server_without_a_route_is_skipped_and_stays_healthy() {
             }
         }
         assert!(unable.requests().iter().any(|it| it.method == Method::POST));
-        let status: Value = get(&nodes[1], "/v1/system/status").await.json().unwrap();
+        let status = nodes[1].get_json("/v1/system/status").await;
         let providers = status["providers"].to_string();
         assert!(
             providers.contains("lacks_api") && !providers.contains("\"failed\""),

@@ -1,14 +1,11 @@
 //! How many requests a model server gets at once if no setting says it: what it reports, or what the node has counted.
 
 use crate::models::stalls::{solo, worker};
-use crate::support::chats::{CHAT, ask, ask_all, chat};
-use crate::support::provider_node::{node, settings};
-use crate::support::{get, post, post_with, settle, steady_member};
-use astromesh_core::api::ServerList;
+use crate::support::chats::{ask, ask_all, chat};
+use crate::support::provider_node::node;
+use crate::support::{CHAT, Reports, TestNode, bearer, post, post_with, settle, steady_member};
 use astromeshd::Daemon;
 use futures_util::future::join_all;
-use hyper::HeaderMap;
-use hyper::header::AUTHORIZATION;
 use lab::servers::engine::{Kind, Server};
 use maia::key::{Key, Keys, Scope};
 use serde_json::json;
@@ -19,8 +16,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The slots that a node publishes for its first server, and whether they are known.
 async fn published_slots(node: &Daemon) -> (Option<usize>, Option<bool>) {
-    let list: ServerList = get(node, "/v1/mesh/servers").await.json().unwrap();
-    let own = list.nodes.iter().find(|it| it.node == node.name()).unwrap();
+    let own = node.own_servers().await;
     (own.models[0].parallel, own.models[0].slots_known)
 }
 
@@ -30,9 +26,12 @@ struct SharedNode(Daemon, Keys);
 impl SharedNode {
     async fn start(server: &Server) -> Self {
         let keys = Keys::from(Key::generate());
-        let spec = format!("providers: [{}]", server.provider("p", ""));
-        let settings = settings("solo", &spec, &[("ASTROMESH_KEY", &keys.expose())]);
-        let node = Daemon::start(settings).await.unwrap();
+        let node = TestNode::new("solo")
+            .provider(&server.provider("p", ""))
+            .key(&keys.expose())
+            .default_stop_delay()
+            .start()
+            .await;
         sleep(2 * SECOND).await;
         Self(node, keys)
     }
@@ -45,11 +44,7 @@ impl SharedNode {
     async fn ask_model(&self, model: &str, client: &str, delay: Duration, prompt: &str) -> u64 {
         sleep(delay).await;
         let token = self.1.sign_token(client, [Scope::Models]).unwrap();
-        let token = format!("Bearer {token}").parse().unwrap();
-        let (headers, start) = (
-            HeaderMap::from_iter([(AUTHORIZATION, token)]),
-            Instant::now(),
-        );
+        let (headers, start) = (bearer(&token), Instant::now());
         let body = chat(model, prompt).to_string();
         let answer = post_with(&self.0.url(), CHAT, &body, headers).await;
         assert_eq!(answer.status, 200, "{}", answer.detail());

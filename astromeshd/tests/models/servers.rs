@@ -2,9 +2,8 @@
 
 use crate::support::provider_node::{KEY, openai};
 use crate::support::{
-    QUICK, eventually, folder_with_agent, get, post, settings_with, steady_member, wait_for_members,
+    CHAT, QUICK, Reports, TestNode, eventually, get, post, steady_member, wait_for_members,
 };
-use astromesh_core::api::{ServerList, SystemStatus};
 use astromeshd::Daemon;
 use lab::ok_if;
 use lab::servers::raw::{Mock, Step, answer};
@@ -12,26 +11,18 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tempfile::TempDir;
 
-const CHAT: &str = "/v1/chat/completions";
-
-/// The settings of a node in a mesh, with these providers.
-fn spec(seeds: &[&Daemon], providers: &[String]) -> String {
-    let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
-    let (seeds, providers) = (seeds.join(", "), providers.join(", "));
-    format!(
-        "mesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}\ndefaults: {{echo: false}}\nproviders: [{providers}]"
-    )
-}
-
-async fn start(folder: &TempDir, name: &str, spec: &str) -> Daemon {
-    let settings = settings_with(folder, name, spec, &[KEY]);
-    Daemon::start(settings).await.unwrap()
+/// A node in a mesh, with these providers.
+fn with_providers(name: &str, providers: &[String]) -> TestNode {
+    TestNode::new(name)
+        .mesh(QUICK)
+        .without_echo()
+        .providers(providers)
+        .variables(&[KEY])
 }
 
 /// The servers that fail, as `node` knows them, each as `node/name: reason`.
 async fn troubles(node: &Daemon) -> Vec<String> {
-    let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
-    let members = status.mesh.unwrap().members.into_iter();
+    let members = node.mesh_status().await.members.into_iter();
     let troubles = members.flat_map(|member| {
         let troubles = member.troubles.into_iter();
         let name = member.name;
@@ -58,10 +49,13 @@ async fn a_server_that_fails_is_named_on_every_node_without_a_request() {
     let gone = lab::listen();
     let address = gone.local_addr().unwrap();
     let agent = format!("http: {{url: 'http://{address}/run'}}");
-    let (folder, empty) = (folder_with_agent("yes", &agent), TempDir::new().unwrap());
-    let gateway = start(&empty, "gateway", &spec(&[], &[])).await;
+    let gateway = with_providers("gateway", &[]).start().await;
     let both = [openai("hung", &hung), openai("loading", &loading)];
-    let one = start(&folder, "one", &spec(&[&gateway], &both)).await;
+    let one = with_providers("one", &both)
+        .seed(&gateway)
+        .agent("yes", &agent)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &one]).await;
     drop(gone);
     hung.respond_to_list_with(vec![Step::Hang]);
@@ -86,8 +80,7 @@ async fn a_server_that_fails_is_named_on_every_node_without_a_request() {
 async fn a_server_that_hangs_during_a_request_is_named() {
     let mock = Mock::with(&["a"]).await;
     mock.respond_with(vec![Step::Await, answer(200, "{}")]);
-    let folder = TempDir::new().unwrap();
-    let node = start(&folder, "node", &spec(&[], &[openai("p", &mock)])).await;
+    let node = with_providers("node", &[openai("p", &mock)]).start().await;
     let hello = json!({"model": "a", "messages": [{"role": "user", "content": "hello"}]});
     let hello = hello.to_string();
     let hang = async {
@@ -107,12 +100,14 @@ async fn a_server_that_hangs_during_a_request_is_named() {
 async fn every_node_lists_the_servers_with_their_requests_in_flight() {
     let mock = Mock::with(&["a"]).await;
     mock.respond_with(vec![Step::Await, answer(200, "{}")]);
-    let [empty, folder] = [(); 2].map(|()| TempDir::new().unwrap());
-    let gateway = start(&empty, "gateway", &spec(&[], &[])).await;
-    let one = start(&folder, "one", &spec(&[&gateway], &[openai("p", &mock)])).await;
+    let gateway = with_providers("gateway", &[]).start().await;
+    let one = with_providers("one", &[openai("p", &mock)])
+        .seed(&gateway)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &one]).await;
     let servers = async || -> Vec<String> {
-        let list: ServerList = get(&gateway, "/v1/mesh/servers").await.json().unwrap();
+        let list = gateway.servers().await;
         let models = list.by_model();
         let models = models.iter().flat_map(|(model, servers)| {
             servers
@@ -138,13 +133,15 @@ async fn every_node_lists_the_servers_with_their_requests_in_flight() {
 #[tokio::test(start_paused = true)]
 async fn the_servers_of_a_dead_node_are_not_listed_as_healthy() {
     let mock = Mock::with(&["a"]).await;
-    let [empty, folder] = [(); 2].map(|()| TempDir::new().unwrap());
-    let gateway = start(&empty, "gateway", &spec(&[], &[])).await;
-    let one = start(&folder, "one", &spec(&[&gateway], &[openai("p", &mock)])).await;
+    let gateway = with_providers("gateway", &[]).start().await;
+    let one = with_providers("one", &[openai("p", &mock)])
+        .seed(&gateway)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &one]).await;
     let wait_for = async |expected: Option<&str>| {
         eventually("the server has that state", async || {
-            let list: ServerList = get(&gateway, "/v1/mesh/servers").await.json().unwrap();
+            let list = gateway.servers().await;
             let models = list.by_model();
             ok_if(
                 models
@@ -167,7 +164,10 @@ async fn changed_providers_are_used_without_a_restart() {
         mock.respond_with(vec![answer(200, "{}")]);
     }
     let folder = TempDir::new().unwrap();
-    let node = start(&folder, "node", &spec(&[], &[openai("old", &old)])).await;
+    let node = with_providers("node", &[openai("old", &old)])
+        .folder(&folder)
+        .start()
+        .await;
     let status = async |model: &str| {
         let body = json!({"model": model, "messages": [{"role": "user", "content": "hello"}]});
         post(&node, CHAT, &body.to_string()).await
@@ -177,17 +177,14 @@ async fn changed_providers_are_used_without_a_restart() {
     let file = folder.path().join("runtime.yaml");
     let valid = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, valid.replace("providers", "provider")).unwrap();
-    let mut both = spec(&[], &[openai("old", &old), openai("new", &new)]);
     eventually("the file is read", async || {
-        let metrics = get(&node, "/metrics").await.body;
-        let metrics = String::from_utf8(metrics).unwrap();
+        let metrics = node.metrics().await;
         metrics.contains("configuration_loads_total{result=\"refused\"} 1")
     })
     .await;
     assert_eq!(status("a").await.status, 200);
-    both = both.replace('\n', "\n  ");
-    let head = valid.split("spec:\n").next().unwrap();
-    std::fs::write(&file, format!("{head}spec:\n  {both}\n")).unwrap();
+    let (old, new) = (openai("old", &old), openai("new", &new));
+    std::fs::write(&file, valid.replace(&old, &format!("{old}, {new}"))).unwrap();
     eventually("the new provider is used", async || {
         status("b").await.status == 200
     })
@@ -199,9 +196,12 @@ async fn changed_providers_are_used_without_a_restart() {
 async fn a_misspelled_name_is_answered_with_a_similar_one() {
     let mock = Mock::with(&["llama3.2:3b", "phi4:latest"]).await;
     let agent = "model: {primary: {provider: p, model: m}}";
-    let (folder, empty) = (folder_with_agent("coder", agent), TempDir::new().unwrap());
-    let gateway = start(&empty, "gateway", &spec(&[], &[])).await;
-    let one = start(&folder, "one", &spec(&[&gateway], &[openai("p", &mock)])).await;
+    let gateway = with_providers("gateway", &[]).start().await;
+    let one = with_providers("one", &[openai("p", &mock)])
+        .seed(&gateway)
+        .agent("coder", agent)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &one]).await;
     let question = r#"{"query": "hello"}"#;
     for node in [&gateway, &one] {
@@ -229,7 +229,7 @@ async fn a_misspelled_name_is_answered_with_a_similar_one() {
 async fn lists_asked_for(nodes: &[Daemon]) -> [usize; 2] {
     let mut asked = [0; 2];
     for node in nodes {
-        let metrics = String::from_utf8(get(node, "/metrics").await.body).unwrap();
+        let metrics = node.metrics().await;
         for (asked, call) in asked.iter_mut().zip(["servers", "lists"]) {
             let series = format!("requests_total{{route=\"/v1/mesh/{call}\"");
             let counts = metrics.lines().filter(|line| line.contains(&series));

@@ -2,13 +2,13 @@
 
 use crate::support::provider_node;
 use crate::support::{
-    QUICK, eventually, folder_with_agent, get, post, post_with, settings_with, wait_for_members,
+    CHAT, QUICK, TestNode, bearer, eventually, get, post, post_with, wait_for_members,
 };
 use astromesh_core::api::{NodeUsage, UsageList, UsageRow};
 use astromesh_core::http::{Answer, Client};
 use astromesh_core::identity::client_name::MachineClient;
 use astromeshd::Daemon;
-use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Method, Request};
 use lab::servers::raw::{Mock, Step, answer, chunks};
 use lab::servers::scripted::{MockServer, reply_json};
@@ -18,8 +18,6 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
-
-const CHAT: &str = "/v1/chat/completions";
 
 /// An answer of 100 and 20 tokens.
 const ANSWER: &str = r#"{"id":"c","choices":[{"index":0,"message":{"role":"assistant","content":"fine"},"finish_reason":"stop"}],"usage":{"prompt_tokens":100,"completion_tokens":20,"total_tokens":120}}"#;
@@ -34,8 +32,7 @@ impl Tokens {
 
     fn headers(&self, name: &str, scopes: &[Scope]) -> HeaderMap {
         let token = self.0.sign_token(name, scopes.iter().copied()).unwrap();
-        let token = HeaderValue::from_str(&format!("Bearer {token}")).unwrap();
-        HeaderMap::from_iter([(AUTHORIZATION, token)])
+        bearer(&token)
     }
 
     async fn ask(&self, node: &Daemon, client: &str) -> Answer {
@@ -72,13 +69,16 @@ fn tokens(usage: &UsageList) -> Vec<(String, u64, u64)> {
 async fn one_question_is_next_however_many_another_client_has_sent() {
     let (server, tokens) = (Mock::with(&["m"]).await, Tokens::new());
     server.respond_with(vec![Step::Await, answer(200, ANSWER)]);
-    let spec = format!(
-        "providers: [{{name: p, base_url: 'http://{}/v1', parallel: 4}}]",
-        server.address
-    );
     let key = tokens.0.expose();
-    let node = provider_node::settings("solo", &spec, &[("ASTROMESH_KEY", &key)]);
-    let node = Daemon::start(node).await.unwrap();
+    let node = TestNode::new("solo")
+        .provider(&format!(
+            "{{name: p, base_url: 'http://{}/v1', parallel: 4}}",
+            server.address
+        ))
+        .key(&key)
+        .default_stop_delay()
+        .start()
+        .await;
     let queued = async || {
         let usage = tokens.usage(&node).await;
         let totals = usage.totals();
@@ -120,23 +120,20 @@ async fn one_question_is_next_however_many_another_client_has_sent() {
 async fn the_usage_of_all_clients_is_known_wherever_they_ask() {
     let (server, tokens) = (Mock::with(&["m"]).await, Tokens::new());
     server.respond_with(vec![answer(200, ANSWER)]);
-    let member = async |name: &str, seeds: &[&Daemon], more: &str| {
-        let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
-        let spec = format!(
-            "mesh: {{enabled: true, {QUICK}, seeds: [{}]}}\n{more}",
-            seeds.join(", ")
-        );
-        let folder = folder_with_agent("ana-s", "model: {primary: {provider: p, model: m}}");
-        let key = tokens.0.expose();
-        let settings = settings_with(&folder, name, &spec, &[("ASTROMESH_KEY", &key)]);
-        (Daemon::start(settings).await.unwrap(), folder)
+    let member = |name| {
+        TestNode::new(name)
+            .mesh(QUICK)
+            .agent("ana-s", "model: {primary: {provider: p, model: m}}")
+            .key(&tokens.0.expose())
     };
-    let (gateway, _folder) = member("gateway", &[], "services: {inference: false}").await;
-    let provider = format!(
-        "services: {{agents: false}}\nproviders: [{{name: p, base_url: 'http://{}/v1'}}]",
-        server.address
-    );
-    let (worker, _other) = member("worker", &[&gateway], &provider).await;
+    let gateway = member("gateway").services("inference: false").start().await;
+    let provider = format!("{{name: p, base_url: 'http://{}/v1'}}", server.address);
+    let worker = member("worker")
+        .seed(&gateway)
+        .services("agents: false")
+        .provider(&provider)
+        .start()
+        .await;
     wait_for_members(&[&gateway, &worker]).await;
 
     assert_eq!(tokens.ask(&gateway, "ana").await.status, 200);
@@ -202,19 +199,20 @@ async fn the_usage_of_all_clients_is_known_wherever_they_ask() {
 async fn each_machine_is_a_client_also_if_two_have_one_name() {
     let server = Mock::with(&["m"]).await;
     server.respond_with(vec![answer(200, ANSWER)]);
-    let member = async |name: &str, host: &str, seeds: &str, providers: &str| {
-        let spec =
-            format!("mesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}\nproviders: [{providers}]");
-        let mut settings = provider_node::settings(name, &spec, &[]);
-        settings.api.host = host.parse().unwrap();
-        Daemon::start(settings).await.unwrap()
+    let member = |name, host| {
+        TestNode::new(name)
+            .mesh(QUICK)
+            .host(host)
+            .default_stop_delay()
     };
     let provider = format!("{{name: p, base_url: 'http://{}/v1'}}", server.address);
-    let worker = member("worker", "127.0.0.1", "", &provider).await;
-    let seed = worker.url().to_string();
-    let desk = member("desk", "127.0.0.1", &seed, "").await;
-    let one = member("pi", "127.0.0.2", &seed, "").await;
-    let two = member("pi", "127.0.0.3", &seed, "").await;
+    let worker = member("worker", "127.0.0.1")
+        .provider(&provider)
+        .start()
+        .await;
+    let desk = member("desk", "127.0.0.1").seed(&worker).start().await;
+    let one = member("pi", "127.0.0.2").seed(&worker).start().await;
+    let two = member("pi", "127.0.0.3").seed(&worker).start().await;
     let nodes = [&worker, &desk, &one, &two];
     wait_for_members(&nodes).await;
     let mut tagged = String::new();
@@ -306,16 +304,20 @@ async fn usage_outlives_a_restart_and_says_what_is_missing() {
     let (server, folder) = (Mock::with(&["m"]).await, TempDir::new().unwrap());
     server.respond_with(vec![answer(200, ANSWER)]);
     let file = folder.path().join("usage.json");
-    let spec = format!(
-        "usage_file: '{}'\nproviders: [{{name: p, base_url: 'http://{}/v1'}}]\npeers: [{{name: old, url: '{}', services: [inference]}}]",
-        file.display(),
-        server.address,
-        old.url("")
-    );
     for starts in 1..=2 {
-        let node = Daemon::start(provider_node::settings("solo", &spec, &[]))
-            .await
-            .unwrap();
+        let node = TestNode::new("solo")
+            .spec(&format!("usage_file: '{}'", file.display()))
+            .provider(&format!(
+                "{{name: p, base_url: 'http://{}/v1'}}",
+                server.address
+            ))
+            .spec(&format!(
+                "peers: [{{name: old, url: '{}', services: [inference]}}]",
+                old.url("")
+            ))
+            .default_stop_delay()
+            .start()
+            .await;
         assert_eq!(post(&node, CHAT, &question("hi")).await.status, 200);
         for days in [31, 32] {
             let path = format!("/v1/mesh/usage?days={days}");
@@ -342,27 +344,26 @@ async fn usage_outlives_a_restart_and_says_what_is_missing() {
 async fn a_node_that_has_left_is_missing_from_the_usage_also_after_a_restart() {
     let (server, folder) = (Mock::with(&["m"]).await, TempDir::new().unwrap());
     server.respond_with(vec![answer(200, ANSWER)]);
-    let member = async |name: &str, seeds: &str, more: &str| {
+    let member = |name: &str| {
         let file = folder.path().join(format!("{name}.json"));
-        let spec = format!(
-            "mesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}\nusage_file: '{}'\n{more}",
-            file.display()
-        );
-        Daemon::start(provider_node::settings(name, &spec, &[])).await
+        TestNode::new(name)
+            .mesh(QUICK)
+            .spec(&format!("usage_file: '{}'", file.display()))
+            .default_stop_delay()
     };
-    let provider = format!(
-        "providers: [{{name: p, base_url: 'http://{}/v1'}}]",
-        server.address
-    );
+    let provider = format!("{{name: p, base_url: 'http://{}/v1'}}", server.address);
     let gaps = async |node: &Daemon, days: u32| -> Vec<String> {
         let path = format!("/v1/mesh/usage?days={days}");
         let list: UsageList = get(node, &path).await.json().unwrap();
         list.gaps().collect()
     };
-    let desk = member("desk", "", "").await.unwrap();
-    let seed = desk.url().to_string();
-    let worker = member("worker", &seed, &provider).await.unwrap();
-    let laptop = member("laptop", &seed, "").await.unwrap();
+    let desk = member("desk").start().await;
+    let worker = member("worker")
+        .seed(&desk)
+        .provider(&provider)
+        .start()
+        .await;
+    let laptop = member("laptop").seed(&desk).start().await;
     wait_for_members(&[&desk, &worker, &laptop]).await;
     // The gateway knows the models of the others by then.
     assert_eq!(post(&desk, CHAT, &question("hi")).await.status, 200);
@@ -374,7 +375,7 @@ async fn a_node_that_has_left_is_missing_from_the_usage_also_after_a_restart() {
     let missing = ["worker is not in the mesh: its requests are missing"];
     assert_eq!(gaps(&desk, 7).await, missing, "laptop served no models");
     desk.stop().await;
-    let desk = member("desk", "", "").await.unwrap();
+    let desk = member("desk").start().await;
     assert_eq!(gaps(&desk, 7).await, missing);
     desk.kill().await;
 }

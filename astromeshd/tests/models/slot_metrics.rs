@@ -1,6 +1,6 @@
 //! The metrics of slots, of the time that requests wait for them, and of the tokens that model servers had cached.
 
-use crate::support::{eventually, folder_with_agent, get, post, settings_in, settle};
+use crate::support::{Reports, TestNode, eventually, post, settle};
 use astromesh_core::http::Body;
 use astromeshd::Daemon;
 use futures_util::stream;
@@ -38,35 +38,33 @@ async fn server(model: &'static str) -> MockServer {
 
 /// The value of a series, which is named without the prefix.
 async fn value(node: &Daemon, series: &str) -> Option<f64> {
-    let text = String::from_utf8(get(node, "/metrics").await.body).unwrap();
-    let start = format!("astromesh_{series} ");
-    let value = text.lines().find_map(|line| line.strip_prefix(&start));
-    value.map(|value| value.parse().unwrap())
+    node.metric(&format!("astromesh_{series}")).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_show_their_slots_and_caches_and_gateways_the_waits_of_their_clients() {
     let (known, unknown) = (server("m").await, server("other").await);
-    let folder = folder_with_agent(
-        "coder",
-        &format!("http: {{url: '{}'}}\n  parallel: 3", known.url("/run")),
-    );
-    let spec = format!(
-        "mesh: {{enabled: true}}\nproviders: [{{name: known, base_url: '{}', parallel: 1}}, {{name: unknown, base_url: '{}'}}]",
-        known.url("/v1"),
-        unknown.url("/v1"),
-    );
-    let node = Daemon::start(settings_in(&folder, "node", &spec))
-        .await
-        .unwrap();
-    let spec = format!(
-        "mesh: {{enabled: true, seeds: ['{}']}}\nservices: {{agents: false, inference: false}}",
-        node.url()
-    );
-    let other_folder = tempfile::TempDir::new().unwrap();
-    let gateway = Daemon::start(settings_in(&other_folder, "gateway", &spec))
-        .await
-        .unwrap();
+    let node = TestNode::new("node")
+        .in_mesh()
+        .provider(&format!(
+            "{{name: known, base_url: '{}', parallel: 1}}",
+            known.url("/v1")
+        ))
+        .provider(&format!(
+            "{{name: unknown, base_url: '{}'}}",
+            unknown.url("/v1")
+        ))
+        .agent(
+            "coder",
+            &format!("http: {{url: '{}'}}\n  parallel: 3", known.url("/run")),
+        )
+        .start()
+        .await;
+    let gateway = TestNode::new("gateway")
+        .seed(&node)
+        .services("agents: false, inference: false")
+        .start()
+        .await;
     settle(&[&gateway, &node]).await;
 
     let chat = || post(&gateway, "/v1/chat/completions", CHAT);

@@ -1,9 +1,10 @@
 //! A model server whose engine hangs while it passes its health checks is found, and a server that is silent for a harmless reason is not.
 
-use crate::support::chats::{CHAT, ask, ask_all, chat, is_whole};
-use crate::support::provider_node::{node, settings};
-use crate::support::{STEADY, eventually, get, open, post, settle, steady_member};
-use astromesh_core::api::{ServerList, SystemStatus};
+use crate::support::chats::{ask, ask_all, chat, is_whole};
+use crate::support::provider_node::node;
+use crate::support::{
+    CHAT, Reports, STEADY, TestNode, eventually, open, post, settle, steady_member,
+};
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use futures_util::future::join_all;
@@ -15,12 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn status(node: &Daemon) -> SystemStatus {
-    get(node, "/v1/system/status").await.json().unwrap()
-}
-
 async fn is_stalled(node: &Daemon) -> bool {
-    let trouble = status(node).await.providers.remove(0).trouble;
+    let trouble = node.status().await.providers.remove(0).trouble;
     trouble.is_some_and(|trouble| trouble.starts_with("has stalled"))
 }
 
@@ -28,7 +25,7 @@ async fn is_stalled(node: &Daemon) -> bool {
 pub(crate) async fn solo(server: &Server, more: &str) -> Daemon {
     let node = node(&[server.provider("p", more)], &[]).await;
     eventually("the models are listed", async || {
-        status(&node).await.providers[0].models > 0
+        node.status().await.providers[0].models > 0
     })
     .await;
     node
@@ -36,10 +33,14 @@ pub(crate) async fn solo(server: &Server, more: &str) -> Daemon {
 
 /// A member with only this server.
 pub(crate) async fn worker(name: &str, gateway: &Daemon, server: &Server, more: &str) -> Daemon {
-    let (seed, provider) = (gateway.url(), server.provider("p", more));
-    let spec =
-        format!("mesh: {{enabled: true, {STEADY}, seeds: [{seed}]}}\nproviders: [{provider}]");
-    Daemon::start(settings(name, &spec, &[])).await.unwrap()
+    let provider = server.provider("p", more);
+    TestNode::new(name)
+        .mesh(STEADY)
+        .seed(gateway)
+        .provider(&provider)
+        .default_stop_delay()
+        .start()
+        .await
 }
 
 fn with_tools(mut chat: Value) -> Value {
@@ -72,7 +73,7 @@ async fn the_streams_of_a_stalled_engine_are_finished_elsewhere_and_the_mesh_rep
     let bob = worker("bob", &gateway, &works, "parallel: 16").await;
     settle(&[&gateway, &ana, &bob]).await;
     let is_reported = async || {
-        let mesh = status(&gateway).await.mesh.unwrap();
+        let mesh = gateway.status().await.mesh.unwrap();
         let mut problems = problems(&mesh).into_iter();
         problems.any(|problem| problem.text.starts_with("ana/p: has stalled: model \"m\""))
     };
@@ -331,7 +332,7 @@ async fn a_stall_of_ollama_is_found_and_concerns_one_model() {
             sleep(4 * SECOND).await;
             server.engine.block();
             within(15 * SECOND, "it is found", async || is_stalled(&node).await).await;
-            let list: ServerList = get(&node, "/v1/mesh/servers").await.json().unwrap();
+            let list = node.servers().await;
             let listed = &list.nodes[0].models[0];
             assert!(listed.outage_of("m").is_some());
             assert_eq!(listed.outage().or(listed.outage_of("other")), None);

@@ -1,10 +1,10 @@
 //! Tests that the data of a client, or one session, is deleted on all nodes, and does not come back with a node that was off.
 
 use crate::support::{
-    QUICK, client, eventually, folder_with_agent, get, post, post_with, settings_with,
+    QUICK, Reports, TestNode, client, eventually, get, post, post_with, run_with_headers,
     wait_for_members,
 };
-use astromesh_core::api::{DeletionReceipt, NodeDeletion, SystemStatus, UsageList};
+use astromesh_core::api::{DeletionReceipt, NodeDeletion, UsageList};
 use astromesh_core::http::Answer;
 use astromeshd::Daemon;
 use hyper::header::HeaderValue;
@@ -18,7 +18,6 @@ use tempfile::TempDir;
 /// What all nodes have in common.
 struct Mesh {
     model: MockServer,
-    agents: TempDir,
     key: String,
 }
 
@@ -26,38 +25,34 @@ impl Mesh {
     async fn new(key: &str) -> Self {
         Self {
             model: MockServer::new(|_, _| text_response("yes")).await,
-            agents: folder_with_agent("ana", "model: {primary: {provider: p, model: m}}"),
             key: key.to_owned(),
         }
     }
 
     /// Starts a node that stores its sessions and its usage in `home`.
     async fn start(&self, name: &str, home: &TempDir, seeds: &[&Daemon]) -> Daemon {
-        let seeds: Vec<_> = seeds.iter().map(|seed| seed.url().to_string()).collect();
-        let (model, seeds) = (self.model.url("/v1"), seeds.join(", "));
-        let spec = format!(
-            "providers: [{{name: p, base_url: '{model}', models: [m]}}]\nmesh: {{enabled: true, {QUICK}, seeds: [{seeds}]}}"
-        );
-        let variables = [("ASTROMESH_KEY", self.key.as_str())];
-        let mut settings = settings_with(&self.agents, name, &spec, &variables);
-        let own_file = home.path().join("runtime.yaml");
-        settings.environment = settings.environment.with_own_file(own_file);
+        let mut settings = TestNode::new(name)
+            .mesh(QUICK)
+            .seeds(seeds)
+            .model_server(&self.model)
+            .agent("ana", "model: {primary: {provider: p, model: m}}")
+            .key(&self.key)
+            .home(home)
+            .settings();
         settings.usage_file = Some(home.path().join("usage.json"));
         Daemon::start(settings).await.unwrap()
     }
 
     /// Runs a turn of the session `s`, and returns what the model gets.
     async fn ask(&self, node: &Daemon, query: &str, headers: HeaderMap) -> String {
-        let body = json!({"query": query, "session_id": "s"}).to_string();
-        let answer = post_with(&node.url(), "/v1/agents/ana/run", &body, headers).await;
+        let answer = run_with_headers(node, "ana", "s", query, headers).await;
         assert_eq!(answer.status, 200, "{}", answer.detail());
         self.model.requests().pop().unwrap().json().to_string()
     }
 }
 
 async fn has_session(node: &Daemon) -> bool {
-    let status = get(node, "/v1/system/status").await;
-    status.json::<SystemStatus>().unwrap().node.sessions.kept > 0
+    node.status().await.node.sessions.kept > 0
 }
 
 async fn forget(node: &Daemon, client: &str) -> Vec<NodeDeletion> {

@@ -1,13 +1,13 @@
 //! One model of health: all nodes and all views say the same about an agent or a model whose requests fail.
 
-use crate::support::agent_nodes::{Worker, gateway, http_agent};
+use crate::support::agent_nodes::{agent_worker, gateway, http_agent};
 use crate::support::provider_node::{self, KEY, openai};
 use crate::support::{
-    STEADY, eventually, get, kill_and_wait, member, open, post, run, settle, steady_member,
+    CHAT, Reports, STEADY, TestNode, eventually, get, kill_and_wait, member, open, post, run,
+    settle, steady_member,
 };
 use astromesh_core::api::{
-    History, MeshHealth, MeshStatus, ReplicaState, ServiceHealth, ServiceKind, ServiceState,
-    SystemStatus,
+    History, MeshHealth, ReplicaState, ServiceHealth, ServiceKind, ServiceState,
 };
 use astromesh_core::report::mesh_summary::{Problem, problems, shown_status, tally};
 use astromeshd::Daemon;
@@ -24,7 +24,7 @@ use tokio::time::sleep;
 /// A gateway, and a worker with the agents `billing` and `coder`. The server of `billing` passes its health check.
 struct Mesh {
     gateway: Daemon,
-    worker: Worker,
+    worker: Daemon,
     /// The status with which `billing` answers each run.
     status: Arc<AtomicU16>,
     _server: MockServer,
@@ -47,8 +47,8 @@ impl Mesh {
             ("coder", http_agent(&server, "/coder", "")),
         ];
         let gateway = gateway().await;
-        let worker = Worker::start("worker", Some(&gateway), &agents).await;
-        settle(&[&gateway, &worker.daemon]).await;
+        let worker = agent_worker("worker", Some(&gateway), &agents).await;
+        settle(&[&gateway, &worker]).await;
         Self {
             gateway,
             worker,
@@ -65,19 +65,6 @@ impl Mesh {
     }
 }
 
-async fn health(node: &Daemon) -> MeshHealth {
-    get(node, "/v1/mesh/health").await.json().unwrap()
-}
-
-async fn mesh_status(node: &Daemon) -> MeshStatus {
-    let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
-    status.mesh.unwrap()
-}
-
-async fn text(node: &Daemon, path: &str) -> String {
-    String::from_utf8(get(node, path).await.body).unwrap()
-}
-
 /// Waits until `node` knows a service with this name for which `is_expected` holds.
 async fn service(
     node: &Daemon,
@@ -85,7 +72,7 @@ async fn service(
     is_expected: impl Fn(&ServiceHealth) -> bool,
 ) -> ServiceHealth {
     eventually(name, async || {
-        let health = health(node).await;
+        let health = node.health().await;
         let mut services = health.services.iter();
         let found = services.find(|service| service.name == name && is_expected(service));
         found.cloned().ok_or(health)
@@ -113,10 +100,10 @@ async fn wait_for_events(node: &Daemon, expected: &[&str]) {
 async fn each_node_and_each_view_names_the_agent_that_fails_and_why() {
     let mesh = Mesh::start(500).await;
     let other = steady_member("other", &[&mesh.gateway], "agents: false").await;
-    settle(&[&mesh.gateway, &mesh.worker.daemon, &other]).await;
+    settle(&[&mesh.gateway, &mesh.worker, &other]).await;
     mesh.run_billing(20).await;
     assert_eq!(run(&mesh.gateway, "coder", "hi").await.status, 200);
-    for node in [&mesh.gateway, &mesh.worker.daemon, &other] {
+    for node in [&mesh.gateway, &mesh.worker, &other] {
         let billing = service(node, "billing", |it| it.traffic.errors == 20).await;
         assert!(billing.is_failing(), "{billing:?}");
         let error = &billing.replicas[0].last_errors[0];
@@ -131,7 +118,7 @@ async fn each_node_and_each_view_names_the_agent_that_fails_and_why() {
         );
         wait_for_events(node, &["failing"]).await;
 
-        let status = mesh_status(node).await;
+        let status = node.mesh_status().await;
         let current = problems(&status).into_iter().filter(Problem::is_current);
         assert_eq!(
             current.map(|problem| problem.text).collect::<Vec<_>>(),
@@ -145,9 +132,9 @@ async fn each_node_and_each_view_names_the_agent_that_fails_and_why() {
         );
 
         let state = r#"astromesh_service_state{type="agent",name="billing",state="down"} 1"#;
-        assert!(text(node, "/metrics").await.contains(state));
+        assert!(node.metrics().await.contains(state));
         for path in ["/", "/?view=agents", "/?agent=billing", "/?node=worker"] {
-            let page = text(node, path).await;
+            let page = node.get_text(path).await;
             assert!(
                 page.contains("HTTP 500: no &#60;b&#62;database"),
                 "{path}: {page}"
@@ -155,7 +142,7 @@ async fn each_node_and_each_view_names_the_agent_that_fails_and_why() {
         }
     }
     let errors = r#"astromesh_replica_errors_total{type="agent",name="billing",provider=""} 20"#;
-    assert!(text(&mesh.worker.daemon, "/metrics").await.contains(errors));
+    assert!(mesh.worker.metrics().await.contains(errors));
 }
 
 /// A script that checks the mesh right after its own test requests must not get the list from before them.
@@ -163,7 +150,7 @@ async fn each_node_and_each_view_names_the_agent_that_fails_and_why() {
 async fn the_gateway_that_got_the_errors_knows_at_once() {
     let mesh = Mesh::start(500).await;
     mesh.run_billing(5).await;
-    let unhealthy = mesh_status(&mesh.gateway).await.health.unwrap().unhealthy;
+    let unhealthy = mesh.gateway.mesh_status().await.health.unwrap().unhealthy;
     assert!(
         unhealthy.iter().any(ServiceHealth::is_failing),
         "{unhealthy:?}"
@@ -182,7 +169,7 @@ async fn a_failure_expires_without_requests_and_only_a_success_is_a_recovery() {
     })
     .await;
     sleep(Duration::from_secs(60)).await;
-    let notes = problems(&mesh_status(&mesh.gateway).await);
+    let notes = problems(&mesh.gateway.mesh_status().await);
     assert!(!notes.iter().any(Problem::is_current), "{notes:?}");
     let history: History = get(&mesh.gateway, "/v1/mesh/history").await.json().unwrap();
     let texts = history.events.into_iter().map(|event| event.message);
@@ -203,10 +190,7 @@ async fn only_errors_that_no_client_causes_count_against_an_agent() {
     for (status, expected) in [(400, 0), (429, 0), (401, 4), (404, 4)] {
         let mesh = Mesh::start(status).await;
         mesh.run_billing(4).await;
-        let billing = service(&mesh.worker.daemon, "billing", |it| {
-            it.traffic.requests == 4
-        })
-        .await;
+        let billing = service(&mesh.worker, "billing", |it| it.traffic.requests == 4).await;
         let found = (billing.traffic.errors, billing.is_failing());
         assert_eq!(found, (expected, expected > 0), "{status}");
     }
@@ -216,11 +200,11 @@ async fn only_errors_that_no_client_causes_count_against_an_agent() {
 async fn a_stream_that_ends_with_an_error_has_failed() {
     let events = "data: {\"delta\":\"a\"}\n\ndata: {\"detail\":\"out of memory\"}\n\n";
     let server = MockServer::new(move |_, _| reply(200, "text/event-stream", events)).await;
-    let node = Worker::start("solo", None, &[("coder", http_agent(&server, "/", ""))]).await;
+    let node = agent_worker("solo", None, &[("coder", http_agent(&server, "/", ""))]).await;
     for _ in 0..3 {
-        assert_eq!(run(&node.daemon, "coder", "hi").await.status, 200);
+        assert_eq!(run(&node, "coder", "hi").await.status, 200);
     }
-    let coder = service(&node.daemon, "coder", ServiceHealth::is_failing).await;
+    let coder = service(&node, "coder", ServiceHealth::is_failing).await;
     assert!(coder.reason.unwrap().contains("out of memory"));
 }
 
@@ -230,7 +214,7 @@ async fn each_model_of_a_server_has_its_own_state_and_traffic() {
     let node = provider_node::node(&[openai("p", &server)], &[KEY]).await;
     let ask = async |model: &str| {
         let body = json!({"model": model, "messages": []}).to_string();
-        post(&node, "/v1/chat/completions", &body).await.status
+        post(&node, CHAT, &body).await.status
     };
     let usage = json!({"prompt_tokens": 100, "prompt_tokens_details": {"cached_tokens": 75}});
     let completion = json!({"choices": [], "usage": usage}).to_string();
@@ -242,7 +226,7 @@ async fn each_model_of_a_server_has_its_own_state_and_traffic() {
         assert_eq!(ask("bad").await, 500);
     }
 
-    let health = health(&node).await;
+    let health = node.health().await;
     let model = |name| health.service(ServiceKind::Model, name).unwrap();
     let (bad, good, idle) = (model("bad"), model("good:latest"), model("idle"));
     assert!(bad.is_failing() && bad.reason.as_ref().unwrap().contains("CUDA error"));
@@ -258,19 +242,19 @@ async fn a_model_has_the_slots_of_its_servers_and_the_queue_of_the_gateway() {
     server.respond_with(vec![raw::stream(), Step::Hang]);
     let mut nodes = Vec::new();
     for name in ["one", "two"] {
-        let (seed, address) = (gateway.url(), server.address);
-        let spec = format!(
-            "mesh: {{enabled: true, {STEADY}, seeds: [{seed}]}}\nproviders: [{{name: p, base_url: 'http://{address}/v1', parallel: 1}}]"
-        );
-        nodes.push(
-            Daemon::start(provider_node::settings(name, &spec, &[]))
-                .await
-                .unwrap(),
-        );
+        let address = server.address;
+        let node = TestNode::new(name)
+            .mesh(STEADY)
+            .seed(&gateway)
+            .provider(&format!(
+                "{{name: p, base_url: 'http://{address}/v1', parallel: 1}}"
+            ))
+            .default_stop_delay();
+        nodes.push(node.start().await);
     }
     settle(&[&gateway, &nodes[0], &nodes[1]]).await;
     let body = json!({"model": "m", "messages": [], "stream": true}).to_string();
-    let request = || open(&gateway, "/v1/chat/completions", &body);
+    let request = || open(&gateway, CHAT, &body);
     let _running = [request().await, request().await];
     let waiting = async {
         let _responses = tokio::join!(request(), request(), request());
@@ -291,7 +275,7 @@ async fn a_dead_node_and_its_only_agent_stay_listed_until_it_is_forgotten() {
     settle(&[&gateway, &worker]).await;
     kill_and_wait(worker).await;
     sleep(Duration::from_secs(90)).await;
-    let status = mesh_status(&gateway).await;
+    let status = gateway.mesh_status().await;
     assert_eq!(status.members.len(), 1);
     assert_eq!(tally(&status), "2 nodes: 1 alive, 0 suspect, 1 dead");
     let echo = service(&gateway, "echo", |it| it.state == ServiceState::Down).await;
@@ -304,8 +288,8 @@ async fn a_dead_node_and_its_only_agent_stay_listed_until_it_is_forgotten() {
         200
     );
     assert_eq!(
-        tally(&mesh_status(&gateway).await),
+        tally(&gateway.mesh_status().await),
         "1 node: 1 alive, 0 suspect, 0 dead"
     );
-    assert_eq!(health(&gateway).await, MeshHealth::default());
+    assert_eq!(gateway.health().await, MeshHealth::default());
 }

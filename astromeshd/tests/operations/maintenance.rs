@@ -1,26 +1,20 @@
 //! Tests maintenance of a running mesh: draining nodes, the member history and explained routing decisions.
 
 use crate::support::{
-    PATIENCE, alive, client, eventually, get, member, node_that_ran, post, run, wait_for_members,
+    PATIENCE, Reports, alive, eventually, get, header_map, member, node_that_ran, post, post_with,
+    run, wait_for_members,
 };
-use astromesh_core::api::{ChoiceReason, Drained, History, MeshStatus, SystemStatus};
-use astromesh_core::http::full;
+use astromesh_core::api::{ChoiceReason, Drained, History, MeshStatus};
 use astromeshd::Daemon;
-use hyper::{Method, Request};
 use lab::ok_if;
 use percent_encoding::percent_decode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 
-async fn mesh_of(daemon: &Daemon) -> MeshStatus {
-    let status: SystemStatus = get(daemon, "/v1/system/status").await.json().unwrap();
-    status.mesh.unwrap()
-}
-
 /// Polls the mesh status of `daemon` until `holds` returns true.
 async fn until(daemon: &Daemon, what: &str, holds: impl Fn(&MeshStatus) -> bool) -> MeshStatus {
     eventually(what, async || {
-        let mesh = mesh_of(daemon).await;
+        let mesh = daemon.mesh_status().await;
         ok_if(holds(&mesh), mesh)
     })
     .await
@@ -155,13 +149,8 @@ async fn the_choice_of_a_node_is_explained_on_request() {
     let two = member("two", &[&gateway], "").await;
     wait_for_members(&[&gateway, &one, &two]).await;
     let ask = async |body: &'static str| {
-        let mut request = Request::new(full(body));
-        *request.method_mut() = Method::POST;
-        *request.uri_mut() = "/v1/agents/echo/run".parse().unwrap();
-        let value = "true".parse().unwrap();
-        request.headers_mut().insert("x-astromesh-explain", value);
-        let answer = client().send_request(&gateway.url(), request).await;
-        let answer = answer.unwrap();
+        let headers = header_map(&[("x-astromesh-explain", "true")]);
+        let answer = post_with(&gateway.url(), "/v1/agents/echo/run", body, headers).await;
         let header = answer.headers["x-astromesh-explain"].as_bytes();
         let json: Vec<u8> = percent_decode(header).collect();
         let choices: Vec<ChoiceReason> = serde_json::from_slice(&json).unwrap();

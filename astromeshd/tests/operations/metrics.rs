@@ -1,8 +1,8 @@
 //! Tests `/metrics`: the values are correct, and clients cannot create new label values.
 
 use crate::support::{
-    eventually, get, kill_and_wait, member, node_that_ran, post, post_with, run, start_node,
-    wait_for_members,
+    CHAT, TestNode, eventually, get, kill_and_wait, member, node_that_ran, post, post_with, run,
+    start_node, wait_for_members,
 };
 use astromeshd::Daemon;
 use hyper::HeaderMap;
@@ -80,11 +80,12 @@ fn promtool_check(scraped: &Scraped) {
 async fn request_duration_includes_a_failed_first_attempt() {
     let silent = lab::listen();
     let url = format!("http://{}", silent.local_addr().unwrap());
-    let spec = format!(
-        "services: {{agents: false}}\npeers: [{{name: a, url: \"{url}\"}}]\n\
-         limits: {{node_first_byte_timeout: 200ms}}"
-    );
-    let gateway = start_node("gateway", &spec).await;
+    let gateway = TestNode::new("gateway")
+        .services("agents: false")
+        .peer("a", &url)
+        .limits("node_first_byte_timeout: 200ms")
+        .start()
+        .await;
     assert_eq!(run(&gateway, "x", "hello").await.status, 504);
     let scraped = Scraped::of(&gateway).await;
     let took = scraped.sum("request_duration_seconds_sum", &[RUN]);
@@ -193,8 +194,11 @@ async fn count_requests_and_events(lint: fn(&Scraped)) {
 #[tokio::test(start_paused = true)]
 async fn the_ejection_of_an_unreachable_peer_is_counted() {
     let url = format!("http://{}", lab::free_address());
-    let spec = format!("services: {{agents: false}}\npeers: [{{name: a, url: \"{url}\"}}]");
-    let gateway = start_node("gateway", &spec).await;
+    let gateway = TestNode::new("gateway")
+        .services("agents: false")
+        .peer("a", &url)
+        .start()
+        .await;
     assert_eq!(run(&gateway, "x", "hello").await.status, 503);
     until(&gateway, "the peer is ejected", |scraped| {
         scraped.sum("ejections_total", &[]) == 1.0
@@ -215,7 +219,7 @@ async fn count_tokens(lint: fn(&Scraped)) {
         let body = format!(
             r#"{{"model":"echo","messages":[{{"role":"user","content":"one two three"}}],"stream":{stream}}}"#
         );
-        let answer = post(&gateway, "/v1/chat/completions", &body).await;
+        let answer = post(&gateway, CHAT, &body).await;
         assert_eq!(answer.status, 200, "{}", answer.detail());
     }
     let scraped = until(&inference, "both requests are counted", |scraped| {
@@ -245,7 +249,7 @@ async fn send_made_up_labels(lint: fn(&Scraped)) {
         get(&node, &format!("/v1/agents/made-up-{n}")).await;
         get(&node, &format!("/made-up-{n}")).await;
         let body = format!(r#"{{"model":"made-up-{n}","messages":[]}}"#);
-        post(&node, "/v1/chat/completions", &body).await;
+        post(&node, CHAT, &body).await;
         let mut headers = HeaderMap::new();
         for name in ["x-astromesh-routed-to", "x-astromesh-node-id"] {
             headers.insert(name, format!("made-up-{n}").parse().unwrap());

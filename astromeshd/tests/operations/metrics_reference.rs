@@ -4,7 +4,7 @@
 
 use crate::mesh::key as mesh_key;
 use crate::support::collector::collector;
-use crate::support::{eventually, get, post, settings_with, start_node, wait_for_members};
+use crate::support::{CHAT, TestNode, eventually, get, post, start_node, wait_for_members};
 use astromeshd::Daemon;
 use lab::servers::scripted::reply_json;
 use lab::servers::vendors::ModelServer;
@@ -186,18 +186,16 @@ async fn export_all(names: &BTreeSet<&str>) -> (Metrics, Metrics) {
         ("ASTROMESH_KEY", &*key_text),
         ("OTEL_EXPORTER_OTLP_ENDPOINT", &*traces),
     ];
-    let start = async |name: &str, folder: &TempDir, tls: &str, seeds: &str| {
-        let spec = format!(
-            "api: {{trust_local: true, {tls}}}\nproviders: [{}]\n\
-             mesh: {{enabled: true, gossip_interval: 0.2, stable_after: 1, seeds: [{seeds}]}}",
-            ModelServer::Ollama.provider("ollama", &ollama)
-        );
-        let settings = settings_with(folder, name, &spec, &variables);
-        Daemon::start(settings).await.unwrap()
+    let member = |name| {
+        TestNode::new(name)
+            .mesh("gossip_interval: 0.2, stable_after: 1")
+            .api("trust_local: true")
+            .provider(&ModelServer::Ollama.provider("ollama", &ollama))
+            .variables(&variables)
     };
     let place = folder.path().display();
     let tls = format!("tls: {{certificate: {place}/tls.crt, key: {place}/tls.key}}");
-    let node = start("node", &folder, &tls, "").await;
+    let node = member("node").api(&tls).start().await;
     let at_start = scrape(&node).await;
 
     // The node is still alone, so it runs these requests itself.
@@ -205,18 +203,16 @@ async fn export_all(names: &BTreeSet<&str>) -> (Metrics, Metrics) {
         "model": "echo", "messages": [{"role": "user", "content": "hello"}],
         "stream": true, "stream_options": {"include_usage": true},
     });
-    let answer = post(&node, "/v1/chat/completions", &chat.to_string()).await;
+    let answer = post(&node, CHAT, &chat.to_string()).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
     let chat = json!({"model": "m:8b", "messages": [{"role": "user", "content": "hello"}]});
-    let answer = post(&node, "/v1/chat/completions", &chat.to_string()).await;
+    let answer = post(&node, CHAT, &chat.to_string()).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
     let mut unreadable = lab::connect(node.address()).await;
     unreadable.write_all(b"no HTTP\r\n\r\n").await.unwrap();
 
-    let folders = [TempDir::new().unwrap(), TempDir::new().unwrap()];
-    let seed = node.url().to_string();
-    let awake = start("awake", &folders[0], "", &seed).await;
-    let sleeper = start("sleeper", &folders[1], "", &seed).await;
+    let awake = member("awake").seed(&node).start().await;
+    let sleeper = member("sleeper").seed(&node).start().await;
     wait_for_members(&[&node, &awake, &sleeper]).await;
     let (member, url) = (mesh_key::client(&[&key]), sleeper.url());
     let announcement = json!({"asleep": true});

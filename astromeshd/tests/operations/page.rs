@@ -1,12 +1,11 @@
 //! Tests the web page of a node: mesh status, agent runs and escaping of names.
 
-use crate::support::agent_nodes::{Worker, gateway, http_agent};
+use crate::support::agent_nodes::{agent_worker, gateway, http_agent};
 use crate::support::browser::Browser;
 use crate::support::provider_node::{self, KEY};
 use crate::support::{
-    get, kill_and_wait, member, run, settings_with, start_node, steady_member, wait_for_members,
+    TestNode, get, kill_and_wait, member, run, start_node, steady_member, wait_for_members,
 };
-use astromeshd::Daemon;
 use hyper::Method;
 use lab::servers::raw::{self, Mock, Step};
 use lab::servers::scripted::{MockServer, reply_json};
@@ -40,7 +39,7 @@ fn texts(selector: &str) -> String {
 
 #[tokio::test]
 async fn a_name_in_the_query_stays_text_and_one_that_nobody_has_is_not_found() {
-    let node = start_node("solo", "mesh: {enabled: true}").await;
+    let node = TestNode::new("solo").in_mesh().start().await;
     for (query, status) in [
         ("node=solo", 200),
         ("agent=echo", 200),
@@ -69,7 +68,10 @@ async fn a_name_in_the_query_stays_text_and_one_that_nobody_has_is_not_found() {
 
 #[tokio::test]
 async fn names_are_escaped_and_only_the_scripts_of_the_page_may_run() {
-    let node = start_node(&format!("{NAME}\u{202e}"), "mesh: {enabled: true}").await;
+    let node = TestNode::new(&format!("{NAME}\u{202e}"))
+        .in_mesh()
+        .start()
+        .await;
     let page = get(&node, "/").await;
     assert_eq!(page.status, 200);
     assert_eq!(page.headers["content-type"], "text/html; charset=utf-8");
@@ -257,8 +259,8 @@ async fn the_keyboard_leads_from_a_problem_to_its_agent_and_its_node() {
     .await;
     let gateway = gateway().await;
     let agents = [("billing", http_agent(&server, "/run", ""))];
-    let worker = Worker::start("worker", Some(&gateway), &agents).await;
-    wait_for_members(&[&gateway, &worker.daemon]).await;
+    let worker = agent_worker("worker", Some(&gateway), &agents).await;
+    wait_for_members(&[&gateway, &worker]).await;
     browser.open(gateway.url().as_str()).await;
     browser
         .eventually(&format!("{} === 'No problems'", texts("h1")))
@@ -406,13 +408,12 @@ async fn the_page_says_that_its_token_is_revoked() {
         keys.expose(),
         keys.sign_token("ana", [Scope::Read]).unwrap(),
     );
-    let settings = settings_with(
-        &folder,
-        "solo",
-        "api: {revoked: []}",
-        &[("ASTROMESH_KEY", &key)],
-    );
-    let node = Daemon::start(settings).await.unwrap();
+    let node = TestNode::new("solo")
+        .api("revoked: []")
+        .folder(&folder)
+        .key(&key)
+        .start()
+        .await;
     let mut browser = Browser::start().await;
     browser
         .open(&format!("http://ana:{token}@{}/", node.address()))
@@ -434,7 +435,7 @@ async fn the_page_says_that_its_token_is_revoked() {
 #[ignore = "needs chromium"]
 async fn the_list_of_requests_updates_itself_and_leads_to_one_request_on_a_phone() {
     let mut browser = Browser::start().await;
-    let node = start_node(NAME, "mesh: {enabled: true}").await;
+    let node = TestNode::new(NAME).in_mesh().start().await;
     set_size(&mut browser, 360, 740).await;
     browser
         .open(&format!("{}/?view=requests", node.url()))

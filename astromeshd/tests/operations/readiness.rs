@@ -1,6 +1,6 @@
 //! A node that serves nothing itself is not ready while all its members are dead.
 
-use crate::support::{eventually, get, member, post, start_node, wait_for_members};
+use crate::support::{TestNode, eventually, get, member, post, start_node, wait_for_members};
 use astromesh_core::api::Readiness;
 use astromeshd::Daemon;
 use lab::throughout;
@@ -118,11 +118,14 @@ async fn a_node_with_agents_or_models_stays_ready() {
 #[tokio::test(start_paused = true)]
 async fn a_gateway_with_static_peers_stays_ready() {
     let peer = start_node("peer", "").await;
-    let peers = format!(
-        "peers: [{{name: peer, url: '{}', services: [agents]}}]",
-        peer.url()
-    );
-    let gateway = start_node("gateway", &format!("services: {{{GATEWAY}}}\n{peers}")).await;
+    let gateway = TestNode::new("gateway")
+        .services(GATEWAY)
+        .spec(&format!(
+            "peers: [{{name: peer, url: '{}', services: [agents]}}]",
+            peer.url()
+        ))
+        .start()
+        .await;
     peer.kill().await;
     throughout(REMOVED, "it is ready", async || is_ready(&gateway).await).await;
 }

@@ -22,12 +22,14 @@
 //! | `spec.usage_file` | JSON: `since` in Unix seconds, and `rows`, each with a day, a client and a model |
 
 use crate::redis_server::RedisServer;
-use crate::support::{client, eventually, get, post_with};
+use crate::support::{
+    TestNode, bearer, client, eventually, get, get_with, header_map, post_with, run_with_headers,
+};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::{Answer, Client};
 use astromesh_core::identity::session_owner::hmac_digits;
 use astromeshd::Daemon;
-use hyper::{HeaderMap, Method};
+use hyper::Method;
 use lab::servers::scripted::{MockServer, text_response};
 use lab::servers::vendors::model_requests;
 use maia::key::Keys;
@@ -113,20 +115,8 @@ fn restore(sessions: &Path, store: &str) {
 }
 
 async fn run(node: &Daemon, session: &str, token: Option<&str>) -> Answer {
-    let token = token.map(|token| {
-        (
-            "authorization".parse().unwrap(),
-            format!("Bearer {token}").parse().unwrap(),
-        )
-    });
-    let body = json!({"query": "three", "session_id": session}).to_string();
-    post_with(
-        &node.url(),
-        "/v1/agents/helper/run",
-        &body,
-        HeaderMap::from_iter(token),
-    )
-    .await
+    let headers = token.map(bearer).unwrap_or_default();
+    run_with_headers(node, "helper", session, "three", headers).await
 }
 
 /// Sends a message to the channel, signed as the release wanted it.
@@ -154,11 +144,8 @@ async fn message(node: &Daemon, channel: &str, body: &Value) -> Answer {
             ("x-hub-signature-256", format!("sha256={}", mac(&body))),
         ],
     };
-    let headers = headers
-        .into_iter()
-        .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
     let path = format!("/v1/channels/{channel}");
-    post_with(&node.url(), &path, &body, headers.collect()).await
+    post_with(&node.url(), &path, &body, header_map(&headers)).await
 }
 
 /// The question `three` in the stored conversation of each chat service.
@@ -260,15 +247,8 @@ async fn sessions_tokens_and_settings_of_earlier_releases_work() {
             ("ci", "/metrics", 403),
             ("lost", "/v1/agents", 401),
         ] {
-            let headers = HeaderMap::from_iter([(
-                "x-api-key".parse().unwrap(),
-                token(name).parse().unwrap(),
-            )]);
-            let mut request = hyper::Request::new(astromesh_core::http::empty());
-            *request.uri_mut() = path.parse().unwrap();
-            *request.headers_mut() = headers;
-            let answer = client().send_request(&node.url(), request).await;
-            assert_eq!(answer.unwrap().status, status, "{name} {path}");
+            let answer = get_with(&node, path, header_map(&[("x-api-key", token(name))])).await;
+            assert_eq!(answer.status, status, "{name} {path}");
         }
         // With the key, a client has the rights of a member.
         let tls = settings.key.as_ref().unwrap().tls();
@@ -350,9 +330,11 @@ async fn revocations_and_a_drain_in_the_folder_of_a_node_hold() {
         for file in ["revoked.json", "drain.json"] {
             fs::copy(sample.join(file), home.path().join("node-one").join(file)).unwrap();
         }
-        let variables = [("ASTROMESH_KEY", &*keys.expose())];
-        let mut settings =
-            crate::support::settings_with(&home, "one", "mesh: {enabled: true}", &variables);
+        let mut settings = TestNode::new("one")
+            .in_mesh()
+            .folder(&home)
+            .key(&keys.expose())
+            .settings();
         settings.environment = settings
             .environment
             .with_own_file(home.path().join("own.yaml"));

@@ -7,7 +7,7 @@
 //! | `background.json`, `token` | what the clients of the node have got |
 //! | `time` | when all this was recorded, in Unix seconds |
 
-use crate::support::{get, post, post_with};
+use crate::support::{Reports, get, post, post_with};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use hyper::HeaderMap;
@@ -100,7 +100,7 @@ async fn text_of(node: &Daemon, path: &str) -> String {
 /// Waits until both batches are complete, and returns their output files.
 async fn batch_output(node: &Daemon) -> String {
     let batches = async || {
-        let list: Value = get(node, "/v1/batches").await.json().unwrap();
+        let list = node.get_json("/v1/batches").await;
         list["data"].as_array().unwrap().clone()
     };
     eventually("both batches are complete", async || {

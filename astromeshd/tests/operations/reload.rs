@@ -1,7 +1,6 @@
 //! Tests of what a running node reads again: secrets, certificates and settings.
 
-use crate::support::{eventually, get, post, run, settings_with, write_agent};
-use astromesh_core::api::SystemStatus;
+use crate::support::{CHAT, Reports, TestNode, eventually, get, post, run, write_agent};
 use astromeshd::Daemon;
 use lab::ok_if;
 use lab::servers::scripted::{
@@ -79,15 +78,18 @@ async fn a_replaced_secret_is_used_although_the_settings_have_an_error() {
     );
     let agent = format!("model: {{primary: {{provider: p, model: m}}}}\n  tools: [{tool}]");
     write_agent(folder.path(), "helper", &agent);
-    let spec = format!(
-        "providers: [{{name: p, base_url: \"{}\", api_key_env: KEY}}]",
-        model.url("/v1")
-    );
     let file = ("KEY_FILE", key.to_str().unwrap());
-    let settings = settings_with(&folder, "solo", &spec, &[file]);
-    let node = Daemon::start(settings).await.unwrap();
+    let node = TestNode::new("solo")
+        .provider(&format!(
+            "{{name: p, base_url: \"{}\", api_key_env: KEY}}",
+            model.url("/v1")
+        ))
+        .folder(&folder)
+        .variables(&[file])
+        .start()
+        .await;
     let chat = json!({"model": "m", "messages": [{"role": "user", "content": "hi"}]}).to_string();
-    let ask = async || post(&node, "/v1/chat/completions", &chat).await;
+    let ask = async || post(&node, CHAT, &chat).await;
     let work = async || run(&node, "helper", "look").await;
     until_ok("the first key", ask).await;
     until_ok("the first key for a tool", work).await;
@@ -105,13 +107,11 @@ async fn a_replaced_secret_is_used_although_the_settings_have_an_error() {
 #[tokio::test(start_paused = true)]
 async fn the_status_names_the_settings_that_need_a_restart() {
     let folder = TempDir::new().unwrap();
-    let node = Daemon::start(settings_with(
-        &folder,
-        "solo",
-        "log: {requests: false}",
-        &[],
-    ));
-    let node = node.await.unwrap();
+    let node = TestNode::new("solo")
+        .spec("log: {requests: false}")
+        .folder(&folder)
+        .start()
+        .await;
     let path = folder.path().join("runtime.yaml");
     let text = fs::read_to_string(&path).unwrap();
     for (text, expected) in [
@@ -123,7 +123,7 @@ async fn the_status_names_the_settings_that_need_a_restart() {
     ] {
         replace(&path, &text);
         eventually("the node asks for a restart", async || {
-            let status: SystemStatus = get(&node, "/v1/system/status").await.json().unwrap();
+            let status = node.status().await;
             ok_if(
                 status.node.needs_restart == expected,
                 status.node.needs_restart,
@@ -165,12 +165,17 @@ async fn by_https(node: &Daemon, trusted: &CertificateDer<'static>) -> Option<St
 async fn a_port_speaks_https_beside_http_with_the_present_certificate() {
     let folder = TempDir::new().unwrap();
     let place = folder.path().display();
-    let spec = format!("api: {{tls: {{certificate: {place}/tls.crt, key: {place}/tls.key}}}}");
     let key = maia::key::Key::generate().expose();
     for variables in [&[][..], &[("ASTROMESH_KEY", key.as_str())]] {
         let first = renew(folder.path());
-        let settings = settings_with(&folder, "solo", &spec, variables);
-        let node = Daemon::start(settings).await.unwrap();
+        let node = TestNode::new("solo")
+            .api(&format!(
+                "tls: {{certificate: {place}/tls.crt, key: {place}/tls.key}}"
+            ))
+            .folder(&folder)
+            .variables(variables)
+            .start()
+            .await;
         let response = by_https(&node, &first).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         assert_eq!(get(&node, "/healthz").await.status, 200);

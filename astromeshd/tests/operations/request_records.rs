@@ -1,11 +1,10 @@
 //! The record of a request says where its time went and why it went to its server, has none of its text, and is not for everybody.
 
 use crate::models::stalls::worker;
-use crate::support::chats::{CHAT, chat, is_whole};
-use crate::support::provider_node::settings;
+use crate::support::chats::{chat, is_whole};
 use crate::support::{
-    STEADY, client, eventually, get, kill_and_wait, open, post, post_with, run, settle, start_node,
-    steady_member,
+    CHAT, Reports, STEADY, TestNode, client, eventually, get, header_map, kill_and_wait, open,
+    post, post_with, run, settle, steady_member,
 };
 use astromesh_core::api::{
     AttemptOutcome, RequestList, RequestOutcome, RequestRecord, RequestTokens, ServiceKind,
@@ -16,7 +15,7 @@ use astromeshd::Daemon;
 use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
-use hyper::{HeaderMap, Method, Request, Response};
+use hyper::{Method, Request, Response};
 use lab::servers::engine::{Kind, Server};
 use lab::servers::scripted::{MockServer, reply_json};
 use serde_json::json;
@@ -62,17 +61,16 @@ async fn server() -> MockServer {
 /// A gateway, and the node `gpu` with one slot of `server`.
 async fn mesh(server: &MockServer) -> (Daemon, Daemon) {
     let gateway = steady_member("gateway", &[], "agents: false, inference: false").await;
-    let (seed, url) = (gateway.url(), server.url("/v1"));
-    let spec = format!(
-        "mesh: {{enabled: true, {STEADY}, seeds: [{seed}]}}\nproviders: [{{name: p, base_url: '{url}', parallel: 1}}]"
-    );
-    let gpu = Daemon::start(settings("gpu", &spec, &[])).await.unwrap();
+    let url = server.url("/v1");
+    let gpu = TestNode::new("gpu")
+        .mesh(STEADY)
+        .seed(&gateway)
+        .provider(&format!("{{name: p, base_url: '{url}', parallel: 1}}"))
+        .default_stop_delay()
+        .start()
+        .await;
     settle(&[&gateway, &gpu]).await;
     (gateway, gpu)
-}
-
-fn header(name: &'static str, value: &str) -> HeaderMap {
-    HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())])
 }
 
 async fn send(node: &Daemon, id: &str, prompt: &str, is_stream: bool) -> Answer {
@@ -82,23 +80,17 @@ async fn send(node: &Daemon, id: &str, prompt: &str, is_stream: bool) -> Answer 
         &node.url(),
         CHAT,
         &body.to_string(),
-        header("x-request-id", id),
+        header_map(&[("x-request-id", id)]),
     )
     .await
-}
-
-async fn list(node: &Daemon, query: &str) -> Vec<RequestRecord> {
-    let answer = get(node, &format!("/v1/mesh/requests?{query}")).await;
-    assert_eq!(answer.status, 200, "{}", answer.detail());
-    answer.json::<RequestList>().unwrap().requests
 }
 
 /// The only request that `query` finds, when it has ended.
 async fn ended(node: &Daemon, query: &str) -> RequestRecord {
     let has_ended =
-        async || matches!(&list(node, query).await[..], [one] if !one.outcome.is_open());
+        async || matches!(&node.request_records(query).await[..], [one] if !one.outcome.is_open());
     eventually("the request has ended", has_ended).await;
-    list(node, query).await.remove(0)
+    node.request_records(query).await.remove(0)
 }
 
 fn seconds(millis: u32) -> u32 {
@@ -115,7 +107,7 @@ async fn any_node_shows_the_wait_the_first_token_and_the_tokens_of_a_request() {
     };
     let meanwhile = async {
         sleep(2 * SECOND).await;
-        let open = list(&gpu, "").await.into_iter();
+        let open = gpu.request_records("").await.into_iter();
         let open: Vec<_> = open.map(|it| (it.id, it.outcome.name())).collect();
         assert_eq!(
             open,
@@ -183,10 +175,10 @@ async fn a_record_has_the_kind_of_an_error_and_not_its_text() {
         assert!(String::from_utf8_lossy(&answer.body).contains("secret"));
     }
     eventually("both have failed", async || {
-        list(&gateway, "failed=true").await.len() == 2
+        gateway.request_records("failed=true").await.len() == 2
     })
     .await;
-    for request in list(&gateway, "failed=true").await {
+    for request in gateway.request_records("failed=true").await {
         assert_eq!(request.id, "bad");
         // A gateway knows how the attempt at the node has ended, and the node how the one at its server has.
         let expected = if request.node == "gpu" {
@@ -281,8 +273,8 @@ async fn a_choice_by_cost_has_its_figures_in_the_record_and_none_in_the_explanat
     let body = chat("m", &format!("greet {}", "the same words ".repeat(4_000))).to_string();
     let mut reasons = Vec::new();
     for id in ["miss", "hit"] {
-        let mut headers = header("x-astromesh-explain", "1");
-        headers.extend(header("x-request-id", id));
+        let mut headers = header_map(&[("x-astromesh-explain", "1")]);
+        headers.extend(header_map(&[("x-request-id", id)]));
         let answer = post_with(&gateway.url(), CHAT, &body, headers).await;
         let explanation = answer.headers["x-astromesh-explain"].to_str().unwrap();
         let explanation = percent_encoding::percent_decode_str(explanation)
@@ -335,9 +327,9 @@ async fn forget_deletes_the_records_of_a_client_on_all_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_key_a_caller_on_another_machine_sees_no_records() {
-    let node = start_node("solo", "mesh: {enabled: true}").await;
+    let node = TestNode::new("solo").in_mesh().start().await;
     let id = "<img src=x onerror=alert(1)>";
-    let headers = header("x-request-id", id);
+    let headers = header_map(&[("x-request-id", id)]);
     post_with(
         &node.url(),
         "/v1/agents/echo/run",
@@ -353,7 +345,7 @@ async fn without_a_key_a_caller_on_another_machine_sees_no_records() {
         format!("/?request={escaped}"),
     ];
     for path in paths {
-        let local = String::from_utf8(get(&node, &path).await.body).unwrap();
+        let local = node.get_text(&path).await;
         assert!(local.contains("machine:solo"), "{path}: {local}");
         assert!(path.starts_with("/v1") || !local.contains("<img"), "{path}");
 
@@ -383,8 +375,12 @@ async fn without_a_key_a_caller_on_another_machine_sees_no_records() {
 async fn an_open_node_with_a_key_shows_no_records_to_a_caller_on_another_machine() {
     let key = maia::key::Key::generate().expose();
     let variables = [("ASTROMESH_KEY", key.as_str()), ("ASTROMESH_OPEN", "true")];
-    let node = settings("solo", "mesh: {enabled: true}", &variables);
-    let node = Daemon::start(node).await.unwrap();
+    let node = TestNode::new("solo")
+        .in_mesh()
+        .variables(&variables)
+        .default_stop_delay()
+        .start()
+        .await;
     assert_eq!(get(&node, "/v1/mesh/requests").await.status, 200);
 
     let request = Request::get("/v1/mesh/requests").header("x-forwarded-for", "10.0.0.7");
@@ -434,7 +430,7 @@ async fn a_request_that_waits_for_its_cache_keeps_that_reason() {
         &gateway.url(),
         CHAT,
         &next_turn(),
-        header("x-request-id", "waits"),
+        header_map(&[("x-request-id", "waits")]),
     )
     .await;
     drop(busy);

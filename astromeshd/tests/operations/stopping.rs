@@ -1,10 +1,10 @@
 //! Tests graceful shutdown: the node still answers requests, and closes each connection after the response.
 
-use crate::support::agent_nodes::{Worker, wait_for_replicas};
+use crate::support::agent_nodes::{agent_worker, wait_for_replicas};
 use crate::support::backend::message;
 use crate::support::{
-    PATIENCE, client, eventually, folder_with_agent, get, member, post, run, settings_in,
-    start_node, steady_member, wait_for_members,
+    PATIENCE, TestNode, client, eventually, get, member, post, run, start_node, steady_member,
+    wait_for_members,
 };
 use astromeshd::Daemon;
 use hyper::Method;
@@ -138,10 +138,7 @@ async fn shutdown_waits_for_open_streams() {
         "http: {{url: \"http://{}/\"}}",
         listener.local_addr().unwrap()
     );
-    let folder = folder_with_agent("slow", &agent);
-    let worker = Daemon::start(settings_in(&folder, "worker", ""))
-        .await
-        .unwrap();
+    let worker = TestNode::new("worker").agent("slow", &agent).start().await;
     let mut client = lab::connect(worker.address()).await;
     let request = RUN.replace("echo", "slow");
     client.write_all(request.as_bytes()).await.unwrap();
@@ -163,13 +160,14 @@ async fn shutdown_waits_for_open_streams() {
 #[tokio::test]
 async fn a_graceful_shutdown_under_load_loses_no_request() {
     let (one, two) = (start_node("one", "").await, start_node("two", "").await);
-    let peers = format!(
-        "peers: [{{name: one, url: \"{}\"}}, {{name: two, url: \"{}\"}}]",
-        one.url(),
-        two.url()
+    let gateway = Arc::new(
+        TestNode::new("gateway")
+            .services("agents: false")
+            .peer("one", one.url())
+            .peer("two", two.url())
+            .start()
+            .await,
     );
-    let gateway =
-        Arc::new(start_node("gateway", &format!("services: {{agents: false}}\n{peers}")).await);
     let (is_over, answered) = (
         Arc::new(AtomicBool::new(false)),
         Arc::new(AtomicUsize::new(0)),
@@ -257,11 +255,9 @@ async fn a_node_stops_although_another_one_always_has_a_request_for_it() {
     let mut peers = Vec::new();
     for name in ["one", "two"] {
         let spec = format!("http: {{url: \"http://{server}/\"}}");
-        let folder = folder_with_agent("served", &spec);
-        let settings = settings_in(&folder, name, "");
-        peers.push((Daemon::start(settings).await.unwrap(), folder));
+        let node = TestNode::new(name).agent("served", &spec);
+        peers.push(node.start().await);
     }
-    let (peers, _folders): (Vec<_>, Vec<_>) = peers.into_iter().unzip();
     stop_first_peer_under_load(peers).await;
 }
 
@@ -271,7 +267,7 @@ async fn a_gateway_stops_although_a_node_without_a_mesh_always_has_a_request_for
     let spec = format!("http: {{url: \"http://{}/\"}}", slow_server().await);
     let one = steady_member("one", &[], "agents: false").await;
     let two = steady_member("two", &[&one], "agents: false").await;
-    let _worker = Worker::start("worker", Some(&one), &[("served", spec)]).await;
+    let _worker = agent_worker("worker", Some(&one), &[("served", spec)]).await;
     for gateway in [&one, &two] {
         wait_for_replicas(gateway, "served", 1).await;
     }
@@ -280,15 +276,11 @@ async fn a_gateway_stops_although_a_node_without_a_mesh_always_has_a_request_for
 
 /// Keeps these static peers busy with the agent `served`. The first one stops soon, and no run fails.
 async fn stop_first_peer_under_load(mut peers: Vec<Daemon>) {
-    let urls = peers
-        .iter()
-        .map(|peer| format!("{{name: {}, url: \"{}\"}}", peer.name(), peer.url()));
-    let urls = urls.collect::<Vec<_>>().join(", ");
-    let gateway = start_node(
-        "gateway",
-        &format!("services: {{agents: false}}\npeers: [{urls}]"),
-    )
-    .await;
+    let mut gateway = TestNode::new("gateway").services("agents: false");
+    for peer in &peers {
+        gateway = gateway.peer(peer.name(), peer.url());
+    }
+    let gateway = gateway.start().await;
     let (ended, gateway) = (Arc::new(AtomicBool::new(false)), Arc::new(gateway));
     let mut clients = JoinSet::new();
     for number in 0..16 {

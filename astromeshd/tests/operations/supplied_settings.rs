@@ -1,6 +1,6 @@
 //! A key or a setting that an operator supplies applies, or the node says why not.
 
-use crate::support::{QUICK, member, settings_in, settle};
+use crate::support::{QUICK, TestNode, member, settle};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
 use maia::key::Key;
@@ -92,14 +92,11 @@ async fn a_seeds_file_that_holds_a_key_is_not_replaced() {
     let file = folder.path().join("mesh.key");
     let key = Key::generate().expose();
     fs::write(&file, &key).unwrap();
-    let settings = settings_in(
-        &folder,
-        "one",
-        &format!(
-            "mesh: {{enabled: true, {QUICK}, seeds_file: '{}'}}",
-            file.display()
-        ),
-    );
+    let settings = TestNode::new("one")
+        .mesh(QUICK)
+        .mesh(&format!("seeds_file: '{}'", file.display()))
+        .folder(&folder)
+        .settings();
     let warnings = settings.warnings.concat();
     let one = Daemon::start(settings).await.unwrap();
     settle(&[&one, &member("two", &[&one], "").await]).await;
@@ -111,7 +108,6 @@ async fn a_seeds_file_that_holds_a_key_is_not_replaced() {
 fn a_seeds_file_that_is_damaged_or_has_only_a_comment_is_still_used() {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("members");
-    let spec = format!("mesh: {{enabled: true, seeds_file: '{}'}}", file.display());
     for bytes in [
         &[0; 64][..],
         b"\0\0\xff\xfehttp:/",
@@ -120,7 +116,12 @@ fn a_seeds_file_that_is_damaged_or_has_only_a_comment_is_still_used() {
         b"# The node fills this file.\n",
     ] {
         fs::write(&file, bytes).unwrap();
-        let mesh = settings_in(&folder, "one", &spec).mesh.unwrap();
+        let mesh = TestNode::new("one")
+            .mesh(&format!("seeds_file: '{}'", file.display()))
+            .folder(&folder)
+            .settings()
+            .mesh
+            .unwrap();
         assert_eq!(mesh.seeds_file.as_ref(), Some(&file), "{bytes:?}");
     }
 }

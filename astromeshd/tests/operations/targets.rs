@@ -1,9 +1,7 @@
 //! The member list as targets for Prometheus.
 
 use crate::support::child_process::ChildProcess;
-use crate::support::{
-    QUICK, client, eventually, get, member, post, settings_with, wait_for_members,
-};
+use crate::support::{QUICK, TestNode, client, eventually, get, member, post, wait_for_members};
 use astromesh_core::api::TargetGroup;
 use astromeshd::Daemon;
 use hyper::Method;
@@ -103,23 +101,13 @@ async fn wait_for_up(prometheus: &Url, expected: [(&str, &str); 2]) {
 }
 
 async fn prometheus_finds_the_nodes(keys: Option<Keys>) {
-    let folders = [(); 3].map(|()| TempDir::new().unwrap());
+    let folder = TempDir::new().unwrap();
     let key = keys.as_ref().map(Keys::expose).unwrap_or_default();
-    let start = async |folder, name, seed: &str| {
-        let spec = format!("mesh: {{enabled: true, {QUICK}, seeds: [{seed}]}}");
-        Daemon::start(settings_with(
-            folder,
-            name,
-            &spec,
-            &[("ASTROMESH_KEY", &key)],
-        ))
-        .await
-        .unwrap()
-    };
-    let gateway = start(&folders[0], "gateway", "").await;
-    let worker = start(&folders[1], "worker", gateway.url().as_str()).await;
+    let member = |name| TestNode::new(name).mesh(QUICK).key(&key);
+    let gateway = member("gateway").start().await;
+    let worker = member("worker").seed(&gateway).start().await;
     let token = keys.map(|keys| keys.sign_token("prometheus", [Scope::Read]).unwrap());
-    let (_process, url) = start_prometheus(folders[2].path(), &gateway, &token.unwrap_or_default());
+    let (_process, url) = start_prometheus(folder.path(), &gateway, &token.unwrap_or_default());
     wait_for_up(&url, [("gateway/test", "1"), ("worker/test", "1")]).await;
     worker.kill().await;
     wait_for_up(&url, [("gateway/test", "1"), ("worker/test", "0")]).await;

@@ -2,9 +2,7 @@
 
 use crate::support::child_process::ChildProcess;
 use crate::support::collector::{Span, collector, spans};
-use crate::support::{
-    STEADY, eventually, folder_with_agent, get, post_with, settings_with, wait_for_members,
-};
+use crate::support::{Reports, STEADY, TestNode, eventually, get, post_with, wait_for_members};
 use astromesh_core::api::RunAnswer;
 use astromesh_core::http::{Answer, Body};
 use astromeshd::Daemon;
@@ -45,12 +43,12 @@ fn only<'a>(spans: &'a [Span], node: &str, name: &str) -> &'a Span {
 }
 
 /// A node that sends traces to `collector`, if there is one.
-async fn node(folder: &TempDir, name: &str, spec: &str, collector: Option<&str>) -> Daemon {
-    let mut variables = vec![("OPENAI_API_KEY", "key")];
-    variables.extend(collector.map(|url| ("OTEL_EXPORTER_OTLP_ENDPOINT", url)));
-    Daemon::start(settings_with(folder, name, spec, &variables))
-        .await
-        .unwrap()
+fn traced(name: &str, collector: Option<&str>) -> TestNode {
+    let node = TestNode::new(name).variable("OPENAI_API_KEY", "key");
+    match collector {
+        Some(url) => node.variable("OTEL_EXPORTER_OTLP_ENDPOINT", url),
+        None => node,
+    }
 }
 
 /// A gateway, a worker that hosts the agent `coder`, and an inference node that serves its model.
@@ -58,40 +56,36 @@ struct TestMesh {
     gateway: Daemon,
     worker: Daemon,
     inference: Daemon,
-    _folders: [TempDir; 3],
 }
 
 impl TestMesh {
     async fn new(model: &MockServer, collector: Option<&str>) -> Self {
-        let mesh = |seed: Option<&Daemon>| {
-            let seeds = seed.map(|seed| seed.url().to_string()).unwrap_or_default();
-            format!("mesh: {{enabled: true, {STEADY}, seeds: [{seeds}]}}\nservices: ")
-        };
-        let folders = [
-            TempDir::new().unwrap(),
-            folder_with_agent(
+        let member = |name| traced(name, collector).mesh(STEADY);
+        let gateway = member("gateway")
+            .services("agents: false, inference: false")
+            .start()
+            .await;
+        let worker = member("worker")
+            .seed(&gateway)
+            .services("inference: false")
+            .agent(
                 "coder",
                 "model: {primary: {provider: openai, model: mock-1}}",
-            ),
-            TempDir::new().unwrap(),
-        ];
-        let spec = format!("{}{{agents: false, inference: false}}", mesh(None));
-        let gateway = node(&folders[0], "gateway", &spec, collector).await;
-        let mesh = mesh(Some(&gateway));
-        let spec = format!("{mesh}{{inference: false}}");
-        let worker = node(&folders[1], "worker", &spec, collector).await;
-        let provider = format!(
-            "providers: [{{name: openai, base_url: \"{}\"}}]",
-            model.url("/v1")
-        );
-        let spec = format!("{mesh}{{agents: false}}\n{provider}");
-        let inference = node(&folders[2], "inference", &spec, collector).await;
+            )
+            .start()
+            .await;
+        let provider = format!("{{name: openai, base_url: '{}'}}", model.url("/v1"));
+        let inference = member("inference")
+            .seed(&gateway)
+            .services("agents: false")
+            .provider(&provider)
+            .start()
+            .await;
         wait_for_members(&[&gateway, &worker, &inference]).await;
         Self {
             gateway,
             worker,
             inference,
-            _folders: folders,
         }
     }
 
@@ -194,13 +188,7 @@ async fn a_request_is_one_trace_from_gateway_to_model() {
 #[tokio::test]
 async fn a_request_without_a_valid_trace_starts_one() {
     let collector = collector().await;
-    let node = node(
-        &TempDir::new().unwrap(),
-        "solo",
-        "",
-        Some(&collector.url("/")),
-    )
-    .await;
+    let node = traced("solo", Some(&collector.url("/"))).start().await;
     for traceparent in [None, Some("00-1-2-01")] {
         assert_eq!(run(&node, "echo", traceparent).await.status, 200);
     }
@@ -259,13 +247,14 @@ async fn without_a_collector_the_trace_of_the_client_is_forwarded() {
 async fn each_attempt_is_a_span_and_the_parent_of_the_span_it_causes() {
     let collector = collector().await;
     let url = collector.url("");
-    let worker = node(&TempDir::new().unwrap(), "worker", "", Some(&url)).await;
+    let worker = traced("worker", Some(&url)).start().await;
     let dead = lab::free_address();
-    let spec = format!(
-        "services: {{agents: false}}\npeers: [{{name: a, url: \"http://{dead}\"}}, {{name: b, url: \"{}\"}}]",
-        worker.url()
-    );
-    let gateway = node(&TempDir::new().unwrap(), "gateway", &spec, Some(&url)).await;
+    let gateway = traced("gateway", Some(&url))
+        .services("agents: false")
+        .peer("a", format!("http://{dead}"))
+        .peer("b", worker.url())
+        .start()
+        .await;
     let answer = run(&gateway, "echo", None).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
 
@@ -302,11 +291,12 @@ async fn a_declined_request_is_no_call_of_a_model() {
         _ => Some(Response::new(Body::new(StreamBody::new(stream::pending())))),
     })
     .await;
-    let (folder, url) = (TempDir::new().unwrap(), silent.url("/v1"));
-    let spec = format!(
-        "mesh: {{enabled: true, {STEADY}}}\nproviders: [{{name: p, base_url: '{url}', parallel: 1}}]"
-    );
-    let node = node(&folder, "solo", &spec, Some(&collector.url(""))).await;
+    let url = silent.url("/v1");
+    let node = traced("solo", Some(&collector.url("")))
+        .mesh(STEADY)
+        .provider(&format!("{{name: p, base_url: '{url}', parallel: 1}}"))
+        .start()
+        .await;
     let ask = || {
         let body = json!({"model": "mock-1", "messages": [{"role": "user", "content": "hi"}]});
         let (url, body) = (node.url(), body.to_string());
@@ -321,8 +311,8 @@ async fn a_declined_request_is_no_call_of_a_model() {
     .await;
     let declined = ask();
     eventually("the other one waits", async || {
-        let metrics = get(&node, "/metrics").await.body;
-        String::from_utf8_lossy(&metrics).contains("astromesh_requests_queued{for=\"models\"} 1")
+        let metrics = node.metrics().await;
+        metrics.contains("astromesh_requests_queued{for=\"models\"} 1")
     })
     .await;
     declined.abort();
@@ -349,15 +339,17 @@ async fn each_tool_call_is_a_span_below_its_agent() {
     })
     .await;
     let collector = collector().await;
-    let folder = folder_with_agent(
-        "coder",
-        "model: {primary: {provider: openai, model: mock-1}}\n  tools: [{name: datetime_now}]",
-    );
-    let provider = format!(
-        "providers: [{{name: openai, base_url: \"{}\"}}]",
-        model.url("/v1")
-    );
-    let node = node(&folder, "solo", &provider, Some(&collector.url(""))).await;
+    let node = traced("solo", Some(&collector.url("")))
+        .provider(&format!(
+            "{{name: openai, base_url: \"{}\"}}",
+            model.url("/v1")
+        ))
+        .agent(
+            "coder",
+            "model: {primary: {provider: openai, model: mock-1}}\n  tools: [{name: datetime_now}]",
+        )
+        .start()
+        .await;
     let answer = run(&node, "coder", None).await;
     assert_eq!(answer.status, 200, "{}", answer.detail());
 
@@ -390,8 +382,10 @@ async fn each_tool_call_is_a_span_below_its_agent() {
 async fn an_http_agent_receives_the_trace() {
     let server = MockServer::with_list(|_, _| reply_json(200, &json!({"answer": "hi"}))).await;
     let collector = collector().await;
-    let folder = folder_with_agent("own", &format!("http: {{url: \"{}\"}}", server.url("/run")));
-    let node = node(&folder, "solo", "", Some(&collector.url(""))).await;
+    let node = traced("solo", Some(&collector.url("")))
+        .agent("own", &format!("http: {{url: \"{}\"}}", server.url("/run")))
+        .start()
+        .await;
     assert_eq!(run(&node, "own", Some(&sampled())).await.status, 200);
     let spans = wait_for_spans(&collector, 2).await;
     let agent = only(&spans, "solo", "invoke_agent own");
@@ -409,11 +403,13 @@ async fn an_http_agent_receives_the_trace() {
 #[tokio::test]
 async fn a_stream_ends_its_span_and_a_failed_run_is_an_error() {
     let collector = collector().await;
-    let folder = folder_with_agent(
-        "coder",
-        "model: {primary: {provider: nobody, model: mock-1}}",
-    );
-    let node = node(&folder, "solo", "", Some(&collector.url(""))).await;
+    let node = traced("solo", Some(&collector.url("")))
+        .agent(
+            "coder",
+            "model: {primary: {provider: nobody, model: mock-1}}",
+        )
+        .start()
+        .await;
     let body = r#"{"model":"echo","stream":true,"stream_options":{"include_usage":true},
         "messages":[{"role":"user","content":"one two three"}]}"#;
     let headers = HeaderMap::new;
@@ -447,8 +443,10 @@ async fn an_abandoned_request_is_an_error() {
     })
     .await;
     let collector = collector().await;
-    let folder = folder_with_agent("own", &format!("http: {{url: \"{}\"}}", silent.url("/run")));
-    let node = node(&folder, "solo", "", Some(&collector.url(""))).await;
+    let node = traced("solo", Some(&collector.url("")))
+        .agent("own", &format!("http: {{url: \"{}\"}}", silent.url("/run")))
+        .start()
+        .await;
     let is_running = || {
         silent
             .requests()
@@ -507,13 +505,7 @@ async fn standard_variables_set_headers_service_and_sampling() {
 #[tokio::test]
 async fn queued_spans_are_exported_at_shutdown() {
     let collector = collector().await;
-    let node = node(
-        &TempDir::new().unwrap(),
-        "solo",
-        "",
-        Some(&collector.url("")),
-    )
-    .await;
+    let node = traced("solo", Some(&collector.url(""))).start().await;
     assert_eq!(run(&node, "echo", None).await.status, 200);
     node.stop().await;
     assert_eq!(spans(&collector).len(), 2);
@@ -521,12 +513,8 @@ async fn queued_spans_are_exported_at_shutdown() {
 
 /// The number of spans with that result in the metrics of the node.
 async fn span_count(node: &Daemon, result: &str) -> u64 {
-    let metrics = String::from_utf8(get(node, "/metrics").await.body).unwrap();
-    let series = format!("astromesh_trace_spans_total{{result=\"{result}\"}} ");
-    let mut counts = metrics
-        .lines()
-        .filter_map(|line| line.strip_prefix(series.as_str()));
-    counts.next().unwrap().parse().unwrap()
+    let series = format!("astromesh_trace_spans_total{{result=\"{result}\"}}");
+    node.metric(&series).await.unwrap() as u64
 }
 
 async fn wait_for_lost_spans(node: &Daemon, count: u64) {
@@ -543,7 +531,7 @@ const KEPT: u64 = 2_048 + 512;
 #[tokio::test]
 async fn a_full_span_queue_drops_spans_and_loses_no_request() {
     let silent = MockServer::with_list(|_, _| None::<Response<Body>>).await;
-    let node = node(&TempDir::new().unwrap(), "solo", "", Some(&silent.url(""))).await;
+    let node = traced("solo", Some(&silent.url(""))).start().await;
     let requests = KEPT / 2 + 500;
     for _ in 0..requests {
         assert_eq!(run(&node, "echo", None).await.status, 200);
@@ -557,7 +545,7 @@ async fn an_unreachable_or_failing_collector_loses_no_request() {
     let unreachable = format!("http://{}", lab::free_address());
     let failing = MockServer::with_list(|_, _| reply_json(503, &json!({}))).await;
     for url in [unreachable, failing.url("")] {
-        let node = node(&TempDir::new().unwrap(), "solo", "", Some(&url)).await;
+        let node = traced("solo", Some(&url)).start().await;
         assert_eq!(run(&node, "echo", None).await.status, 200);
         wait_for_lost_spans(&node, 2).await;
         node.kill().await;

@@ -1,35 +1,23 @@
 //! Nodes whose agents have servers of their own.
 
-use super::{STEADY, eventually, settings_in, steady_member, write_agent};
+use super::{STEADY, TestNode, eventually, steady_member};
 use astromeshd::Daemon;
 use lab::servers::scripted::MockServer;
-use tempfile::TempDir;
 
-/// A node, and the folder of its agents.
-pub(crate) struct Worker {
-    pub(crate) daemon: Daemon,
-    _folder: TempDir,
-}
-
-impl Worker {
-    /// Starts a node with these agents, each with its name and its `spec`. It joins the mesh of `gateway`, if there is one.
-    pub(crate) async fn start(
-        name: &str,
-        gateway: Option<&Daemon>,
-        agents: &[(&str, String)],
-    ) -> Self {
-        let folder = TempDir::new().unwrap();
-        for (agent, spec) in agents {
-            write_agent(folder.path(), agent, spec);
-        }
-        let mesh =
-            |seed: &Daemon| format!("mesh: {{enabled: true, {STEADY}, seeds: [{}]}}", seed.url());
-        let settings = settings_in(&folder, name, &gateway.map(mesh).unwrap_or_default());
-        Self {
-            daemon: Daemon::start(settings).await.unwrap(),
-            _folder: folder,
-        }
+/// Starts a node with these agents, each with its name and its `spec`. It joins the mesh of `gateway`, if there is one.
+pub(crate) async fn agent_worker(
+    name: &str,
+    gateway: Option<&Daemon>,
+    agents: &[(&str, String)],
+) -> Daemon {
+    let mut node = TestNode::new(name);
+    for (agent, spec) in agents {
+        node = node.agent(agent, spec);
     }
+    if let Some(gateway) = gateway {
+        node = node.mesh(STEADY).seed(gateway);
+    }
+    node.start().await
 }
 
 /// A member without agents.

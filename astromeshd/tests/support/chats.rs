@@ -1,6 +1,6 @@
 //! Clients that chat with the model of `lab::servers::engine` through a node.
 
-use super::open;
+use super::{CHAT, open};
 use astromesh_core::http::Body;
 use astromeshd::Daemon;
 use http_body_util::BodyExt;
@@ -9,8 +9,6 @@ use lab::servers::engine::TOKEN_GAP;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::sleep;
-
-pub(crate) const CHAT: &str = "/v1/chat/completions";
 
 /// The body of a streamed chat.
 pub(crate) fn chat(model: &str, prompt: &str) -> Value {

@@ -1,33 +1,8 @@
 //! Nodes with model providers, and the settings of these providers.
 
-use super::{adapt_to_test, keep_until_the_test_ends};
-use astromesh_core::config::settings::{Environment, Flags, Settings};
+use super::TestNode;
 use astromeshd::Daemon;
 use lab::servers::raw::Mock;
-use tempfile::TempDir;
-
-/// Settings from a file with `spec` and these environment variables, on a free port of 127.0.0.1.
-pub(crate) fn settings(name: &str, spec: &str, variables: &[(&str, &str)]) -> Settings {
-    let folder = TempDir::new().unwrap();
-    let path = folder.path().join("runtime.yaml");
-    let spec = spec.trim().replace('\n', "\n  ");
-    let text = format!(
-        "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {{name: test}}\nspec:\n  {spec}\n"
-    );
-    std::fs::write(&path, text).unwrap();
-    let flags = Flags {
-        config: Some(path),
-        ..Flags::default()
-    };
-    let named = Environment::empty().with("ASTROMESH_NODE_NAME", name);
-    let environment = variables
-        .iter()
-        .fold(named, |all, (name, value)| all.with(name, value));
-    let mut settings = Settings::load(&flags, &environment).unwrap();
-    adapt_to_test(&mut settings, name, &spec);
-    keep_until_the_test_ends(folder);
-    settings
-}
 
 /// A node with these providers in YAML and these environment variables.
 pub(crate) async fn node(providers: &[String], variables: &[(&str, &str)]) -> Daemon {
@@ -40,10 +15,8 @@ pub(crate) async fn node_with(
     providers: &[String],
     variables: &[(&str, &str)],
 ) -> Daemon {
-    let spec = format!("{spec}\nproviders: [{}]", providers.join(", "));
-    Daemon::start(settings("solo", &spec, variables))
-        .await
-        .unwrap()
+    let node = TestNode::new("solo").spec(spec).providers(providers);
+    node.variables(variables).default_stop_delay().start().await
 }
 
 /// An OpenAI provider in YAML. The variable `KEY` contains its API key.

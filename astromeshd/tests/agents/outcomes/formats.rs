@@ -31,7 +31,7 @@ async fn the_answer_of_a_model_is_read_whatever_its_type_and_with_half_an_emoji(
     ] {
         let row = format!("{kind} {body}");
         let model = server(move |_| reply(200, kind, &body)).await;
-        let (node, _folder) = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+        let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;
         let run = json!({"query": "hi", "stream": is_stream}).to_string();
         let text = String::from_utf8(post(&node, RUN, &run).await.body).unwrap();
         assert!(text.contains("\"answer\":\"😀\u{fffd}\""), "{row}: {text}");
@@ -61,7 +61,7 @@ async fn half_an_emoji_passes_in_a_question_and_in_the_result_of_a_tool() {
         "{WITH_MODEL}\n  tools: [{{name: t, type: mcp, url: '{}'}}]",
         tools.url("/")
     );
-    let (node, _folder) = node(&model, &[("ana", &spec)], &[]).await;
+    let node = node(&model, &[("ana", &spec)], &[]).await;
     for (path, body) in [
         (RUN, r#"{"query":"\ud83d"}"#),
         (
@@ -81,7 +81,7 @@ async fn half_an_emoji_passes_in_a_question_and_in_the_result_of_a_tool() {
 #[tokio::test(start_paused = true)]
 async fn a_server_gets_the_session_once() {
     let own = server(|_| reply_json(200, &json!({"answer": "fine"}))).await;
-    let (node, _folder) = node(&own, &[("ana", &http_agent(&own, "/run", ""))], &[]).await;
+    let node = node(&own, &[("ana", &http_agent(&own, "/run", ""))], &[]).await;
     let body = r#"{"session_id": null, "query": "hi", "price": 1.10}"#;
     let answer: Value = post(&node, RUN, body).await.json().unwrap();
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use super::{count_posts, has_tool_result, rate_limit};
 use crate::agents::protocol::{WITH_MODEL, last_post, node, server};
-use crate::support::{get, post, post_with, run};
+use crate::support::{Reports, post, post_with, run};
 use hyper::HeaderMap;
 use lab::servers::scripted::{MockServer, call_response, reply, reply_json, text_response};
 use serde_json::{Value, json};
@@ -67,7 +67,7 @@ async fn only_a_call_that_can_do_harm_forbids_a_retry() {
             }
         })
         .await;
-        let (node, _folder) = node(&model, &[("ana", &agent(&shop, setting))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop, setting))], &[]).await;
         let mut headers = HeaderMap::new();
         if has_key {
             headers.insert("idempotency-key", 7.into());
@@ -97,7 +97,7 @@ async fn a_run_that_has_acted_waits_out_a_short_rate_limit() {
         _ => text_response("It is ordered."),
     })
     .await;
-    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    let node = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
     let answer: Value = run(&node, "ana", "Order a chair.").await.json().unwrap();
     assert_eq!(answer["answer"], "It is ordered.", "{answer}");
     assert_eq!(
@@ -117,7 +117,7 @@ async fn the_session_keeps_the_calls_of_a_run_that_times_out_in_a_tool() {
         _ => text_response("It is ordered."),
     })
     .await;
-    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    let node = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
     let failed = run(&node, "ana", "Order a chair.").await;
     assert_eq!(failed.status, 504);
     assert!(
@@ -146,9 +146,9 @@ async fn the_views_of_operators_do_not_show_the_steps_of_an_error() {
         _ => reply_json(400, &json!({"error": "no credit"})),
     })
     .await;
-    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    let node = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
     assert_eq!(run(&node, "ana", "Order a chair.").await.status, 502);
-    let health = String::from_utf8(get(&node, "/v1/mesh/health").await.body).unwrap();
+    let health = node.get_text("/v1/mesh/health").await;
     assert!(
         health.contains("no credit") && !health.contains("session_id"),
         "{health}"
@@ -167,7 +167,7 @@ async fn a_model_can_forbid_the_retry_of_a_run_that_has_not_acted() {
                 Some(response)
             })
             .await;
-            let (node, _folder) = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+            let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;
             let messages = json!([{"role": "user", "content": "hi"}]);
             let body = json!({"query": "hi", "model": "agent/ana", "messages": messages});
             let answer = post(&node, path, &body.to_string()).await;
@@ -200,7 +200,7 @@ async fn a_result_that_fails_a_run_does_not_fail_the_next_one() {
             "{WITH_MODEL}\n  orchestration: {{timeout_seconds: 5}}\n  tools: [{{name: order, url: '{}'}}]",
             shop.url("/")
         );
-        let (node, _folder) = node(&model, &[("ana", &spec)], &[]).await;
+        let node = node(&model, &[("ana", &spec)], &[]).await;
         for (query, expected) in [("Order a chair.", 502), ("Hello.", 200)] {
             // A server is paused after a failure.
             tokio::time::sleep(std::time::Duration::from_secs(60)).await;
@@ -225,7 +225,7 @@ async fn a_lasting_rate_limit_is_reported_before_a_proxy_or_a_shutdown_ends_the_
     })
     .await;
     let spec = agent(&shop, "").replace("timeout_seconds: 5", "timeout_seconds: 120");
-    let (node, _folder) = node(&model, &[("ana", &spec)], &[]).await;
+    let node = node(&model, &[("ana", &spec)], &[]).await;
     let began = tokio::time::Instant::now();
     let body = r#"{"query":"Order a chair."}"#;
     assert_eq!(post(&node, RUN, body).await.status, 502);

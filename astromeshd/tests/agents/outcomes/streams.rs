@@ -3,7 +3,7 @@
 
 use super::table::{ENTRIES, Entry, Kind, Mesh};
 use crate::agents::protocol::Reply;
-use crate::support::{eventually, get, post};
+use crate::support::{Reports, eventually, post};
 use astromesh_core::http::{Body, BoxError};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use futures_util::{StreamExt, stream};
@@ -22,7 +22,7 @@ const RUN: &str = "/v1/agents/ana/run";
 async fn failed_runs(mesh: &Mesh, runs: u64) -> u64 {
     let mut health = Value::Null;
     eventually("the run is counted", async || {
-        let list: Value = get(&mesh.worker, "/v1/mesh/servers").await.json().unwrap();
+        let list = mesh.worker.get_json("/v1/mesh/servers").await;
         let mut nodes = list["nodes"].as_array().unwrap().iter();
         let worker = nodes.find(|node| node["node"] == "worker").unwrap();
         let mut agents = worker["agents"].as_array().unwrap().iter();

@@ -5,8 +5,7 @@ use crate::agents::channels::{SECRET, send};
 use crate::agents::protocol::{Reply, WITH_MODEL, last_post, server};
 use crate::support::agent_nodes::http_agent;
 use crate::support::{
-    STEADY, eventually, folder_with_agent, get, open, post, post_with, settings_in, settings_with,
-    settle,
+    CHAT, Reports, STEADY, TestNode, eventually, get, open, post, post_with, settle,
 };
 use astromesh_core::http::{Body, BoxError};
 use astromeshd::Daemon;
@@ -88,7 +87,7 @@ pub(super) struct Mesh {
     server: MockServer,
     shop: MockServer,
     callback: MockServer,
-    _folders: [TempDir; 3],
+    _home: TempDir,
 }
 
 impl Mesh {
@@ -108,30 +107,24 @@ impl Mesh {
                 shop.url("/")
             ),
         };
-        let folders = [
-            TempDir::new().unwrap(),
-            TempDir::new().unwrap(),
-            folder_with_agent("ana", &spec),
-        ];
         let channel = format!("agent: {agent}, secret_env: SECRET");
-        let spec = format!(
-            "mesh: {{enabled: true, {STEADY}}}\nservices: {{agents: false, inference: false}}\n\
-             channels: {{now: {{{channel}}}, later: {{{channel}, callback: {{url: '{}'}}}}}}",
-            callback.url("/")
-        );
-        let mut settings = settings_with(&folders[0], "gateway", &spec, &[("SECRET", SECRET)]);
-        settings.environment = settings
-            .environment
-            .with_own_file(folders[1].path().join("runtime.yaml"));
-        let gateway = Daemon::start(settings).await.unwrap();
-        let spec = format!(
-            "mesh: {{enabled: true, {STEADY}, seeds: [{}]}}\nproviders: [{{name: p, base_url: '{}', models: [m]}}]",
-            gateway.url(),
-            server.url("/v1")
-        );
-        let worker = Daemon::start(settings_in(&folders[2], "worker", &spec))
-            .await
-            .unwrap();
+        let (home, url) = (TempDir::new().unwrap(), callback.url("/"));
+        let gateway = TestNode::new("gateway")
+            .mesh(STEADY)
+            .services("agents: false, inference: false")
+            .channels(&format!("now: {{{channel}}}"))
+            .channels(&format!("later: {{{channel}, callback: {{url: '{url}'}}}}"))
+            .variable("SECRET", SECRET)
+            .home(&home)
+            .start()
+            .await;
+        let worker = TestNode::new("worker")
+            .mesh(STEADY)
+            .seed(&gateway)
+            .model_server(&server)
+            .agent("ana", &spec)
+            .start()
+            .await;
         settle(&[&gateway, &worker]).await;
         Self {
             agent,
@@ -140,7 +133,7 @@ impl Mesh {
             server,
             shop,
             callback,
-            _folders: folders,
+            _home: home,
         }
     }
 
@@ -154,7 +147,7 @@ impl Mesh {
             Entry::Chat | Entry::StreamedChat => {
                 let messages = json!([{"role": "user", "content": "Lisbon"}]);
                 let chat = json!({"model": format!("agent/{}", self.agent), "messages": messages, "stream": is_stream});
-                read(open(gateway, "/v1/chat/completions", &chat.to_string()).await).await
+                read(open(gateway, CHAT, &chat.to_string()).await).await
             }
             Entry::Mcp => {
                 let reply: Value = post(gateway, "/mcp", &self.call().to_string())
@@ -214,10 +207,7 @@ impl Mesh {
     pub(super) async fn last_record(&self) -> Value {
         // Records are sorted by their time, so the next request must begin later.
         sleep(Duration::from_millis(10)).await;
-        let list: Value = get(&self.gateway, "/v1/mesh/requests")
-            .await
-            .json()
-            .unwrap();
+        let list = self.gateway.get_json("/v1/mesh/requests").await;
         list["requests"][0].clone()
     }
 }

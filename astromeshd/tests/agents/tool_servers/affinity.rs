@@ -2,14 +2,13 @@
 
 use super::{agent, ask, model, result};
 use crate::support::agent_nodes::gateway;
-use crate::support::{STEADY, folder_with_agent, post, settings_with, wait_for_members};
+use crate::support::{CHAT, STEADY, TestNode, post, wait_for_members};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, reply};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::time::sleep;
 
 /// Two workers with one slot each. The MCP server of each answers with the name of its worker.
@@ -17,18 +16,13 @@ struct Mesh {
     gateway: Daemon,
     /// The worker whose server answers 502.
     failing: Arc<Mutex<String>>,
-    _workers: Vec<(Daemon, MockServer, TempDir)>,
+    _workers: Vec<(Daemon, MockServer)>,
     _model: MockServer,
 }
 
 impl Mesh {
     async fn start(has_sessions: bool) -> Self {
         let (model, gateway) = (model().await, gateway().await);
-        let spec = format!(
-            "providers: [{{name: p, base_url: '{}', models: [m]}}]\nmesh: {{enabled: true, {STEADY}, seeds: [{}]}}",
-            model.url("/v1"),
-            gateway.url()
-        );
         let failing = Arc::new(Mutex::new(String::new()));
         let mut workers = Vec::new();
         for name in ["one", "two"] {
@@ -54,9 +48,12 @@ impl Mesh {
             })
             .await;
             let file = agent(&shop, "timeout_seconds: 10") + "\n  parallel: 1";
-            let folder = folder_with_agent("ana", &file);
-            let worker = Daemon::start(settings_with(&folder, name, &spec, &[])).await;
-            workers.push((worker.unwrap(), shop, folder));
+            let worker = TestNode::new(name)
+                .mesh(STEADY)
+                .seed(&gateway)
+                .model_server(&model)
+                .agent("ana", &file);
+            workers.push((worker.start().await, shop));
         }
         wait_for_members(&[&gateway, &workers[0].0, &workers[1].0]).await;
         sleep(Duration::from_secs(8)).await;
@@ -75,7 +72,7 @@ impl Mesh {
     async fn chat(&self, user: Option<&str>, text: &str) -> String {
         let messages = json!([{"role": "user", "content": text}]);
         let body = json!({"model": "agent/ana", "user": user, "messages": messages});
-        let answer = post(&self.gateway, "/v1/chat/completions", &body.to_string()).await;
+        let answer = post(&self.gateway, CHAT, &body.to_string()).await;
         let answer: Value = answer.json().unwrap();
         answer["choices"][0]["message"]["content"]
             .as_str()

@@ -37,7 +37,7 @@ async fn a_session_returns_only_its_own_cookies() {
     let long = format!("long={}", "x".repeat(5_000));
     for has_sessions in [true, false] {
         let shop = shop(has_sessions).await;
-        let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
         for (session, set, sent) in [
             ("a", "lb=2", "cors=1; lb=1"),
             ("b", "invalid", "cors=1; lb=1"),
@@ -57,7 +57,7 @@ async fn a_session_returns_only_its_own_cookies() {
 async fn a_cookie_from_the_agent_file_stays() {
     let (model, shop) = (model().await, shop(true).await);
     let spec = agent(&shop, "headers_env: {Cookie: LOGIN}");
-    let (node, _folder) = node(&model, &[("ana", &spec)], &[("LOGIN", "login=invented")]).await;
+    let node = node(&model, &[("ana", &spec)], &[("LOGIN", "login=invented")]).await;
     for _ in 0..2 {
         assert_eq!(ask(&node, "a", "login=other").await, "LOGIN; cors=1; lb=1");
     }

@@ -3,10 +3,8 @@
 use super::{agent, ask, model, result};
 use crate::agents::protocol::{last_post, node};
 use crate::support::agent_nodes::gateway;
-use crate::support::{
-    STEADY, eventually, folder_with_agent, get, open, run, settings_with, wait_for_members,
-};
-use astromesh_core::api::{MeshHealth, RunAnswer, ServiceHealth, ServiceState};
+use crate::support::{Reports, STEADY, TestNode, eventually, open, run, wait_for_members};
+use astromesh_core::api::{RunAnswer, ServiceHealth, ServiceState};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, reply, reply_json};
 use serde_json::json;
@@ -16,7 +14,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 async fn health(node: &Daemon) -> ServiceHealth {
-    let health: MeshHealth = get(node, "/v1/mesh/health").await.json().unwrap();
+    let health = node.health().await;
     health
         .services
         .into_iter()
@@ -28,11 +26,6 @@ async fn health(node: &Daemon) -> ServiceHealth {
 async fn a_replica_without_its_tools_comes_last_until_they_are_back() {
     let model = model().await;
     let gateway = gateway().await;
-    let spec = format!(
-        "providers: [{{name: p, base_url: '{}', models: [m]}}]\nmesh: {{enabled: true, {STEADY}, seeds: [{}]}}",
-        model.url("/v1"),
-        gateway.url()
-    );
     let is_up = [true, false].map(|is_up| Arc::new(AtomicBool::new(is_up)));
     let mut workers = Vec::new();
     for (name, is_up) in ["one", "two"].into_iter().zip(is_up.clone()) {
@@ -44,9 +37,12 @@ async fn a_replica_without_its_tools_comes_last_until_they_are_back() {
             }
         })
         .await;
-        let folder = folder_with_agent("ana", &agent(&shop, ""));
-        let worker = Daemon::start(settings_with(&folder, name, &spec, &[])).await;
-        workers.push((worker.unwrap(), shop, folder));
+        let worker = TestNode::new(name)
+            .mesh(STEADY)
+            .seed(&gateway)
+            .model_server(&model)
+            .agent("ana", &agent(&shop, ""));
+        workers.push((worker.start().await, shop));
     }
     let nodes = [&gateway, &workers[0].0, &workers[1].0];
     wait_for_members(&nodes).await;
@@ -91,11 +87,6 @@ async fn a_replica_without_its_tools_comes_last_until_they_are_back() {
 async fn a_session_stays_with_the_tool_server_that_still_works() {
     let model = model().await;
     let gateway = gateway().await;
-    let spec = format!(
-        "providers: [{{name: p, base_url: '{}', models: [m]}}]\nmesh: {{enabled: true, {STEADY}, seeds: [{}]}}",
-        model.url("/v1"),
-        gateway.url()
-    );
     let is_up = Arc::new(AtomicBool::new(true));
     let has_search = Arc::clone(&is_up);
     let search = MockServer::new(move |request, _| {
@@ -113,12 +104,15 @@ async fn a_session_stays_with_the_tool_server_that_still_works() {
     let mut workers = Vec::new();
     for name in ["one", "two"] {
         let shop = MockServer::new(move |request, _| result(request, name)).await;
-        let folder = folder_with_agent(
-            "ana",
-            &agent(&shop, "").replace("[{name: shop", &with_search),
-        );
-        let worker = Daemon::start(settings_with(&folder, name, &spec, &[])).await;
-        workers.push((worker.unwrap(), shop, folder));
+        let worker = TestNode::new(name)
+            .mesh(STEADY)
+            .seed(&gateway)
+            .model_server(&model)
+            .agent(
+                "ana",
+                &agent(&shop, "").replace("[{name: shop", &with_search),
+            );
+        workers.push((worker.start().await, shop));
     }
     wait_for_members(&[&gateway, &workers[0].0, &workers[1].0]).await;
     // Both replicas list their tools at their start.
@@ -150,7 +144,7 @@ async fn the_last_list_outlasts_a_slow_or_failed_listing() {
             result(request, "added")
         })
         .await;
-        let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
         for _ in 0..3 {
             assert_eq!(ask(&node, "a", "1").await, "added");
             sleep(Duration::from_secs(40)).await;
@@ -173,7 +167,7 @@ async fn an_odd_tool_or_cursor_does_not_cost_the_other_tools() {
             reply_json(200, &json!({"id": message["id"], "result": page}))
         })
         .await;
-        let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
         ask(&node, "a", "hello").await;
         let request = last_post(&model).json();
         let tools = request["tools"].as_array().into_iter().flatten();
@@ -199,7 +193,7 @@ async fn a_partial_first_list_is_reported_and_soon_completed() {
         }
     })
     .await;
-    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    let node = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
     let answer: RunAnswer = run(&node, "ana", "hello").await.json().unwrap();
     let steps = json!(answer.steps).to_string();
     assert!(steps.contains("status 503"), "{steps}");
@@ -224,7 +218,7 @@ async fn a_silent_server_is_failing_unless_an_earlier_call_still_has_time() {
             result(request, "")
         })
         .await;
-        let (node, _folder) = node(&model, &[("ana", &agent(&shop, keys))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop, keys))], &[]).await;
         let meanwhile = async {
             sleep(Duration::from_secs(16)).await;
             ask(&node, "b", "hello").await;

@@ -2,7 +2,7 @@
 
 use super::{agent, ask, model, result};
 use crate::agents::protocol::node;
-use crate::support::{client, eventually, post_with, run};
+use crate::support::{CHAT, client, eventually, post_with, run};
 use hyper::{HeaderMap, Method};
 use lab::servers::scripted::{MockServer, reply, reply_json};
 use maia::key::{Key, Keys, Scope};
@@ -88,7 +88,7 @@ async fn a_conversation_has_its_own_session_unless_the_file_shares_one() {
         ("shared_session: true", ["1", "12", "123", "1234"]),
     ] {
         let shop = Shop::start(404).await;
-        let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, keys))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop.server, keys))], &[]).await;
         ask(&node, "a", "hello").await;
         shop.expect(&[]).await;
         assert_eq!(ask(&node, "a", "1").await, expected[0]);
@@ -111,7 +111,7 @@ async fn the_session_of_a_chat_belongs_to_its_client_and_its_user() {
     let shop = Shop::start(404).await;
     let keys = Keys::from(Key::generate());
     let variables = [("ASTROMESH_KEY", &*keys.expose())];
-    let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &variables).await;
+    let node = node(&model, &[("ana", &agent(&shop.server, ""))], &variables).await;
     for (client, user, item, cart) in [
         ("web", Some("eve"), "1", "1"),
         ("web", Some("ben"), "2", "2"),
@@ -127,7 +127,7 @@ async fn the_session_of_a_chat_belongs_to_its_client_and_its_user() {
         headers.insert("x-api-key", token.parse().unwrap());
         let messages = json!([{"role": "user", "content": item}]);
         let body = json!({"model": "agent/ana", "user": user, "messages": messages}).to_string();
-        let answer = post_with(&node.url(), "/v1/chat/completions", &body, headers).await;
+        let answer = post_with(&node.url(), CHAT, &body, headers).await;
         let answer: Value = answer.json().unwrap();
         assert_eq!(answer["choices"][0]["message"]["content"], cart, "{answer}");
     }
@@ -137,7 +137,7 @@ async fn the_session_of_a_chat_belongs_to_its_client_and_its_user() {
 async fn idle_sessions_are_closed_first_those_that_were_never_continued() {
     let model = model().await;
     let shop = Shop::start(404).await;
-    let (node, _folder) = node(
+    let node = node(
         &model,
         &[("ana", &agent(&shop.server, "idle_sessions: 2"))],
         &[],
@@ -167,7 +167,7 @@ async fn a_session_that_the_server_has_lost_is_replaced_and_reported() {
     let model = model().await;
     for (status, during, after) in [(404, "2 (lost)", "23"), (500, "status 500 (lost)", "3")] {
         let shop = Shop::start(status).await;
-        let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
         ask(&node, "a", "1").await;
         shop.carts.lock().unwrap().clear();
         let answer = ask(&node, "a", "2").await;
@@ -180,7 +180,7 @@ async fn a_session_that_the_server_has_lost_is_replaced_and_reported() {
 async fn a_server_without_sessions_gets_only_the_calls() {
     let model = model().await;
     let shop = MockServer::new(|request, _| result(request, "added")).await;
-    let (node, _folder) = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
+    let node = node(&model, &[("ana", &agent(&shop, ""))], &[]).await;
     ask(&node, "a", "1").await;
     let before = shop.requests().len();
     for session in ["a", "b"] {
@@ -195,7 +195,7 @@ async fn a_server_without_sessions_gets_only_the_calls() {
 async fn a_server_that_is_initialized_only_once_serves_all_conversations() {
     let model = model().await;
     let shop = Shop::with_limit(400, 1, "Invalid Request: Server already initialized").await;
-    let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+    let node = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
     for _ in 0..2 {
         assert_eq!(ask(&node, "a", "1").await, "1");
         assert_eq!(ask(&node, "b", "2").await, "12");
@@ -208,7 +208,7 @@ async fn a_server_that_is_initialized_only_once_serves_all_conversations() {
 async fn idle_sessions_do_not_keep_new_conversations_out_of_a_full_server() {
     let model = model().await;
     let shop = Shop::with_limit(404, 3, "Too many open sessions").await;
-    let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+    let node = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
     for (name, cart) in [("a", "a"), ("a", "aa"), ("b", "b"), ("c", "c"), ("d", "d")] {
         assert_eq!(ask(&node, name, name).await, cart);
     }
@@ -224,7 +224,7 @@ async fn named_conversations_keep_many_sessions_unless_the_file_has_a_number() {
         ("idle_sessions: 20", 20, "2 (lost)", 20),
     ] {
         let shop = Shop::start(404).await;
-        let (node, _folder) = node(&model, &[("ana", &agent(&shop.server, keys))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop.server, keys))], &[]).await;
         ask(&node, "a", "1").await;
         // On the paused clock, all sessions could otherwise have the same age.
         sleep(Duration::from_secs(1)).await;
@@ -248,12 +248,12 @@ async fn a_node_that_has_filled_a_server_leaves_room_for_others() {
     let shop = Shop::with_limit(404, 60, "Too many open sessions").await;
     let mut nodes = Vec::new();
     for count in 1..=3 {
-        let (node, folder) = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+        let node = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
         for person in 0..70 {
             assert_eq!(ask(&node, &person.to_string(), "1").await, "1");
         }
         let has_room = || shop.carts.lock().unwrap().len() == count * 17;
         eventually("each node keeps 16 and the one for its list", has_room).await;
-        nodes.push((node, folder));
+        nodes.push(node);
     }
 }

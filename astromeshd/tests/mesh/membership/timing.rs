@@ -1,10 +1,9 @@
 //! Tests how soon the nodes of a mesh notice that one has joined, left or died, and that they notice nothing else.
 
 use crate::support::{
-    self, QUICK, eventually, get, kill_and_wait, node_that_ran, post, run, settings, settle,
-    start_node,
+    self, QUICK, Reports, TestNode, eventually, get, kill_and_wait, node_that_ran, post, run,
+    settle,
 };
-use astromesh_core::api::{MeshStatus, SystemStatus};
 use astromeshd::Daemon;
 use lab::{free_address, free_port, throughout, within};
 use maia::NodeId;
@@ -27,17 +26,13 @@ fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// The `spec` of a member. `mesh` has further keys of that section.
-fn spec(services: &str, seed: &str, mesh: &str) -> String {
-    format!("services: {{{services}}}\nmesh: {{enabled: true, seeds: [{seed}], {mesh}}}")
-}
-
 /// Starts a gateway and `workers` workers, which join through it.
 async fn gateway_and_workers(workers: usize, mesh: &str) -> Vec<Daemon> {
-    let mut nodes = vec![start_node("gateway", &spec(GATEWAY, "", mesh)).await];
-    let worker = spec("", nodes[0].url().as_str(), mesh);
+    let gateway = TestNode::new("gateway").mesh(mesh).services(GATEWAY);
+    let mut nodes = vec![gateway.start().await];
     for number in 1..=workers {
-        nodes.push(start_node(&format!("worker-{number}"), &worker).await);
+        let worker = TestNode::new(&format!("worker-{number}")).mesh(mesh);
+        nodes.push(worker.seed(&nodes[0]).start().await);
     }
     settle(&nodes.iter().collect::<Vec<_>>()).await;
     nodes
@@ -55,14 +50,9 @@ fn status(node: &Daemon, id: &NodeId) -> Option<Status> {
     member.map(|member| member.status)
 }
 
-async fn mesh_of(node: &Daemon) -> MeshStatus {
-    let status: SystemStatus = get(node, "/v1/system/status").await.json().unwrap();
-    status.mesh.unwrap()
-}
-
 /// The entries of the member list that `node` sends to others.
 async fn records(node: &Daemon) -> Vec<Value> {
-    let table: Value = get(node, "/v1/mesh/state").await.json().unwrap();
+    let table = node.get_json("/v1/mesh/state").await;
     table["nodes"].as_array().unwrap().clone()
 }
 
@@ -70,7 +60,7 @@ async fn records(node: &Daemon) -> Vec<Value> {
 async fn one_leader(nodes: &[Daemon]) -> Option<String> {
     let mut named = BTreeSet::new();
     for node in nodes {
-        named.insert(mesh_of(node).await.leader?.node_id);
+        named.insert(node.mesh_status().await.leader?.node_id);
     }
     named.pop_first().filter(|_| named.is_empty())
 }
@@ -89,7 +79,7 @@ async fn final_leader(nodes: &[Daemon]) -> usize {
 /// Whether any of `nodes` lists this id as a member or as the host of an agent.
 async fn is_known(nodes: &[Daemon], id: &NodeId) -> bool {
     for node in nodes {
-        let agents: Value = get(node, "/v1/agents").await.json().unwrap();
+        let agents = node.get_json("/v1/agents").await;
         if status(node, id).is_some() || agents.to_string().contains(id.as_str()) {
             return true;
         }
@@ -160,11 +150,16 @@ async fn three_nodes_that_bind_to_0_0_0_0_stay_one_mesh() {
     let bind = format!("bind: '0.0.0.0:{port}'");
     let mut nodes = Vec::new();
     for (host, services) in hosts.into_iter().zip([GATEWAY, "", ""]) {
-        let seed = if nodes.is_empty() { "" } else { &urls[0] };
-        let api = format!("api: {{host: {host}, port: {port}}}");
-        let mut settings = settings(host, &format!("{api}\n{}", spec(services, seed, &bind)));
-        (settings.api.host, settings.api.port) = (host.parse().unwrap(), port);
-        nodes.push(Daemon::start(settings).await.unwrap());
+        let mut node = TestNode::new(host)
+            .mesh(&bind)
+            .services(services)
+            .api(&format!("host: {host}, port: {port}"))
+            .host(host)
+            .port(port);
+        if !nodes.is_empty() {
+            node = node.seed_url(&urls[0]);
+        }
+        nodes.push(node.start().await);
     }
     eventually("one mesh", || all_alive(&nodes)).await;
     throughout(secs(60), "3 of 3 alive", async || all_alive(&nodes)).await;
@@ -207,21 +202,20 @@ async fn without_failures_the_leader_does_not_change() {
 #[tokio::test(start_paused = true)]
 async fn a_seed_that_starts_last_is_found() {
     let address = free_address();
-    let early = spec("", &format!("http://{address}"), QUICK);
+    let url = format!("http://{address}");
     let mut nodes = Vec::new();
     for name in ["early", "earlier"] {
-        let node = start_node(name, &early).await;
+        let node = TestNode::new(name).mesh(QUICK).seed_url(&url).start().await;
         eventually("the seed has failed", async || {
-            mesh_of(&node).await.seeds[0].status.as_str() == "failing"
+            node.mesh_status().await.seeds[0].status.as_str() == "failing"
         })
         .await;
         assert_eq!(get(&node, "/readyz").await.status, 503, "{name}");
         nodes.push(node);
     }
 
-    let mut seed = settings("seed", &spec("", "", QUICK));
-    seed.api.port = address.port();
-    nodes.push(Daemon::start(seed).await.unwrap());
+    let seed = TestNode::new("seed").mesh(QUICK).port(address.port());
+    nodes.push(seed.start().await);
     within(secs(10), "one mesh", async || all_alive(&nodes)).await;
     for node in &nodes {
         assert_eq!(get(node, "/readyz").await.status, 200, "{}", node.name());

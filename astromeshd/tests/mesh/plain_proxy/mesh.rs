@@ -2,7 +2,7 @@
 
 use super::clients::{Gateways, Servers, connections, fetch, success, warm_up};
 use super::scene::{Event, Scene};
-use crate::support::{folder_with_agent, keep_until_the_test_ends, settings_with, settle};
+use crate::support::{TestNode, settle};
 use astromesh_core::config::settings::Settings;
 use astromesh_core::http::{Body, Pool, empty};
 use astromeshd::Daemon;
@@ -12,7 +12,6 @@ use maia::key::Key;
 use std::cell::Cell;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -31,7 +30,7 @@ pub(super) struct Node {
     /// `None` while it is off.
     daemon: Cell<Option<Daemon>>,
     settings: Settings,
-    file: PathBuf,
+    folder: TempDir,
     pub(super) link: Link,
     pub(super) servers: Servers,
     /// How long its shutdown has taken.
@@ -62,38 +61,38 @@ impl Mesh {
             key: scene.has_key.then(|| Key::generate().expose()),
         };
         for number in 0..scene.gateways {
-            let spec = "services: {agents: false, inference: false}";
-            let settings = mesh.settings(
-                TempDir::new().unwrap(),
-                &format!("gateway-{number}"),
-                "",
-                spec,
-            );
-            mesh.gateways.push(Daemon::start(settings).await.unwrap());
+            let gateway = mesh
+                .member(&format!("gateway-{number}"))
+                .services("agents: false, inference: false");
+            mesh.gateways.push(gateway.start().await);
         }
         let mut daemons = Vec::new();
         for (number, machine) in scene.machines.iter().enumerate() {
             let servers = Servers::start(machine).await;
             let address = free_address();
             let link = Link::new(machine.round_trip, machine.megabits);
-            let advertise = format!("advertise: 'http://{}'", link.relay_to(address));
+            let url = format!("http://{}", link.relay_to(address));
             let parallel = format!("parallel: {}", machine.slots);
             let agent = format!(
                 "http: {{url: '{}'}}\n  {parallel}",
                 servers.agent.http.url("/run")
             );
-            let spec = format!("providers: [{}]", servers.model.provider("gpu", &parallel));
-            let folder = folder_with_agent("coder", &agent);
-            let file = folder.path().join("runtime.yaml");
-            let mut settings = mesh.settings(folder, &format!("node-{number}"), &advertise, &spec);
-            settings.api.port = address.port();
+            let folder = TempDir::new().unwrap();
+            let settings = mesh
+                .member(&format!("node-{number}"))
+                .advertise(&url)
+                .port(address.port())
+                .provider(&servers.model.provider("gpu", &parallel))
+                .agent("coder", &agent)
+                .folder(&folder)
+                .settings();
             if scene.is_on_at_first(number) {
                 daemons.push((number, Daemon::start(settings.clone()).await.unwrap()));
             }
             mesh.nodes.push(Node {
                 daemon: Cell::new(None),
                 settings,
-                file,
+                folder,
                 link,
                 servers,
                 stopped_after: Cell::new(None),
@@ -108,19 +107,14 @@ impl Mesh {
         mesh
     }
 
-    fn settings(&self, folder: TempDir, name: &str, mesh: &str, spec: &str) -> Settings {
-        let seeds: Vec<_> = self
-            .gateways
-            .iter()
-            .map(|it| it.url().to_string())
-            .collect();
-        let spec = format!(
-            "api: {{trust_local: true}}\nmesh: {{enabled: true, seeds: {seeds:?}, {mesh}}}\n{spec}"
-        );
-        let key = self.key.as_deref().map(|key| ("ASTROMESH_KEY", key));
-        let settings = settings_with(&folder, name, &spec, key.as_slice());
-        keep_until_the_test_ends(folder);
-        settings
+    fn member(&self, name: &str) -> TestNode {
+        let node = TestNode::new(name)
+            .api("trust_local: true")
+            .seed_urls(self.gateways.iter().map(Daemon::url));
+        match &self.key {
+            Some(key) => node.key(key),
+            None => node,
+        }
     }
 
     pub(super) async fn kill(&self, node: usize) {
@@ -176,7 +170,10 @@ impl Gateways for Mesh {
             Event::Pause(it, time) => nodes[it].link.pause(time),
             Event::Refusal(it, status) => nodes[it].servers.model.engine.refuse_once(status),
             Event::Reload(it) => {
-                let Node { file, servers, .. } = &nodes[it];
+                let Node {
+                    folder, servers, ..
+                } = &nodes[it];
+                let file = &folder.path().join("runtime.yaml");
                 let text = fs::read_to_string(file).unwrap();
                 fs::write(
                     file,

@@ -1,11 +1,10 @@
 //! The ways in which an answer of a model reaches a client.
 
 use crate::models::batches::{form, id_in};
-use crate::support::{eventually, get, post, post_with};
+use crate::support::{Reports, eventually, header_map, post, post_with};
 use astromesh_core::model_api::ModelApi::{self, ChatCompletions, Messages, OllamaChat, Responses};
 use astromesh_core::model_api::batch_file::ENDPOINTS;
 use astromeshd::Daemon;
-use hyper::header::{CONTENT_TYPE, HeaderMap};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -101,18 +100,12 @@ fn success(text: String) -> Got {
 async fn in_batch(node: &Daemon, path: &str, body: &Value) -> Got {
     let line = json!({"custom_id": "1", "method": "POST", "url": path, "body": body});
     let form = String::from_utf8(form("", line.to_string().as_bytes())).unwrap();
-    let headers = HeaderMap::from_iter([(
-        CONTENT_TYPE,
-        "multipart/form-data; boundary=x".parse().unwrap(),
-    )]);
+    let headers = header_map(&[("content-type", "multipart/form-data; boundary=x")]);
     let file = id_in(&post_with(&node.url(), "/v1/files", &form, headers).await);
     let batch = json!({"input_file_id": file, "endpoint": path});
     let batch = id_in(&post(node, "/v1/batches", &batch.to_string()).await);
     let state = eventually("the batch is completed", async || {
-        let state: Value = get(node, &format!("/v1/batches/{batch}"))
-            .await
-            .json()
-            .unwrap();
+        let state = node.get_json(&format!("/v1/batches/{batch}")).await;
         (state["status"] == "completed").then_some(state)
     })
     .await;
@@ -123,5 +116,5 @@ async fn in_batch(node: &Daemon, path: &str, body: &Value) -> Got {
         "/v1/files/{}/content",
         state["output_file_id"].as_str().unwrap()
     );
-    success(String::from_utf8(get(node, &path).await.body).unwrap())
+    success(node.get_text(&path).await)
 }

@@ -1,9 +1,8 @@
 //! Clients that leave, and names that are missing, are a problem only if that repeats.
 
 use super::client_requests;
-use crate::support::chats::CHAT;
 use crate::support::provider_node::{KEY, node, openai};
-use crate::support::{get, open, post};
+use crate::support::{CHAT, Reports, open, post_json};
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use lab::servers::raw::{Mock, Step, part, stream};
@@ -39,7 +38,7 @@ async fn clients_that_keep_giving_up_without_output_have_failed() {
             (4, errors),
             "{code} after {seconds} s"
         );
-        let metrics = String::from_utf8(get(&node, "/metrics").await.body).unwrap();
+        let metrics = node.metrics().await;
         let line = metrics
             .lines()
             .find(|it| it.starts_with("astromesh_requests_total") && it.contains(CHAT))
@@ -58,7 +57,7 @@ async fn the_tenth_request_for_one_missing_name_in_a_minute_has_failed() {
     let ask = async |model: &str, count| {
         for _ in 0..count {
             assert_eq!(
-                post(&node, CHAT, &json!({ "model": model }).to_string())
+                post_json(&node, CHAT, &json!({ "model": model }))
                     .await
                     .status,
                 404

@@ -1,9 +1,9 @@
 //! Habits of Ollama and llama.cpp that look like faults.
 
-use crate::support::chats::{CHAT, chat};
+use crate::support::chats::chat;
 use crate::support::provider_node::node;
-use crate::support::{STEADY, get, open, post_with, settle, start_node, steady_member};
-use astromesh_core::api::{MeshHealth, ServiceKind, ServiceState};
+use crate::support::{CHAT, Reports, STEADY, TestNode, open, post_with, settle, steady_member};
+use astromesh_core::api::{ServiceKind, ServiceState};
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use lab::servers::raw::{Mock, Step, answer, end, part, stream};
@@ -107,12 +107,11 @@ async fn the_error_of_a_server_reaches_the_client_if_no_server_does_better() {
                 status,
                 if status == 200 { "{}" } else { ERROR },
             )]);
-            let spec = format!(
-                "mesh: {{enabled: true, {STEADY}, seeds: [{}]}}\nproviders: [{}]",
-                nodes[0].url(),
-                provider(name, &server)
-            );
-            nodes.push(start_node(name, &spec).await);
+            let node = TestNode::new(name)
+                .mesh(STEADY)
+                .seed(&nodes[0])
+                .provider(&provider(name, &server));
+            nodes.push(node.start().await);
         }
         settle(&nodes.iter().collect::<Vec<_>>()).await;
         // Two calls of an SDK, each with its retries.
@@ -127,7 +126,7 @@ async fn the_error_of_a_server_reaches_the_client_if_no_server_does_better() {
             }
         }
         if own == other {
-            let health: MeshHealth = get(&nodes[1], "/v1/mesh/health").await.json().unwrap();
+            let health = nodes[1].health().await;
             assert_eq!(
                 health.service(ServiceKind::Model, "m").unwrap().state,
                 ServiceState::Healthy

@@ -1,7 +1,7 @@
 //! The APIs that generate no text, and that a node only passes on.
 
 use super::client_requests;
-use crate::support::{STEADY, get, post, settle, start_node, steady_member};
+use crate::support::{STEADY, TestNode, get, post, settle, steady_member};
 use astromesh_core::model_api::ModelApi;
 use lab::servers::scripted::{MockServer, reply};
 use serde_json::{Value, json};
@@ -26,14 +26,16 @@ async fn each_path_reaches_a_server_that_answers() {
             reply(status, "application/json", body.to_string())
         })
         .await;
-        let (seed, apis) = (nodes[0].url(), ModelApi::ALL.map(ModelApi::name));
+        let apis = ModelApi::ALL.map(ModelApi::name);
         let provider = format!(
             "{{name: p, base_url: '{}', apis: {apis:?}}}",
             server.url("/v1")
         );
-        let spec =
-            format!("mesh: {{enabled: true, {STEADY}, seeds: [{seed}]}}\nproviders: [{provider}]");
-        nodes.push(start_node(name, &spec).await);
+        let node = TestNode::new(name)
+            .mesh(STEADY)
+            .seed(&nodes[0])
+            .provider(&provider);
+        nodes.push(node.start().await);
         servers.push(server);
     }
     settle(&nodes.iter().collect::<Vec<_>>()).await;

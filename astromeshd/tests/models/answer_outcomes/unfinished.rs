@@ -1,14 +1,11 @@
 //! Answers that no server finishes.
 
 use super::client_requests;
-use crate::support::chats::CHAT;
 use crate::support::provider_node::node;
-use crate::support::{STEADY, eventually, post, settings_in, settle, start_node, write_agent};
-use astromeshd::Daemon;
+use crate::support::{CHAT, STEADY, TestNode, eventually, post, settle};
 use lab::servers::raw::{Mock, Step, answer, end, part, stream};
 use serde_json::Value;
 use std::time::Duration;
-use tempfile::TempDir;
 
 const HALF: &str = r#"{"choices":[{"message":{"content":"half"},"finish_reason":null}]}"#;
 
@@ -27,28 +24,23 @@ fn posts(servers: &[Mock]) -> usize {
 #[tokio::test(start_paused = true)]
 async fn the_client_gets_it_unchanged_after_two_servers_and_an_agent_fails() {
     for (kind, count, runs) in [("ollama", 1, 1), ("ollama", 3, 2), ("openai", 3, 1)] {
-        let folder = TempDir::new().unwrap();
-        write_agent(
-            folder.path(),
-            "helper",
-            "model: {primary: {provider: p, model: m}}",
-        );
-        let spec = format!("mesh: {{enabled: true, {STEADY}}}\nservices: {{inference: false}}");
         let mut nodes = vec![
-            Daemon::start(settings_in(&folder, "gateway", &spec))
-                .await
-                .unwrap(),
+            TestNode::new("gateway")
+                .mesh(STEADY)
+                .services("inference: false")
+                .agent("helper", "model: {primary: {provider: p, model: m}}")
+                .start()
+                .await,
         ];
         let mut servers = Vec::new();
         for number in 0..count {
             let server = Mock::with(&["m"]).await;
             server.respond_with(vec![answer(200, HALF)]);
-            let spec = format!(
-                "mesh: {{enabled: true, {STEADY}, seeds: [{}]}}\nproviders: [{}]",
-                nodes[0].url(),
-                provider("p", kind, &server)
-            );
-            nodes.push(start_node(&format!("n{number}"), &spec).await);
+            let node = TestNode::new(&format!("n{number}"))
+                .mesh(STEADY)
+                .seed(&nodes[0])
+                .provider(&provider("p", kind, &server));
+            nodes.push(node.start().await);
             servers.push(server);
         }
         settle(&nodes.iter().collect::<Vec<_>>()).await;

@@ -2,7 +2,7 @@
 
 use super::{Mesh, id_in};
 use crate::support::{
-    PATIENCE, QUICK, STEADY, client, eventually, kill_and_wait, post_with, settings_with,
+    PATIENCE, QUICK, STEADY, TestNode, client, eventually, kill_and_wait, post_with,
     wait_for_members,
 };
 use astromesh_core::api::HOPS_HEADER;
@@ -200,7 +200,7 @@ fn background_response(model: &str) -> String {
 async fn a_gateway_that_has_just_started_stores_a_background_response_or_refuses_it() {
     let (mesh, _homes, nodes) = start::<1>(STEADY).await;
     let home = TempDir::new().unwrap();
-    let mut settings = mesh.settings("gateway", &home, &[&nodes[0]]);
+    let mut settings = mesh.node("gateway", &home, &[&nodes[0]]).settings();
     settings.providers.clear();
     let gateway = Daemon::start(settings).await.unwrap();
     let (url, body) = (gateway.url(), background_response("m"));
@@ -244,9 +244,11 @@ async fn a_background_response_that_cannot_be_stored_reaches_no_model_server() {
     };
     assert_eq!(send(&nodes[0], "a-typo").await.status, 404);
 
-    let spec = format!("providers: [{}]", mesh.provider);
-    let without_folder = settings_with(&mesh.agents, "bare", &spec, &[]);
-    let without_folder = Daemon::start(without_folder).await.unwrap();
+    let without_folder = TestNode::new("bare")
+        .provider(&mesh.provider)
+        .folder(&mesh.agents)
+        .start()
+        .await;
     let refused = send(&without_folder, "m").await;
     assert_eq!(refused.status, 503, "{}", refused.detail());
     assert!(mesh.model.requests().is_empty());

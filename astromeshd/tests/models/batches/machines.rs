@@ -1,8 +1,8 @@
 //! Batches outlive their machines, and belong to a machine's key.
 
 use super::{Mesh, form, id_in, lines_of, requests, results_file};
-use crate::support::{client, eventually, get, kill_and_wait, post, wait_for_members};
-use astromesh_core::api::{SystemStatus, UsageList};
+use crate::support::{Reports, client, eventually, get, kill_and_wait, post, wait_for_members};
+use astromesh_core::api::UsageList;
 use astromesh_core::http::full;
 use astromesh_core::identity::client_name::{MachineClient, NameClaim};
 use astromesh_core::report::mesh_summary::problems;
@@ -43,7 +43,7 @@ async fn complete_local_batch(node: &Daemon) -> String {
 
 /// The batches that programs on the machine of `node` see.
 async fn local_batches(node: &Daemon) -> Vec<String> {
-    let list: Value = get(node, "/v1/batches").await.json().unwrap();
+    let list = node.get_json("/v1/batches").await;
     let batches = list["data"].as_array().unwrap().iter();
     batches
         .map(|it| it["id"].as_str().unwrap().to_owned())
@@ -128,7 +128,7 @@ async fn the_status_says_what_only_this_machine_has() {
     let desk = mesh.start("desk", &homes[0], &[]).await;
     complete_local_batch(&desk).await;
     let says_so = async || {
-        let status: SystemStatus = get(&desk, "/v1/system/status").await.json().unwrap();
+        let status = desk.status().await;
         let mut problems = problems(&status.mesh.unwrap()).into_iter();
         problems.any(|it| {
             it.text
@@ -195,7 +195,7 @@ async fn a_stop_is_no_crash() {
     let model = MockServer::new(|_, earlier| text_response("yes").filter(|_| earlier >= 4));
     let (mesh, [home]) = (Mesh::new(model.await), homes());
     let start = async || {
-        let mut settings = mesh.settings("solo", &home, &[]);
+        let mut settings = mesh.node("solo", &home, &[]).settings();
         settings.limits.stop_timeout = Duration::from_millis(500);
         Daemon::start(settings).await.unwrap()
     };
@@ -241,14 +241,14 @@ async fn namesakes_that_began_alone_each_keep_their_batches_and_their_usage() {
     let (mesh, homes) = (answering_mesh().await, homes::<2>());
     let one = mesh.start("pi", &homes[0], &[]).await;
     let of_one = complete_local_batch(&one).await;
-    let mut settings = mesh.settings("pi", &homes[1], &[]);
+    let mut settings = mesh.node("pi", &homes[1], &[]).settings();
     let usage_file = homes[1].path().join("usage.json");
     settings.usage_file = Some(usage_file.clone());
     let two = Daemon::start(settings).await.unwrap();
     let of_two = complete_local_batch(&two).await;
     two.stop().await;
 
-    let mut settings = mesh.settings("pi", &homes[1], &[&one]);
+    let mut settings = mesh.node("pi", &homes[1], &[&one]).settings();
     settings.usage_file = Some(usage_file);
     let two = Daemon::start(settings).await.unwrap();
     wait_for_tags(&[&one, &two], 1).await;

@@ -26,7 +26,7 @@ async fn a_node_stores_its_data_at_once_and_ends_within_8_s_beside_a_silent_memb
     mesh.timeouts = "failure_timeout: 15";
     let homes = [(); 3].map(|()| TempDir::new().unwrap());
     let usage_file = homes[0].path().join("usage.json");
-    let mut settings = mesh.settings("desk", &homes[0], &[]);
+    let mut settings = mesh.node("desk", &homes[0], &[]).settings();
     settings.usage_file = Some(usage_file.clone());
     let desk = Daemon::start(settings).await.unwrap();
     for number in 0..3 {

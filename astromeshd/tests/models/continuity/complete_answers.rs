@@ -2,13 +2,14 @@
 
 use super::{ask, beginning, hear_two, in_order, provider, read, rest};
 use crate::support::provider_node::{node, node_with};
-use crate::support::{eventually, get, member, open, post, wait_for_members};
+use crate::support::{
+    CHAT, QUICK, Reports, TestNode, eventually, member, open, post, wait_for_members,
+};
 use astromeshd::Daemon;
 use futures_util::future::join_all;
 use lab::servers::raw::{Mock, Step, answer, end, part, stream};
 use serde_json::{Value, json};
 
-const CHAT: &str = "/v1/chat/completions";
 const HELLO: &str = r#"{"model":"m","messages":[]}"#;
 
 pub(super) fn event(event: &Value) -> Step {
@@ -20,18 +21,12 @@ pub(super) fn plain_provider(name: &str, server: &Mock) -> String {
     provider(name, server).replace("continues: true", "continues: false")
 }
 
-/// The sum of the series whose lines have all these parts.
-async fn metric(node: &Daemon, parts: &[&str]) -> u64 {
-    let metrics = String::from_utf8(get(node, "/metrics").await.body).unwrap();
-    let has_parts = |line: &&str| parts.iter().all(|part| line.contains(part));
-    let values = metrics.lines().filter(has_parts);
-    let value = |line: &str| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
-    values.map(value).sum()
-}
-
 /// Waits until so many chats are counted, and returns those with 200 and those with 502.
 async fn counted_chats(node: &Daemon, all: u64) -> (u64, u64) {
-    let count = async |code| metric(node, &["astromesh_requests_total{", CHAT, code]).await;
+    let count = async |code| {
+        node.metric_sum(&["astromesh_requests_total{", CHAT, code])
+            .await
+    };
     eventually("the chats are counted", async || count("").await == all).await;
     (count("code=\"200\"").await, count("code=\"502\"").await)
 }
@@ -40,14 +35,17 @@ async fn counted_chats(node: &Daemon, all: u64) -> (u64, u64) {
 pub(super) async fn mesh_of(servers: &[&Mock]) -> Vec<Daemon> {
     let mut nodes = vec![member("gateway", &[], "inference: false").await];
     for (number, server) in servers.iter().enumerate() {
-        let provider = plain_provider("p", server);
-        let services =
-            format!("inference: true}}\nproviders: [{provider}]\ndefaults: {{echo: false");
-        nodes.push(member(&format!("worker-{number}"), &[&nodes[0]], &services).await);
+        let worker = TestNode::new(&format!("worker-{number}"))
+            .mesh(QUICK)
+            .seed(&nodes[0])
+            .services("inference: true")
+            .provider(&plain_provider("p", server))
+            .without_echo();
+        nodes.push(worker.start().await);
     }
     wait_for_members(&nodes.iter().collect::<Vec<_>>()).await;
     eventually("the gateway knows all models", async || {
-        let list: Value = get(&nodes[0], "/v1/mesh/servers").await.json().unwrap();
+        let list = nodes[0].get_json("/v1/mesh/servers").await;
         let has_model = |node: &&Value| node["models"][0]["models"][0]["id"] == "m";
         list["nodes"]
             .as_array()
@@ -130,7 +128,7 @@ async fn the_tokens_of_a_client_that_hangs_up_count() {
     hear_two(&mut ask(&node, &json!({})).await).await;
     assert_eq!(counted_chats(&node, 1).await, (1, 0));
     let tokens = ["astromesh_model_tokens_total{", "completion"];
-    assert_eq!(metric(&node, &tokens).await, 250);
+    assert_eq!(node.metric_sum(&tokens).await, 250);
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,7 +241,7 @@ async fn llama_cpp_offers_only_the_models_that_it_has_downloaded() {
     let node = node(&[provider("a", &server)], &[]).await;
     let mut described = Value::Null;
     eventually("the node knows what is in memory", async || {
-        let mut list: Value = get(&node, "/v1/mesh/servers").await.json().unwrap();
+        let mut list = node.get_json("/v1/mesh/servers").await;
         described = list["nodes"][0]["models"][0].take();
         !described["unloaded"][0].is_null()
     })

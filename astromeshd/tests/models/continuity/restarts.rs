@@ -3,7 +3,7 @@
 use super::complete_answers::{event, mesh_of, plain_provider};
 use super::{Got, ask, last, provider, read, rest, text};
 use crate::support::provider_node::node;
-use crate::support::{member, open, settle};
+use crate::support::{QUICK, TestNode, open, settle};
 use lab::servers::raw::{Mock, ReceivedRequest, Responder, Step, answer, end, stream};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -115,14 +115,25 @@ async fn a_stream_that_times_out_begins_again_only_where_answers_are_continued()
             let runs = Runs::new(vec![vec![stream(), Step::Hang], rest()]);
             let server = Mock::with(&["m"]).await;
             server.respond_by(runs.clone());
-            let limits = "limits: {inference_idle_timeout: 6s";
-            let services = format!(
-                "inference: true}}\nproviders: [{{name: p, base_url: 'http://{}/v1', continues: {continues}}}]\n{limits}",
+            let provider = format!(
+                "{{name: p, base_url: 'http://{}/v1', continues: {continues}}}",
                 server.address
             );
-            let worker = member("worker", &[], &services).await;
-            let services = format!("inference: false}}\n{limits}");
-            let gateway = member("gateway", &[&worker], &services).await;
+            let node = |name| {
+                TestNode::new(name)
+                    .mesh(QUICK)
+                    .limits("inference_idle_timeout: 6s")
+            };
+            let worker = node("worker")
+                .services("inference: true")
+                .provider(&provider)
+                .start()
+                .await;
+            let gateway = node("gateway")
+                .seed(&worker)
+                .services("inference: false")
+                .start()
+                .await;
             settle(&[&gateway, &worker]).await;
 
             let called = if is_on_gateway { &gateway } else { &worker };

@@ -1,7 +1,7 @@
 //! An error counts as a crash only if its server then fails a health check.
 
 use super::{ENGINE_DIED, Fleet, GOOD, LAYOUTS, Layout, WHOLE, question};
-use crate::support::chats::CHAT;
+use crate::support::CHAT;
 use lab::servers::scripted::{MockServer, reply, reply_json};
 use serde_json::json;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

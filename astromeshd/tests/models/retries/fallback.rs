@@ -3,8 +3,7 @@
 use super::{ABORTED, ENGINE_DIED, GOOD, WHOLE, runs};
 use crate::models::tls::authority;
 use crate::program;
-use crate::support::chats::CHAT;
-use crate::support::eventually;
+use crate::support::{CHAT, eventually};
 use astromesh_core::api::ServerList;
 use lab::servers::raw::{Mock, Step, answer};
 use lab::{DaemonProcess, free_port, spec};

@@ -3,8 +3,7 @@
 //! A cell has the number of servers that got the request, and the client's status. `final` stands for `x-should-retry: false`.
 
 use super::{ABORTED, ENGINE_DIED, Fleet, LAYOUTS, Layout, UNFINISHED, WHOLE, runs};
-use crate::support::chats::CHAT;
-use crate::support::{eventually, open};
+use crate::support::{CHAT, eventually, open};
 use astromeshd::Daemon;
 use futures_util::future::join_all;
 use http_body_util::BodyExt;

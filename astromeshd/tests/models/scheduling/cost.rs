@@ -2,7 +2,7 @@
 
 use super::mesh::{Mesh, Server, chat, post, send};
 use super::{Model, message, seconds_since, succeeded};
-use crate::support::chats::CHAT;
+use crate::support::CHAT;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 use super::cost::{ask, next_turn};
 use super::mesh::{Mesh, Server, post, send};
 use super::{LOADED, message, succeeded};
-use crate::support::chats::CHAT;
+use crate::support::CHAT;
 use serde_json::json;
 use std::collections::BTreeSet;
 

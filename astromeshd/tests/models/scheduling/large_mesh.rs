@@ -3,7 +3,7 @@
 use super::cost::{ask, next_turn};
 use super::mesh::{Mesh, post, send};
 use super::{Model, message, succeeded};
-use crate::support::chats::CHAT;
+use crate::support::{CHAT, Reports};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -14,15 +14,10 @@ const NODES: usize = 20;
 async fn quotes(mesh: &Mesh) -> Vec<usize> {
     let mut counts = Vec::new();
     for node in &mesh.nodes {
-        let text = String::from_utf8(crate::support::get(node, "/metrics").await.body).unwrap();
-        let lines = text
-            .lines()
-            .filter(|line| line.starts_with("astromesh_requests_total") && line.contains("/quote"));
-        counts.push(
-            lines
-                .map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap())
-                .sum(),
-        );
+        let count = node
+            .metric_sum(&["astromesh_requests_total", "/quote"])
+            .await;
+        counts.push(count as usize);
     }
     counts
 }

@@ -1,6 +1,6 @@
 //! Gateways, nodes and simulated servers on the paused clock of a test. The daemons are the real ones, and talk over sockets.
 
-use crate::support::{folder_with_agent, get, settings_with, wait_for_members};
+use crate::support::{Reports, TestNode, wait_for_members};
 use astromesh_core::api::ServerList;
 use astromesh_core::http::{Answer, Body, Client, full};
 use astromeshd::Daemon;
@@ -178,18 +178,18 @@ impl Mesh {
     }
 
     async fn daemon(&mut self, name: &str, spec: &str, agent: &str) -> Daemon {
-        let seeds = self
-            .daemons()
-            .next()
-            .map(|seed| format!("'{}'", seed.url()));
-        let seeds = seeds.unwrap_or_default();
-        let spec = format!("{spec}\nmesh: {{enabled: true, {TIMING}, seeds: [{seeds}]}}");
-        let folder = folder_with_agent("coder", agent);
-        let key = self.key.as_ref().map(Keys::expose);
-        let key = key.as_deref().map(|key| ("ASTROMESH_KEY", key));
-        let settings = settings_with(&folder, name, &spec, key.as_slice());
+        let folder = TempDir::new().unwrap();
+        let mut node = TestNode::new(name)
+            .mesh(TIMING)
+            .seeds(self.daemons().next().as_slice())
+            .spec(spec)
+            .agent("coder", agent)
+            .folder(&folder);
+        if let Some(key) = &self.key {
+            node = node.key(&key.expose());
+        }
         self.folders.push(folder);
-        Daemon::start(settings).await.unwrap()
+        node.start().await
     }
 
     fn daemons(&self) -> impl Iterator<Item = &Daemon> {
@@ -330,10 +330,7 @@ impl Mesh {
 
     /// What a gateway shows of the servers.
     pub(super) async fn servers(&self) -> ServerList {
-        get(&self.gateways[0], "/v1/mesh/servers")
-            .await
-            .json()
-            .unwrap()
+        self.gateways[0].servers().await
     }
 }
 

@@ -4,7 +4,7 @@ use super::cost::next_turn;
 use super::engines::LLAMA;
 use super::mesh::{Mesh, Server, post, send};
 use super::{message, pause, succeeded};
-use crate::support::chats::CHAT;
+use crate::support::CHAT;
 use astromesh_core::http::Answer;
 use astromesh_core::http::Body;
 use hyper::Request;
