@@ -79,14 +79,6 @@ async fn a_daemon_joins_through_an_older_seed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_node_joins_through_a_daemon() {
-    let ana = daemon("ana", &[]).await;
-    let old = OlderDaemon::start("old", Some(ana.url()), Behavior::default()).await;
-    eventually("both see each other", || one_mesh(&[&ana], &[&old])).await;
-    stays_true("both see each other", || one_mesh(&[&ana], &[&old])).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn three_older_nodes_and_two_daemons_form_one_mesh() {
     let ana = daemon("ana", &[]).await;
     let one = OlderDaemon::start("old-1", Some(ana.url()), Behavior::default()).await;
