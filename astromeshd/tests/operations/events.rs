@@ -75,7 +75,7 @@ impl Subscriber {
     async fn until(&mut self, kind: &str, name: &str) -> MeshEvent {
         loop {
             let event = self.next().await.expect("more events");
-            if event.kind == kind && event.name == name {
+            if event.kind.as_str() == kind && event.name == name {
                 return event;
             }
         }
@@ -164,9 +164,9 @@ async fn a_client_can_resume_the_event_stream_after_its_last_event() {
 
     let mut resumed = Subscriber::of(&ana, Some(&last_id)).await;
     let first = resumed.next().await.unwrap();
-    assert_ne!(first.kind, "reset");
+    assert_ne!(first.kind.as_str(), "reset");
     let mut id = first.id;
-    if first.kind != "joined" {
+    if first.kind.as_str() != "joined" {
         id = resumed.until("joined", "bob").await.id;
     }
     let mut again = Subscriber::of(&ana, Some(&resumed.last_id)).await;
@@ -194,7 +194,7 @@ async fn an_unknown_event_id_starts_the_stream_with_a_reset() {
         &format!("{start}-x"),
     ] {
         let first = Subscriber::of(&ana, Some(id)).await.next().await.unwrap();
-        assert_eq!(first.kind, "reset", "{id}");
+        assert_eq!(first.kind.as_str(), "reset", "{id}");
         assert!(
             first.message.contains("was restarted"),
             "{id}: {}",

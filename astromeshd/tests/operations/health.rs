@@ -85,7 +85,7 @@ async fn billing_events(node: &Daemon) -> Vec<String> {
     let history: History = get(node, "/v1/mesh/history").await.json().unwrap();
     let events = history.events.into_iter();
     let events = events.filter(|event| event.agent.as_deref() == Some("billing"));
-    events.map(|event| event.kind).collect()
+    events.map(|event| event.kind.to_string()).collect()
 }
 
 async fn wait_for_events(node: &Daemon, expected: &[&str]) {

@@ -66,8 +66,8 @@ async fn a_drained_node_gets_no_requests_and_stays_listed_after_it_leaves() {
     let history = get(&gateway, "/v1/mesh/history?since=600").await;
     let history: History = history.json().unwrap();
     let events = history.events.iter();
-    let events = events.filter(|event| event.name == "one" && event.kind != "leader");
-    let kinds: Vec<&str> = events.map(|event| &*event.kind).collect();
+    let events = events.filter(|event| event.name == "one" && event.kind.as_str() != "leader");
+    let kinds: Vec<&str> = events.map(|event| event.kind.as_str()).collect();
     assert_eq!(kinds, ["joined", "drained", "undrained", "drained", "left"]);
     assert_eq!(get(&gateway, "/v1/mesh/history?since=x").await.status, 400);
 
