@@ -174,6 +174,7 @@ three_machines_and_static_peers() {
     done
     static_peers
     # The reader types the commands for the mesh on its first machine, and the others on that gateway.
+    # shellcheck disable=SC2329 # the commands of the page call it
     astromeshctl() {
         local host=127.0.0.1
         [[ $1 != mesh ]] || host=10.0.0.1
