@@ -45,7 +45,7 @@ const RETRY_OF: &str = "retry_of";
 pub struct Batch {
     /// The id, which begins with `batch_`.
     pub id: String,
-    /// How far it has come.
+    /// The status, as in OpenAI's API.
     pub status: BatchState,
     /// When it was submitted, in Unix seconds.
     pub created_at: i64,

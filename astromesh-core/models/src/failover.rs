@@ -199,7 +199,7 @@ struct ContinuedAnswer {
     is_closed: bool,
     /// Describes the timeout at which this node has cut the current stream off, if it has.
     reached_limit: Option<String>,
-    /// Whether this node or that of the server has cut the current stream off at a timeout.
+    /// Whether a timeout has ended the current stream, on this node or on the server's node.
     has_timed_out: bool,
     source: String,
     sent: SentAnswer,

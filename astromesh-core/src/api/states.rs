@@ -191,7 +191,7 @@ open_enum! {
         Refuted = "refuted",
         /// `expected_nodes` does not fit the mesh.
         Quorum = "quorum",
-        /// That problem is over.
+        /// `expected_nodes` fits the mesh again.
         QuorumOk = "quorum_ok",
         /// This node has joined through a seed.
         JoinedThrough = "joined_through",
@@ -209,7 +209,7 @@ open_enum! {
         Undrained = "undrained",
         /// The machine of a member is asleep.
         Asleep = "asleep",
-        /// It is awake again.
+        /// The machine of a member is awake again.
         Awake = "awake",
         /// The current state of the mesh, for a reader that does not know it.
         Reset = "reset",
@@ -221,7 +221,7 @@ open_enum! {
         Recovered = "recovered",
         /// A node cannot use an agent or a model server.
         Unavailable = "unavailable",
-        /// It can use it again.
+        /// A node can use an agent or a model server again.
         Available = "available",
         /// Any other event of the protocol.
         #[default]

@@ -52,7 +52,7 @@ fn queue_name<T: Target>(target: SlotTarget, attempts: &Attempts<'_, T>) -> Stri
 
 impl Router {
     /// Whether a request should reserve a slot before it is sent to `node`, which would probably decline it. Its body then crosses the link
-    /// once, and it takes no slot from those that wait. If so, returns the [head start](Selection::set_head_start) of the node.
+    /// once, and it takes no slot from waiting requests. If so, returns the [head start](Selection::set_head_start) of the node.
     pub(crate) fn reserves_first<T: Target>(
         &self,
         node: &Candidate<'_>,

@@ -4,8 +4,8 @@
 //! machine, with a tag from its own key. So a machine that joins changes nothing for those that are there, and a container that replaces
 //! another one under the same name finds what that one has stored.
 //!
-//! What two machines stored under one name before they met is told apart by their tags. Only the renamed machine can say that its tag has
-//! a new name, so while it is off, the other one also sees its older batches.
+//! Two machines may have stored data under the same name before they were in one mesh. The tags show which machine owns the data. Only the
+//! renamed machine announces the new name for its tag. So while that machine is off, the other machine also sees its older batches.
 
 use super::{ClientName, DockerHost};
 use maia::Name;
