@@ -4,7 +4,7 @@ use super::complete_answers::{event, mesh_of, plain_provider};
 use super::{Got, ask, last, provider, read, rest, text};
 use crate::support::provider_node::node;
 use crate::support::{QUICK, TestNode, open, settle};
-use lab::servers::raw::{Mock, ReceivedRequest, Responder, Step, answer, end, stream};
+use lab::servers::raw::{Mock, ReceivedRequest, Responder, Step, answer, end, part, stream};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -106,23 +106,30 @@ async fn only_a_server_that_continues_answers_is_waited_for() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_times_out_begins_again_only_where_answers_are_continued() {
     const SPEECH: &str = "/v1/audio/speech";
-    for (path, continues, expected_runs) in [
-        (super::CHAT, false, 1),
-        (super::CHAT, true, 2),
-        (SPEECH, true, 1),
-    ] {
+    let before_the_text = [
+        super::event("a", &json!({"role": "assistant", "content": ""})),
+        super::event("a", &json!({"reasoning_content": "Hm"})),
+        part("data: {\"id\":"),
+    ];
+    let mut cases = vec![(SPEECH, &before_the_text[..0], true, 1)];
+    for count in 0..=before_the_text.len() {
+        cases.push((super::CHAT, &before_the_text[..count], false, 1));
+        cases.push((super::CHAT, &before_the_text[..count], true, 2));
+    }
+    for (path, events, continues, expected_runs) in cases {
         for is_on_gateway in [true, false] {
-            let runs = Runs::new(vec![vec![stream(), Step::Hang], rest()]);
+            let runs = Runs::new(vec![[&[stream()], events, &[Step::Hang]].concat(), rest()]);
             let server = Mock::with(&["m"]).await;
             server.respond_by(runs.clone());
             let provider = format!(
                 "{{name: p, base_url: 'http://{}/v1', continues: {continues}}}",
                 server.address
             );
+            // The silence outlasts the first keep-alive.
             let node = |name| {
                 TestNode::new(name)
                     .mesh(QUICK)
-                    .limits("inference_idle_timeout: 6s")
+                    .limits("inference_idle_timeout: 30s")
             };
             let worker = node("worker")
                 .services("inference: true")
@@ -142,7 +149,8 @@ async fn a_stream_that_times_out_begins_again_only_where_answers_are_continued()
             assert_eq!(
                 (runs.hosts.lock().unwrap().len(), got.is_complete),
                 (expected_runs, expected_runs == 2),
-                "{path}, continues: {continues}, gateway: {is_on_gateway}: {got:?}"
+                "{path} after {} parts, continues: {continues}, gateway: {is_on_gateway}: {got:?}",
+                events.len()
             );
         }
     }
