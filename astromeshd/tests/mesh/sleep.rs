@@ -72,8 +72,7 @@ impl Talk {
             let node = member(name)
                 .seed(&gateway)
                 .services("agents: false")
-                .provider(&provider("p", server))
-                .spec("models: {}");
+                .provider(&provider("p", server));
             nodes.push(node.start().await);
         }
         wait_for_members(&[&gateway, &nodes[0], &nodes[1]]).await;
@@ -223,7 +222,6 @@ async fn models_leave_the_memory_of_a_machine_that_its_user_needs() {
         .mesh(QUICK)
         .services("agents: false")
         .provider(&ollama)
-        .spec("models: {}")
         .key(&text)
         .start()
         .await;
