@@ -26,7 +26,7 @@ impl Batches {
         self.end(id, terms, end).await.map_err(of_disk)?;
         let confirmed = self.store.confirm_end(id, end).await;
         confirmed.map_err(|_| {
-            unavailable("this node has stored the change, but the other replicas have not confirmed it: repeat the request")
+            unavailable("this node has stored the change, but the machines with the other copies have not confirmed it: repeat the request")
         })
     }
 

@@ -27,7 +27,7 @@ pub struct BatchMetrics {
     pub unfinished: usize,
     /// How many requests it runs.
     pub running: usize,
-    /// Those that lack a replica or another machine.
+    /// Those that lack a copy or another machine.
     pub replicas: BatchReplicas,
     /// Their disk space.
     pub disk_bytes: u64,
@@ -91,7 +91,7 @@ impl Batches {
         running.into_values().collect()
     }
 
-    /// Says which batches of this node lack a replica or another machine.
+    /// Says which batches of this node lack a copy or another machine.
     pub fn replicas(&self) -> BatchReplicas {
         let jobs = self.store.jobs();
         BatchReplicas {

@@ -68,7 +68,7 @@ pub(crate) fn of_refusal(refusal: Refusal) -> Rejection {
         ),
         Refusal::NoReplica => reject(
             StatusCode::SERVICE_UNAVAILABLE,
-            "no other machine has stored a replica, because they do not answer in time: send the request again, or see their logs",
+            "no other machine has stored a copy, because they do not answer in time: send the request again, or see their logs",
         ),
         // Only a file can have so short a life.
         Refusal::Expired => reject(

@@ -63,7 +63,7 @@ pub struct MeshStatus {
     /// The models that only one of several machines has, by the names of the machines.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub single_copies: BTreeMap<String, Vec<String>>,
-    /// The batches of the responding node that lack a replica or another machine.
+    /// The batches of the responding node that lack a copy or another machine.
     #[serde(default)]
     pub batch_replicas: BatchReplicas,
     /// The health of the agents and models. Absent in older releases.

@@ -21,7 +21,7 @@ pub trait Backend: Send + Sync + 'static {
     /// The time of day. It must not block.
     fn wall(&self) -> UnixTime;
 
-    /// Tells the operator about an error of the disk for which no client waits. `what` is what has failed, such as `store a replica`.
+    /// Tells the operator about an error of the disk for which no client waits. `what` is what has failed, such as `store a copy`.
     fn report(&self, what: &str, error: &io::Error);
 
     /// Runs a request until it has a result. The future is dropped if the request must stop.

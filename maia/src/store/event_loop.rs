@@ -153,7 +153,7 @@ impl<B: Backend> EventLoop<B> {
                 let copied = Arc::clone(&backend).copy_list(list, terms, from).await;
                 let error = copied.as_ref().err();
                 if let Some(error) = error.filter(|it| it.kind() != io::ErrorKind::NotConnected) {
-                    backend.report("store a replica", error);
+                    backend.report("store a copy", error);
                     lock(&store.faults).full_until = store.now() + FULL_DISK_PAUSE;
                     store.observe(&backend.conditions());
                 }

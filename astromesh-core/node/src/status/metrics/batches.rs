@@ -54,7 +54,7 @@ pub(super) fn read(metrics: &mut Reading<'_>, app: &App) {
     );
     metrics.counter(
         "batch_disk_errors",
-        "Failed disk operations for which no client waited, such as storing a result or a replica",
+        "Failed disk operations for which no client waited, such as storing a result or a copy",
         batches.disk_errors,
     );
 }

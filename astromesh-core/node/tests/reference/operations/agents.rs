@@ -42,7 +42,7 @@ fn of_run(operation: Operation) -> Operation {
         .error("404", "The client has no run with this id.")
         .error(
             "503",
-            "The node has no folder for batches or leaves the mesh, or the replicas of the run do not answer.",
+            "The node has no folder for batches or leaves the mesh, or the machines with a copy of the run do not answer.",
         )
 }
 
