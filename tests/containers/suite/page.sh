@@ -133,7 +133,7 @@ balance_requests_while() {
 an_update_of_the_gateways_fails_no_request() {
     local load second files=(-p "$project" -f "$page_folder/recipes/mesh-3node.yml")
     second=127.0.0.1:$(free_port)
-    block yaml gateway-2: | sed "s#127\.0\.0\.1:8001#$second#" >"$page_folder/recipes/pairs.yml"
+    sed "s#127\.0\.0\.1:8001#$second#" "$recipes/pairs.yml" >"$page_folder/recipes/pairs.yml"
     # shellcheck disable=SC2064 # `files` is gone when the test ends
     trap "rm -f $page_folder/updating; ${compose_program[*]} ${files[*]} -f $page_folder/recipes/pairs.yml down --volumes" EXIT
     ASTROMESH_PUBLISH=$published "${compose_program[@]}" "${files[@]}" up -d --scale worker=1
