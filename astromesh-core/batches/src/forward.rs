@@ -34,7 +34,9 @@ impl Batches {
         let is_copying = || match StreamQuery::of(head.uri.query()) {
             // Only the machine that runs it has its events.
             Some(_) => no_events(),
-            None => unavailable("its copies are moving, or their machines do not answer: ask again"),
+            None => {
+                unavailable("its copies are moving, or their machines do not answer: ask again")
+            }
         };
         if self.nodes.router.origin(&head.headers).is_node() {
             return Err(is_copying());
