@@ -50,6 +50,9 @@ const LISTING: Duration = Duration::from_secs(1);
 /// How long the server of a broken answer still counts as busy with it. By then the request for the rest has chosen its first server.
 const BUSY_AFTER_BREAK: Duration = Duration::from_secs(1);
 
+/// Proxies and hosted services end a silent stream after this time or later. nginx does that after 60 s by default.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Why nobody is asked for a while.
 const TOO_MANY: &str = "too many requests are being repeated";
 
@@ -57,7 +60,7 @@ const TOO_MANY: &str = "too many requests are being repeated";
 const NO_MEMORY: &str = "this node had no memory to keep the request (limits.all_bodies_bytes)";
 
 /// Why a stream without text does not begin again.
-const TIMED_OUT: &str = "a request is not repeated after a timeout";
+const TIMED_OUT: &str = "a request is not repeated after a timeout or a long silence";
 
 /// The longest error that is read for its reason.
 const MAX_ERROR_BYTES: usize = 64 * 1_024;
@@ -140,6 +143,7 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
         is_closed: false,
         reached_limit: None,
         has_timed_out: false,
+        silent_since: Instant::now(),
         source,
         sent,
         models: Arc::clone(&call.models),
@@ -180,11 +184,22 @@ fn source(headers: &HeaderMap) -> String {
     }
 }
 
-/// Whether a stream that has failed with `error` after a `pause` has reached a time limit. Another node only closes the connection
-/// at its `inference_idle_timeout`, so the pause has to tell. The network can make it look a little shorter here.
-fn is_timeout(error: &BoxError, pause: Duration, models: &Models) -> bool {
-    let limit = models.context.settings.limits.inference_idle_timeout;
-    matches!(error.downcast_ref(), Some(CutOff::Limit(_))) || pause >= limit - limit / 10
+/// Whether a stream that fails with this `frame` after a `silence` may have reached a time limit. Another node or a proxy only closes
+/// the connection at its limit, so the silence has to tell. The network can make it look a little shorter here.
+fn is_timeout(
+    frame: Option<&Result<Frame<Bytes>, BoxError>>,
+    silence: Duration,
+    models: &Models,
+) -> bool {
+    let error = frame.and_then(|frame| frame.as_ref().err());
+    match error.and_then(|error| error.downcast_ref::<CutOff>()) {
+        Some(CutOff::Limit(_)) => true,
+        Some(CutOff::SilentNode) => false,
+        None => {
+            let limit = PROXY_TIMEOUT.min(models.context.settings.limits.inference_idle_timeout);
+            silence >= limit - limit / 10
+        }
+    }
 }
 
 /// An answer on its way to the client, from one server after the other.
@@ -199,8 +214,10 @@ struct ContinuedAnswer {
     is_closed: bool,
     /// Describes the timeout at which this node has cut the current stream off, if it has.
     reached_limit: Option<String>,
-    /// Whether a timeout has ended the current stream, on this node or on the server's node.
+    /// Whether a failure of the current stream with its latest frame counts as a timeout.
     has_timed_out: bool,
+    /// When the current stream began, or sent its latest frame. Keep-alives before its first output do not count.
+    silent_since: Instant,
     source: String,
     sent: SentAnswer,
     models: Arc<Models>,
@@ -516,14 +533,17 @@ impl ContinuedAnswer {
                 && continuing_request::request(&call.request, &self.sent)
                     .is_ok_and(|rest| call.can_move(&rest, silent))
         };
-        let start = Instant::now();
         let frame = self.watch.next_frame(&mut self.body, can_move).await;
         self.is_closed = frame.is_none();
-        if let Some(Err(error)) = &frame {
-            self.has_timed_out = is_timeout(error, start.elapsed(), &self.models);
-            if let Some(CutOff::Limit(limit)) = error.downcast_ref() {
-                self.reached_limit = Some(limit.clone());
-            }
+        let now = Instant::now();
+        self.has_timed_out = is_timeout(frame.as_ref(), now - self.silent_since, &self.models);
+        if self.of_server.has_output() {
+            self.silent_since = now;
+        }
+        if let Some(Err(error)) = &frame
+            && let Some(CutOff::Limit(limit)) = error.downcast_ref()
+        {
+            self.reached_limit = Some(limit.clone());
         }
         frame.or_else(|| Some(Ok(Frame::data(self.sent.end_of_last_event()?))))
     }
@@ -545,13 +565,13 @@ impl ContinuedAnswer {
         let call = self.call.as_ref().ok_or(NO_MEMORY)?;
         let outcome = self.of_server.outcome();
         let mut request = continuing_request::request(&call.request, &self.sent)?;
-        // The model may be thinking in silence. It would be paid for twice, and the client would wait twice.
-        if self.has_timed_out && call.is_plain_retry(&request) {
-            return Err(TIMED_OUT.to_owned());
-        }
         if tokens == 0 && matches!(outcome, AnswerOutcome::Refused(_)) {
             // A refusal is no failed run.
             request.is_restart = false;
+        }
+        // The model may be thinking in silence. It would be paid for twice, and the client would wait twice.
+        if self.has_timed_out && call.is_plain_retry(&request) {
+            return Err(TIMED_OUT.to_owned());
         }
         self.sent.limit = token_limit(&call.request);
         let lost = call.record_break(source, tokens, &outcome, &self.watch);
@@ -630,6 +650,7 @@ impl ContinuedAnswer {
             self.failovers.breaks.push((before, self.sent.tokens));
         }
         (self.reached_limit, self.has_timed_out) = (None, false);
+        self.silent_since = Instant::now();
         self.of_server = AnswerStatus::follow(&mut response, self.text);
         self.is_at_seam = true;
         self.watch = StreamWatch::of(&response);

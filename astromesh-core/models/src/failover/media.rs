@@ -19,6 +19,8 @@ struct MediaStream {
     body: Body,
     watch: StreamWatch,
     source: String,
+    /// When its head arrived.
+    start: Instant,
     /// The failures before its first stream began.
     runs: FailedRuns,
     of_server: AnswerStatus,
@@ -43,6 +45,7 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
             body,
             watch,
             source,
+            start: Instant::now(),
             runs,
             of_server,
             of_client,
@@ -56,11 +59,10 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
 
 impl MediaStream {
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
-        let start = Instant::now();
         let mut frame = self.body.frame().await;
         if self.of_server.outcome().is_failure()
             && let Some(call) = self.call.take()
-            && !matches!(&frame, Some(Err(error)) if is_timeout(error, start.elapsed(), &call.models))
+            && !is_timeout(frame.as_ref(), self.start.elapsed(), &call.models)
             && Box::pin(self.restart(&call)).await
         {
             frame = self.body.frame().await;

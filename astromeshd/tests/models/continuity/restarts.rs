@@ -156,6 +156,29 @@ async fn a_stream_that_times_out_begins_again_only_where_answers_are_continued()
     }
 }
 
+/// A proxy before the server closes the connection at its own timeout, or sends an error.
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_fails_after_a_long_silence_counts_as_timed_out() {
+    let error = event(&json!({"error": {"message": "upstream timeout", "code": 504}}));
+    for path in [super::CHAT, "/v1/audio/speech"] {
+        for (seconds, begins_again) in [(5, true), (15, false)] {
+            for failure in [Step::Cut, error.clone()] {
+                let wait = Step::Wait(Duration::from_secs(seconds));
+                let first = vec![
+                    stream(),
+                    wait.clone(),
+                    part(": alive\n\n"),
+                    wait,
+                    failure,
+                    end(),
+                ];
+                let got = ask_only_server(path, plain_provider, vec![first, rest()]).await;
+                assert_eq!(got.is_complete, begins_again, "{path} {seconds}: {got:?}");
+            }
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_rest_that_is_no_stream_is_an_error() {
     let runs = vec![broken(&[]), vec![answer(200, r#"{"choices":[]}"#)]];
