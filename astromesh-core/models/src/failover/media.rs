@@ -6,10 +6,12 @@ use crate::answer::events::body_of;
 use crate::call::ModelCall;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{BudgetExemption, FailedRuns, StreamWatch};
 use futures_util::stream;
 use http_body_util::BodyExt;
+use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::CONTENT_LENGTH;
 use std::sync::Arc;
@@ -29,7 +31,7 @@ struct MediaStream {
     call: Option<Arc<ModelCall>>,
 }
 
-/// Repeats the request once if the stream fails before its first output, but not after a timeout.
+/// Repeats the request once if the stream fails before its first output, but not after a timeout or a refusal.
 pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Response {
     if call.request.has_acting_tools || !call.models.context.bodies.has_room() {
         return response;
@@ -57,11 +59,23 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
     })
 }
 
+/// Whether the server reports an error in the request, which another run would have too. OpenAI has a type of its own for that in
+/// streams of images, for example if its moderation rejects the prompt.
+fn is_refusal(outcome: &AnswerOutcome) -> bool {
+    outcome.reported_error().is_some_and(|(status, error)| {
+        matches!(
+            status,
+            StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY
+        ) || error["type"] == "image_generation_user_error"
+    })
+}
+
 impl MediaStream {
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
         let mut frame = self.body.frame().await;
         if self.of_server.outcome().is_failure()
             && let Some(call) = self.call.take()
+            && !is_refusal(&self.of_server.outcome())
             && !is_timeout(frame.as_ref(), self.start.elapsed(), &call.models)
             && Box::pin(self.restart(&call)).await
         {

@@ -180,6 +180,23 @@ async fn a_stream_that_fails_after_a_long_silence_counts_as_timed_out() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refused_request_for_media_is_not_repeated() {
+    for error in [
+        json!({"message": "refused", "code": 400}),
+        json!({"message": "refused", "type": "image_generation_user_error"}),
+    ] {
+        let first = vec![
+            stream(),
+            event(&json!({"type": "error", "error": error})),
+            end(),
+        ];
+        let runs = vec![first, rest()];
+        let got = ask_only_server("/v1/images/generations", plain_provider, runs).await;
+        assert_eq!(got.error, "refused", "{got:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rest_that_is_no_stream_is_an_error() {
     let runs = vec![broken(&[]), vec![answer(200, r#"{"choices":[]}"#)]];
     let got = ask_only_server(super::CHAT, provider, runs).await;
