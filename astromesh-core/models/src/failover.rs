@@ -573,6 +573,10 @@ impl ContinuedAnswer {
         if self.has_timed_out && call.is_plain_retry(&request) {
             return Err(TIMED_OUT.to_owned());
         }
+        if tokens > 0 {
+            // A server has read the prompt and begun to answer, so the request did not cause the earlier failures.
+            self.runs = FailedRuns::default();
+        }
         self.sent.limit = token_limit(&call.request);
         let lost = call.record_break(source, tokens, &outcome, &self.watch);
         call.replace(

@@ -196,6 +196,26 @@ async fn a_refused_request_for_media_is_not_repeated() {
     }
 }
 
+/// This happens if the servers are restarted one after the other.
+#[tokio::test(start_paused = true)]
+async fn thoughts_show_that_the_prompt_did_not_cause_an_earlier_crash() {
+    let thought = super::event("a", &json!({"reasoning_content": "Hm"}));
+    // The first server gets the request twice, because its idle connection turns out to be closed.
+    let cut = vec![Step::Cut];
+    let runs = Runs::new(vec![cut.clone(), cut, broken(&[thought]), rest()]);
+    let mut servers = Vec::new();
+    for _ in 0..3 {
+        let server = Mock::with(&["m"]).await;
+        server.respond_by(runs.clone());
+        servers.push(server);
+    }
+    let nodes = mesh_of(&servers.iter().collect::<Vec<_>>()).await;
+    let got = read(ask(&nodes[0], &json!({})).await).await;
+    assert!(got.is_complete && got.text == "three", "{got:?}");
+    let hosts = BTreeSet::from_iter(runs.hosts.lock().unwrap().clone());
+    assert_eq!(hosts.len(), 3);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_rest_that_is_no_stream_is_an_error() {
     let runs = vec![broken(&[]), vec![answer(200, r#"{"choices":[]}"#)]];
