@@ -573,6 +573,10 @@ impl ContinuedAnswer {
         if self.has_timed_out && call.is_plain_retry(&request) {
             return Err(TIMED_OUT.to_owned());
         }
+        // A request that fills the context by itself would do so in each run.
+        if self.failovers.overflows > 0 && call.is_plain_retry(&request) {
+            return Err("it has begun again once already".to_owned());
+        }
         if tokens > 0 {
             // A server has read the prompt and begun to answer, so the request did not cause the earlier failures.
             self.runs = FailedRuns::default();

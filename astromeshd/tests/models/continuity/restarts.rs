@@ -217,6 +217,23 @@ async fn thoughts_show_that_the_prompt_did_not_cause_an_earlier_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn thoughts_that_fill_the_context_begin_again_only_once() {
+    let error = json!({"error": {"message": "Context size has been exceeded.", "code": 500}});
+    let full = vec![
+        stream(),
+        super::event("a", &json!({"reasoning_content": "Hm"})),
+        Step::Wait(Duration::from_millis(50)),
+        event(&error),
+        end(),
+    ];
+    for (overflows, is_complete) in [(1, true), (2, false)] {
+        let runs = [vec![full.clone(); overflows], vec![rest()]].concat();
+        let got = ask_only_server(super::CHAT, plain_provider, runs).await;
+        assert_eq!(got.is_complete, is_complete, "{got:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rest_that_is_no_stream_is_an_error() {
     let runs = vec![broken(&[]), vec![answer(200, r#"{"choices":[]}"#)]];
     let got = ask_only_server(super::CHAT, provider, runs).await;
