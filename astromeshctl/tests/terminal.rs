@@ -297,8 +297,8 @@ fn run_comes_to_the_result_of_a_chat_wherever_a_stream_ends() {
             let (code, text) = (output.code, output.stdout.trim_end());
             let is_right = match (stream.expected, place) {
                 (Expected::Answer(answer), _) => code == 0 && text == answer,
-                (Expected::Failure, "pipe") => code == 1 && text.is_empty(),
-                (Expected::Failure, _) => code == 1,
+                (Expected::Failure | Expected::Incomplete, "pipe") => code == 1 && text.is_empty(),
+                (Expected::Failure | Expected::Incomplete, _) => code == 1,
                 (Expected::UnknownForm, "pipe") => code == 0 && text == stream.body.trim_end(),
                 (Expected::UnknownForm, _) => code == 0 && text.contains("Lisbon"),
             };

@@ -113,7 +113,7 @@ impl RunWatcher {
         }
     }
 
-    /// The outcome if nobody reads on. `None` for an unknown form.
+    /// The outcome if nobody reads on. `None` for an unknown form, and for an end without an answer or an error.
     pub(crate) fn outcome(&self) -> Option<AnswerOutcome> {
         match &self.stage {
             Stage::Ended(outcome) => outcome.clone(),
@@ -126,8 +126,11 @@ impl RunWatcher {
     fn final_outcome(&self) -> Option<AnswerOutcome> {
         match self.judge.verdict() {
             Verdict::Answer(_) => Some(AnswerOutcome::Complete),
-            Verdict::Failure(failure) => Some(AnswerOutcome::Failed(failure.reason.into())),
-            Verdict::UnknownForm(_) => None,
+            Verdict::Failure(failure) if failure.json.is_some() => {
+                Some(AnswerOutcome::Failed(failure.reason.into()))
+            }
+            // The client of `/run` may need no last event, and may join the parts of an answer itself.
+            Verdict::Failure(_) | Verdict::UnknownForm(_) => None,
         }
     }
 

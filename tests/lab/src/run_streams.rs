@@ -1,7 +1,7 @@
 //! The forms of streams that the server of an agent may send, cut after each event.
 
 use crate::untidy;
-use Expected::{Answer, Failure, UnknownForm};
+use Expected::{Answer, Failure, Incomplete, UnknownForm};
 use astromesh_core::http::Body;
 use hyper::Response;
 
@@ -10,6 +10,8 @@ use hyper::Response;
 pub enum Expected {
     Answer(&'static str),
     Failure,
+    /// It has no answer and no error. A reader that needs an answer fails, and the agent stays healthy.
+    Incomplete,
     UnknownForm,
 }
 
@@ -36,16 +38,16 @@ const DONE: &str = "[DONE]";
 /// Each event has the result of a stream that ends after it.
 #[rustfmt::skip]
 const FORMS: &[(&str, &[(&str, Expected)])] = &[
-    (EVENTS, &[(STEP, Failure), (TEXT, Failure), (ANSWER, LISBON), (DONE, LISBON), (ERROR, LISBON)]),
-    (EVENTS, &[(TEXT, Failure), (DONE, LISBON)]),
-    (EVENTS, &[(DONE, Failure)]),
+    (EVENTS, &[(STEP, Incomplete), (TEXT, Incomplete), (ANSWER, LISBON), (DONE, LISBON), (ERROR, LISBON)]),
+    (EVENTS, &[(TEXT, Incomplete), (DONE, LISBON)]),
+    (EVENTS, &[(DONE, Incomplete)]),
     (EVENTS, &[(PROGRESS, Failure), (ANSWER, LISBON), (PROGRESS, LISBON), (DONE, LISBON)]),
-    (EVENTS, &[(r#"{"delta":"Lisbon","error":""}"#, Failure), (r#"{"answer":"Lisbon","error":""}"#, LISBON)]),
-    (EVENTS, &[(r#"{"answer":"Lis"}"#, Answer("Lis")), (ANSWER, LISBON), (r#"{"answer":"Porto"}"#, Failure)]),
-    (EVENTS, &[(TOOL_ERROR, Failure), (TEXT, Failure), (ANSWER, LISBON)]),
-    (EVENTS, &[(TOOL_ERROR, Failure), (TEXT, Failure), (DONE, LISBON)]),
-    (EVENTS, &[(TEXT, Failure), (ERROR, Failure), (r#"{"usage":{}}"#, Failure), (DONE, Failure)]),
-    (EVENTS, &[(TEXT, Failure), (r#"{"type":"error","message":"no credit"}"#, Failure), (DONE, Failure)]),
+    (EVENTS, &[(r#"{"delta":"Lisbon","error":""}"#, Incomplete), (r#"{"answer":"Lisbon","error":""}"#, LISBON)]),
+    (EVENTS, &[(r#"{"answer":"Lis"}"#, Answer("Lis")), (ANSWER, LISBON), (r#"{"answer":"Porto"}"#, Incomplete)]),
+    (EVENTS, &[(TOOL_ERROR, Failure), (TEXT, Incomplete), (ANSWER, LISBON)]),
+    (EVENTS, &[(TOOL_ERROR, Failure), (TEXT, Incomplete), (DONE, LISBON)]),
+    (EVENTS, &[(TEXT, Incomplete), (ERROR, Failure), (r#"{"usage":{}}"#, Failure), (DONE, Failure)]),
+    (EVENTS, &[(TEXT, Incomplete), (r#"{"type":"error","message":"no credit"}"#, Failure), (DONE, Failure)]),
     (EVENTS, &[(ANSWER, LISBON), (r#"{"status":"error","detail":"no credit"}"#, Failure)]),
     (EVENTS, &[(TOKEN, UnknownForm), (r#"{"type":"tool","error":"timeout"}"#, UnknownForm), (DONE, UnknownForm)]),
     (EVENTS, &[(TOKEN, UnknownForm), (r#"{"type":"text","delta":"Lisbon"}"#, UnknownForm), (ERROR, Failure)]),

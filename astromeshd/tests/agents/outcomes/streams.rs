@@ -47,7 +47,7 @@ async fn each_reader_comes_to_the_same_result_wherever_a_stream_ends() {
         let is_failure = stream.expected == Expected::Failure;
         let answer = match stream.expected {
             Expected::Answer(answer) => Some(answer),
-            Expected::Failure | Expected::UnknownForm => None,
+            Expected::Failure | Expected::Incomplete | Expected::UnknownForm => None,
         };
         for entry in ENTRIES {
             let mut check = |part: &str, is_right: bool| {
