@@ -12,19 +12,12 @@ pub(super) struct RunSelector {
 }
 
 impl RunSelector {
-    /// For a chat that prefers the node with the MCP sessions of its user. It does not wait for
-    /// that node, because some programs send the same `user` for everybody.
-    ///
-    /// A full node can decline only a request that can be sent again. Any other request avoids a
-    /// node that is much busier than the rest.
-    pub(super) fn for_chat(can_be_sent_again: bool) -> Self {
-        let affinity = if can_be_sent_again {
-            BoundedAffinity::new(f32::INFINITY, f32::INFINITY)
-        } else {
-            BoundedAffinity::default()
-        };
+    /// For a chat that prefers the node with the MCP sessions of its user. Some programs send the
+    /// same `user` for everybody, so it neither waits for that node nor adds to a queue of calls
+    /// there: the node may have only one run more than the average.
+    pub(super) fn for_chat() -> Self {
         Self {
-            affinity,
+            affinity: BoundedAffinity::new(1.0, 1.0),
             takes_any_slot: true,
         }
     }

@@ -89,7 +89,7 @@ impl<'a> AgentRun<'a> {
             && let Some(chat) = self.chat_affinity(request.headers())
         {
             affinity = Some(chat);
-            selector = RunSelector::for_chat(self.attempt != RunAttempt::Only);
+            selector = RunSelector::for_chat();
         }
         let job = Job {
             kind: self.description(),

@@ -4,6 +4,7 @@ use super::{agent, ask, model, result};
 use crate::support::agent_nodes::gateway;
 use crate::support::{CHAT, STEADY, TestNode, post, wait_for_members};
 use astromeshd::Daemon;
+use futures_util::future::join_all;
 use lab::servers::scripted::{MockServer, reply};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -11,17 +12,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Two workers with one slot each. The MCP server of each answers with the name of its worker.
+/// Two workers. The MCP server of each answers with the name of its worker.
 struct Mesh {
     gateway: Daemon,
     /// The worker whose server answers 502.
     failing: Arc<Mutex<String>>,
-    _workers: Vec<(Daemon, MockServer)>,
+    workers: Vec<(Daemon, MockServer)>,
     _model: MockServer,
 }
 
 impl Mesh {
     async fn start(has_sessions: bool) -> Self {
+        Self::with_slots(has_sessions, 1).await
+    }
+
+    async fn with_slots(has_sessions: bool, slots: usize) -> Self {
         let (model, gateway) = (model().await, gateway().await);
         let failing = Arc::new(Mutex::new(String::new()));
         let mut workers = Vec::new();
@@ -47,7 +52,7 @@ impl Mesh {
                 Some(response)
             })
             .await;
-            let file = agent(&shop, "timeout_seconds: 10") + "\n  parallel: 1";
+            let file = agent(&shop, "timeout_seconds: 10") + &format!("\n  parallel: {slots}");
             let worker = TestNode::new(name)
                 .mesh(STEADY)
                 .seed(&gateway)
@@ -60,7 +65,7 @@ impl Mesh {
         Self {
             gateway,
             failing,
-            _workers: workers,
+            workers,
             _model: model,
         }
     }
@@ -143,4 +148,16 @@ async fn a_chat_goes_elsewhere_while_its_worker_is_full_or_lacks_its_tools() {
     expect(other(&home)).await;
     mesh.set_failing("");
     expect(&home).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn simultaneous_chats_with_one_user_spread() {
+    let mesh = Mesh::with_slots(true, 100).await;
+    join_all((0..12).map(|_| mesh.chat(Some("app"), "hang"))).await;
+    for (_, shop) in &mesh.workers {
+        let requests = shop.requests();
+        let calls = requests.iter().filter(|it| it.body.contains(r#""hang""#));
+        let calls = calls.count();
+        assert!((4..=8).contains(&calls), "{calls} of 12");
+    }
 }
