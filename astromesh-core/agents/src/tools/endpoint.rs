@@ -3,14 +3,15 @@
 use crate::json_request;
 use crate::run::text::{MAX_RESULT_BYTES, read_text, shorten};
 use crate::tools::call_context::ToolCallContext;
-use astromesh_core::http::chain;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::response::Response;
+use astromesh_core::http::{HttpError, chain};
 use astromesh_core::text::secret_filter::SecretFilter;
 use hyper::body::Bytes;
 use hyper::header::{HeaderMap, LOCATION};
 use hyper::{Method, StatusCode, Uri};
 use serde_json::{Map, Value, json as value};
+use std::sync::atomic::{AtomicBool, Ordering};
 use url::Url;
 
 /// Parts of the names of query parameters that contain a secret. Others, such as the name of a project, are also in results.
@@ -30,6 +31,7 @@ pub(crate) struct ToolEndpoint {
     pub(crate) headers: HeaderMap,
     secrets: SecretFilter,
     client: OutboundClient,
+    is_unreachable: AtomicBool,
 }
 
 impl ToolEndpoint {
@@ -41,8 +43,14 @@ impl ToolEndpoint {
             url: url.clone(),
             secrets: SecretFilter::new(values.chain(parameters.iter().map(String::as_str))),
             client: OutboundClient::to(url),
+            is_unreachable: AtomicBool::new(false),
             headers,
         }
+    }
+
+    /// Whether the last request that has ended got no connection.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.is_unreachable.load(Ordering::Relaxed)
     }
 
     /// Posts a JSON text with these header fields. Redirects are followed on the same server.
@@ -77,6 +85,8 @@ impl ToolEndpoint {
                 Some(call) => call.send(&self.client, request).await,
                 None => self.client.send(request).await,
             };
+            let is_unreachable = matches!(response, Err(HttpError::NotSent(_)));
+            self.is_unreachable.store(is_unreachable, Ordering::Relaxed);
             let response = response.map_err(|error| chain(&error))?;
             match redirect(&url, &response)? {
                 Some(target) => url = target,

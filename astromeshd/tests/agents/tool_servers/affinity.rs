@@ -161,3 +161,16 @@ async fn simultaneous_chats_with_one_user_spread() {
         assert!((4..=8).contains(&calls), "{calls} of 12");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_session_does_not_wait_for_a_server_that_has_stopped() {
+    let mut mesh = Mesh::start(true).await;
+    let home = ask(&mesh.gateway, "a", "1").await;
+    let (_worker, shop) = mesh.workers.remove(usize::from(home == "two"));
+    drop(shop);
+    sleep(Duration::from_secs(1)).await;
+    ask(&mesh.gateway, "a", "1").await;
+    sleep(Duration::from_secs(9)).await;
+    let expected = format!("{} (lost)", other(&home));
+    assert_eq!(ask(&mesh.gateway, "a", "1").await, expected);
+}

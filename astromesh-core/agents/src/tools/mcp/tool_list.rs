@@ -263,6 +263,8 @@ impl ToolList {
             state.last_error = Some(error);
         }
         state.health = match state.health {
+            // Such a server has usually stopped, and its sessions have ended with its process.
+            _ if self.server.endpoint.is_unreachable() => ServerHealth::Down,
             ServerHealth::Working if state.has_sessions => {
                 ServerHealth::Interrupted(Instant::now())
             }
