@@ -16,7 +16,6 @@ use crate::run::error::RunError;
 use crate::run::event_stream::{self, EventSender};
 use crate::run::question::Question;
 use crate::sessions::attempt::Attempt;
-use crate::sessions::history_limit::trim_like_session;
 use crate::sessions::memory::{AgentMemory, StoredSession, removal};
 use crate::sessions::turn_list::Turn;
 use crate::sessions::{chat_user, deleted_turns};
@@ -121,7 +120,8 @@ impl ModelAgent {
         let max_bytes = self.spec.orchestration.history_bytes;
         let (stored_turns, history) = match &session {
             Some(session) => (session.turns.len(), session.history(max_bytes)),
-            None => (chat_turns.len(), trim_like_session(chat_turns, max_bytes)),
+            // A chat program shows no steps, so a chat loses only the turns that the model rejects.
+            None => (chat_turns.len(), chat_turns.into()),
         };
         let is_lost = stored_turns == 0 && session_id.is_some_and(is_minted);
         let too_long = stored_turns - history.len();

@@ -6,7 +6,7 @@ pub(crate) mod chat_user;
 pub(crate) mod copies;
 pub(crate) mod deleted_turns;
 pub(crate) mod file;
-pub(crate) mod history_limit;
+mod history_limit;
 mod last_use;
 pub(crate) mod memory;
 pub(crate) mod redis_store;

@@ -80,19 +80,29 @@ async fn each_order_of_roles_suits_a_strict_template_and_loses_no_text() {
 #[tokio::test(start_paused = true)]
 async fn a_chat_and_a_session_make_the_same_prompts() {
     let model = server(|_| text_response("yes")).await;
-    for limit in [50, 300, 900, 100_000] {
-        let spec = format!("{WITH_MODEL}\n  orchestration: {{history_bytes: {limit}}}");
-        let node = node(&model, &[("ana", &spec)], &[]).await;
-        let mut messages = Vec::new();
-        for turn in 0..20 {
-            let query = format!("Question {turn}{}", "?".repeat(turn % 5 * 9));
-            let run = json!({"query": query, "session_id": "s"});
-            let expected = prompt(&node, &model, "/v1/agents/ana/run", run).await;
-            messages.push(message("user", &query));
-            assert_eq!(chat(&node, &model, &messages).await, expected, "{limit}");
-            messages.push(message("assistant", "yes"));
-        }
+    let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+    let mut messages = Vec::new();
+    for turn in 0..20 {
+        let query = format!("Question {turn}");
+        let run = json!({"query": query, "session_id": "s"});
+        let expected = prompt(&node, &model, "/v1/agents/ana/run", run).await;
+        messages.push(message("user", &query));
+        assert_eq!(chat(&node, &model, &messages).await, expected);
+        messages.push(message("assistant", "yes"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chat_keeps_a_document_that_exceeds_history_bytes() {
+    let model = server(|_| text_response("yes")).await;
+    let spec = format!("{WITH_MODEL}\n  orchestration: {{history_bytes: 300}}");
+    let node = node(&model, &[("ana", &spec)], &[]).await;
+    let messages = [
+        message("user", &"word ".repeat(100)),
+        message("assistant", "yes"),
+        message("user", "What does it say?"),
+    ];
+    assert_eq!(chat(&node, &model, &messages).await, messages);
 }
 
 #[tokio::test(start_paused = true)]

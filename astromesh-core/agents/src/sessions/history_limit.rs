@@ -6,7 +6,6 @@
 use crate::run::history_message::text_bytes;
 use crate::sessions::turn_list::Turn;
 use astromesh_core::config::settings::HttpLimits;
-use std::collections::VecDeque;
 
 /// With room for fewer turns, each one matters more than the cache.
 const MIN_TURNS_FOR_BLOCKS: usize = 6;
@@ -72,24 +71,6 @@ impl HistoryLimit {
             .into_iter()
             .find(|turn| self.count_fitting([turn].into_iter()) == 1)
     }
-}
-
-/// The turns that a session with this limit would have kept. A chat brings all its turns each time,
-/// and a cut that is counted from its end would move with each question.
-pub(crate) fn trim_like_session(turns: Vec<Turn>, max_bytes: Option<usize>) -> VecDeque<Turn> {
-    let limit = HistoryLimit::from_bytes(max_bytes.unwrap_or(usize::MAX));
-    let mut kept = VecDeque::new();
-    let mut bytes = 0;
-    for turn in turns {
-        bytes += text_bytes(&turn);
-        kept.push_back(turn);
-        if bytes > limit.bytes {
-            let removed = kept.len() - limit.count_kept(kept.iter());
-            kept.drain(..removed);
-            bytes = text_bytes(kept.iter().flatten());
-        }
-    }
-    kept
 }
 
 fn two_thirds(number: usize) -> usize {
