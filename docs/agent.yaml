@@ -81,6 +81,6 @@ spec:
       # each conversation has its own.
       shared_session: false
       # How many sessions of conversations stay open at the MCP server while no run uses them, for each node. By default
-      # 256, of which 16 may belong to runs without a `session_id` or `user`. Set a low number if each session is a
+      # up to 256 for recent runs with a `session_id` or `user`, otherwise 16. Set a low number if each session is a
       # browser.
       idle_sessions: 16

@@ -243,6 +243,19 @@ async fn named_conversations_keep_many_sessions_unless_the_file_has_a_number() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn abandoned_conversations_keep_few_sessions() {
+    let model = model().await;
+    let shop = Shop::start(404).await;
+    let node = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+    for person in 0..40 {
+        ask(&node, &person.to_string(), "1").await;
+        sleep(Duration::from_secs(120)).await;
+    }
+    shop.expect(&["1"; 16]).await;
+    assert_eq!(ask(&node, "24", "2").await, "12");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_has_filled_a_server_leaves_room_for_others() {
     let model = model().await;
     let shop = Shop::with_limit(404, 60, "Too many open sessions").await;

@@ -1,7 +1,8 @@
 //! The sessions that an agent has at one MCP server, one for each conversation.
 //!
 //! A session can be a whole browser, and most runs without a name are never continued, so few of
-//! their sessions are kept. Named conversations keep many. A session in use is never closed.
+//! their sessions are kept. Named conversations keep many, but only while they are recent. A
+//! session in use is never closed.
 
 use crate::run::session_key::SessionKey;
 use crate::tools::mcp::client::{McpServer, OwnSession};
@@ -159,11 +160,17 @@ impl SessionPool {
     }
 
     /// How many idle sessions stay open: in all, and of conversations without a name.
-    fn limits(&self) -> (usize, usize) {
+    fn limits(&self, entries: &HashMap<Conversation, PoolEntry>) -> (usize, usize) {
         match self.max_idle {
             Some(limit) => (limit, limit),
             None if self.is_server_limited.load(Ordering::Relaxed) => (FEW_IDLE, FEW_IDLE),
-            None => (MANY_IDLE, FEW_IDLE),
+            None => {
+                // Most conversations are abandoned, and would fill the server over days.
+                let recent = entries.values().filter(|entry| {
+                    entry.active_runs == 0 && entry.last_use.elapsed() < PRIORITY_TIME
+                });
+                (recent.count().clamp(FEW_IDLE, MANY_IDLE), FEW_IDLE)
+            }
         }
     }
 
@@ -186,7 +193,7 @@ impl SessionPool {
             entries.remove(conversation);
             return;
         }
-        let (max_all, max_unnamed) = self.limits();
+        let (max_all, max_unnamed) = self.limits(&entries);
         let newest = Some(conversation);
         let mut excess = remove_excess(&mut entries, max_unnamed, newest, |entry| !entry.is_named);
         excess.extend(remove_excess(&mut entries, max_all, newest, |_| true));
