@@ -16,16 +16,20 @@ async fn a_client_that_accepts_events_gets_one_every_ten_seconds() {
         json!({"id": name, "method": "tools/call", "params": params})
     };
     let batch = json!([call("ana", None), call("echo", None)]);
-    for (accept, body, expected) in [
-        (BOTH, call("ana", None), "comment comment ana"),
-        (BOTH, call("ana", Some(1)), "progress progress ana"),
-        (BOTH, batch, "comment comment ana echo"),
-        (BOTH, call("echo", None), "json"),
-        ("application/json", call("ana", None), "json"),
+    for (accept, has_version, body, expected) in [
+        (BOTH, true, call("ana", None), "comment comment ana"),
+        (BOTH, false, call("ana", None), "json"),
+        (BOTH, false, call("ana", Some(1)), "progress progress ana"),
+        (BOTH, true, batch, "comment comment ana echo"),
+        (BOTH, true, call("echo", None), "json"),
+        ("application/json", true, call("ana", None), "json"),
     ] {
         let node = node(&model, &[("ana", &spec)], &[]).await;
         let mut headers = HeaderMap::new();
         headers.insert("accept", accept.parse().unwrap());
+        if has_version {
+            headers.insert("mcp-protocol-version", "2025-03-26".parse().unwrap());
+        }
         let answer = post_with(&node.url(), "/mcp", &body.to_string(), headers).await;
         let mut found = Vec::new();
         for line in String::from_utf8(answer.body).unwrap().lines() {

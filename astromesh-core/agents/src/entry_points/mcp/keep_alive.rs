@@ -1,6 +1,7 @@
 //! Turns a slow answer into a stream of events, so that proxies and clients do not end the call.
 
 use crate::run::event_stream::drive;
+use crate::tools::mcp::VERSION_HEADER;
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{Response, event_stream};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
@@ -34,7 +35,8 @@ impl KeepAlive {
         }
         match token {
             Some(token) => Self::Progress(token),
-            None if allows_comments => Self::Comments,
+            // The SDKs name their revision. A script often lists events in `Accept`, but reads only JSON.
+            None if allows_comments && headers.contains_key(VERSION_HEADER) => Self::Comments,
             None => Self::Nothing,
         }
     }
