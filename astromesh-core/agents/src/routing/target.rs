@@ -84,7 +84,9 @@ impl<'a> AgentRun<'a> {
         let own_limit = hosted.as_ref().and_then(|agent| agent.limit.as_ref());
         let mut selector = self.selector;
         let mut affinity = session.clone();
+        // A node that hosts the agent prefers its own replica, which keeps the state there too.
         if session.is_none()
+            && hosted.is_none()
             && !origin.is_node()
             && let Some(chat) = self.chat_affinity(request.headers())
         {

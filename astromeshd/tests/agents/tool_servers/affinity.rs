@@ -174,3 +174,15 @@ async fn a_session_does_not_wait_for_a_server_that_has_stopped() {
     let expected = format!("{} (lost)", other(&home));
     assert_eq!(ask(&mesh.gateway, "a", "1").await, expected);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_keeps_the_chats_of_its_own_clients() {
+    let mesh = Mesh::start(true).await;
+    for user in 0..12 {
+        let messages = json!([{"role": "user", "content": "1"}]);
+        let body = json!({"model": "agent/ana", "user": user.to_string(), "messages": messages});
+        let answer = post(&mesh.workers[0].0, CHAT, &body.to_string()).await;
+        let answer: Value = answer.json().unwrap();
+        assert_eq!(answer["choices"][0]["message"]["content"], "one");
+    }
+}
