@@ -19,7 +19,7 @@ pub(super) struct RunEvent<'a> {
 pub(super) enum Ending<'a> {
     Answer(Cow<'a, str>),
     Error,
-    /// A `detail` beside other fields, which both errors and reports of progress have.
+    /// A `detail` beside other fields, which both errors and reports of progress have, or only the type `error`.
     ErrorOrProgress,
 }
 
@@ -59,13 +59,15 @@ fn find_ending<'a>(outline: &'a Value, data: &[u8]) -> Option<Ending<'a>> {
         Value::Object(error) => is_named_error || !error.is_empty(),
         _ => false,
     };
-    if has_error || outline["type"] == "error" {
+    if has_error {
         return Some(Ending::Error);
     }
+    let has_error_type = outline["type"] == "error";
     if !outline["detail"].is_string() {
-        return None;
+        // In a server's own events, it can be the error of a step, and the next one may take long.
+        return has_error_type.then_some(Ending::ErrorOrProgress);
     }
-    if is_named_error || outline["may_have_acted"] == true {
+    if is_named_error || has_error_type || outline["may_have_acted"] == true {
         return Some(Ending::Error);
     }
     Some(Ending::ErrorOrProgress)

@@ -119,6 +119,22 @@ async fn text_after_an_error_stops_the_timeout_and_silence_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_agent_may_take_its_time_after_an_error_in_its_own_form() {
+    let parts = [
+        r#"data: {"type":"error","message":"the search has failed"}"#,
+        ": keep-alive",
+        r#"data: {"answer":"Lisbon"}"#,
+    ];
+    let mesh = Mesh::start(Kind::Server, move |_| {
+        slow_stream(parts.map(str::to_owned).into())
+    })
+    .await;
+    let answer = mesh.ask(Entry::Chat).await.answer;
+    assert_eq!(answer.as_deref(), Some("Lisbon"));
+    assert_eq!(failed_runs(&mesh, 1).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_answer_that_is_too_long_to_be_held_is_a_success() {
     let mesh = Mesh::start(Kind::Server, |_| {
         slow_stream(vec![
