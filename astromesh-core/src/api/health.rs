@@ -97,9 +97,9 @@ pub enum ServiceState {
     Down,
     /// Some replicas have a problem, and others can answer.
     Degraded,
-    /// A replica is healthy, and none has a problem or is unknown.
+    /// A replica is healthy, and none has a problem or has recently become unknown.
     Healthy,
-    /// No replica has a problem now, but one has not succeeded since its failures, or none is known to be healthy.
+    /// No replica has a problem now, but one has not succeeded since its failures in the last ten minutes, or none is known to be healthy.
     #[serde(other)]
     Unknown,
 }

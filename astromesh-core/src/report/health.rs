@@ -11,9 +11,14 @@ use crate::api::{
     ReplicaReport, ReplicaState, RoutingState, RoutingStatus, ServiceHealth, ServiceKind,
     ServiceState, Traffic, is_same_model,
 };
+use crate::clock;
 use crate::report::mesh_summary::{by_number, shown_status};
 use crate::report::request_kind::named_service;
 use std::collections::BTreeMap;
+
+/// For how long after its last error an unknown replica keeps its service from being healthy. Requests avoid a broken server, but test
+/// it more often than that. A repaired one may never get a request, such as a fallback.
+const DOUBT_SECONDS: u64 = 10 * 60;
 
 /// A replica, as the list of its node describes it.
 #[derive(Clone, Copy, Debug)]
@@ -212,8 +217,7 @@ fn service(kind: ServiceKind, name: &str, mut replicas: Vec<ReplicaHealth>) -> S
         ServiceState::Down
     } else if count(ReplicaState::is_problem) > 0 {
         ServiceState::Degraded
-    } else if healthy_replicas == 0 || count(|state| state == ReplicaState::Unknown) > 0 {
-        // Requests avoid a broken server, so the age of its last failure says nothing about a repair.
+    } else if healthy_replicas == 0 || replicas.iter().any(may_be_broken) {
         ServiceState::Unknown
     } else {
         ServiceState::Healthy
@@ -235,6 +239,15 @@ fn service(kind: ServiceKind, name: &str, mut replicas: Vec<ReplicaHealth>) -> S
         traffic: Traffic::sum(replicas.iter().map(|replica| &replica.traffic)),
         replicas,
     }
+}
+
+/// Whether the last request of a replica has failed, and that is recent. The list of an idle node is not renewed, so its figures do not
+/// show the age.
+fn may_be_broken(replica: &ReplicaHealth) -> bool {
+    let now = clock::unix_time().as_secs();
+    let last = replica.last_errors.first();
+    replica.state == ReplicaState::Unknown
+        && last.is_some_and(|error| now.saturating_sub(error.at) < DOUBT_SECONDS)
 }
 
 fn add_queues(services: &mut [ServiceHealth], nodes: &[NodeServers]) {

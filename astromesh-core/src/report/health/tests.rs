@@ -1,5 +1,5 @@
 use super::*;
-use crate::api::{DepartedNode, QueuedRequests};
+use crate::api::{DepartedNode, QueuedRequests, ReplicaError};
 use ReplicaState::{Degraded, Failing, Healthy, Unknown};
 use serde_json::{Value, from_value, json};
 
@@ -33,7 +33,7 @@ fn mesh(members: Vec<MemberStatus>) -> MeshStatus {
 fn a_service_has_the_state_that_follows_from_its_replicas() {
     for (replicas, expected, is_failing) in [
         (&[Healthy, Healthy][..], ServiceState::Healthy, false),
-        (&[Healthy, Unknown], ServiceState::Unknown, false),
+        (&[Healthy, Unknown], ServiceState::Healthy, false),
         (&[Healthy, Failing], ServiceState::Degraded, false),
         (&[Degraded], ServiceState::Degraded, false),
         (&[Unknown, Failing], ServiceState::Degraded, false),
@@ -45,6 +45,21 @@ fn a_service_has_the_state_that_follows_from_its_replicas() {
         let service = &assess(&nodes, &[], None).services[0];
         let found = (service.state, service.is_failing());
         assert_eq!(found, (expected, is_failing), "{replicas:?}");
+    }
+}
+
+#[test]
+fn an_unknown_replica_counts_for_ten_minutes_after_its_last_error() {
+    for (minutes, expected) in [(9, ServiceState::Unknown), (11, ServiceState::Healthy)] {
+        let mut failed = node("b", Unknown);
+        let report = failed.agents[0].health.as_mut().expect("a report");
+        report.last_errors.push(ReplicaError {
+            at: clock::unix_time().as_secs() - minutes * 60,
+            count: 3,
+            message: "HTTP 500".to_owned(),
+        });
+        let health = assess(&[node("a", Healthy), failed], &[], None);
+        assert_eq!(health.services[0].state, expected, "{minutes} minutes");
     }
 }
 
