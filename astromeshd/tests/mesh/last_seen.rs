@@ -298,9 +298,9 @@ async fn a_released_file_keeps_the_dead_for_a_day_and_names_for_30_days() {
     }
 }
 
-/// The file of a node that remembers ten pods with the agent `coder` and the model `wanted`. `pod-0` was the last one, at `seen`.
-fn file_with_pods(seen: u64) -> String {
-    let pods = (0..10).map(|number| {
+/// The file of a node that remembers so many pods with the agent `coder` and the model `wanted`. `pod-0` was the last one, at `seen`.
+fn file_with_pods(count: u64, seen: u64) -> String {
+    let pods = (0..count).map(|number| {
         let (name, server) = (format!("pod-{number}"), json!({"name": "p", "models": ["wanted"]}));
         json!({"node_id": format!("id-{number}"), "name": name, "seen": seen - 2 * number, "agents": ["coder"], "servers": [server]})
     });
@@ -319,8 +319,14 @@ async fn after_a_day_a_name_is_not_found_unless_another_model_would_answer() {
     ] {
         let machine = Machine::member("attic", &[], &providers(servers));
         // An odd time is not midnight, which stands for a whole day.
-        machine.store(&file_with_pods((clock::unix_time().as_secs() - age) | 1));
+        machine.store(&file_with_pods(
+            10,
+            (clock::unix_time().as_secs() - age) | 1,
+        ));
         let node = machine.restart(machine.start().await).await;
+        let gateway = Machine::member("gateway", &[&machine], GATEWAY);
+        let _other = gateway.start().await;
+        pass_timeouts().await;
         let of_cli = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/0.1.7".parse().unwrap())]);
         let answers = [
             run(&node, "coder", "hi").await,
@@ -347,16 +353,42 @@ async fn after_a_day_a_name_is_not_found_unless_another_model_would_answer() {
 async fn a_time_that_a_release_has_rounded_down_does_not_shorten_the_day() {
     let machine = Machine::member("attic", &[], "");
     machine.store(&file_with_pods(
+        10,
         ((clock::unix_time().as_secs() + HOUR) / DAY - 1) * DAY,
     ));
-    assert_eq!(run(&machine.start().await, "coder", "hi").await.status, 503);
+    let node = machine.start().await;
+    let gateway = Machine::member("gateway", &[&machine], GATEWAY);
+    let _other = gateway.start().await;
+    pass_timeouts().await;
+    assert_eq!(run(&node, "coder", "hi").await.status, 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn machines_that_are_off_for_a_weekend_are_still_expected() {
+    for (count, is_alone, expected) in [(2, false, 503), (3, true, 503), (3, false, 404)] {
+        let machine = Machine::member("attic", &[], "");
+        let friday = clock::unix_time().as_secs() - 3 * DAY;
+        machine.store(&file_with_pods(count, friday));
+        let node = machine.start().await;
+        let gateway = Machine::member("gateway", &[&machine], GATEWAY);
+        let _other = match is_alone {
+            true => None,
+            false => Some(gateway.start().await),
+        };
+        pass_timeouts().await;
+        let statuses = [
+            run(&node, "coder", "hi").await.status,
+            post(&node, CHAT, r#"{"model": "wanted"}"#).await.status,
+        ];
+        assert_eq!(statuses, [expected; 2], "{count} off, alone: {is_alone}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn former_members_that_shared_an_address_can_each_be_forgotten() {
     let machine = Machine::member("attic", &[], "");
     let url = format!(r#""url":"http://{}","agents""#, lab::free_address());
-    machine.store(&file_with_pods(clock::unix_time().as_secs()).replace(r#""agents""#, &url));
+    machine.store(&file_with_pods(10, clock::unix_time().as_secs()).replace(r#""agents""#, &url));
     let node = machine.start().await;
     for name in ["pod-0", "pod-1"] {
         forget(&node, name).await;

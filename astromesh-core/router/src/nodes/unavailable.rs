@@ -13,8 +13,11 @@ use std::cmp::Reverse;
 /// Why the node of a sleeping machine runs nothing.
 const ASLEEP: &str = "asleep";
 
-/// For how long a former member is expected back. `mesh status` names it as long.
+/// For how long a replaced member is expected back. `mesh status` names it as long.
 const EXPECTED_SECONDS: u64 = 24 * 60 * 60;
+
+/// So many former members with one target count as replaced, as containers are. Fewer may be machines that are off for a weekend.
+const FEWEST_REPLACED: usize = 3;
 
 /// How many former members an error names. Each new container has a new name.
 const MOST_NAMED: usize = 3;
@@ -22,7 +25,7 @@ const MOST_NAMED: usize = 3;
 /// Which former members make a target unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormerMembers {
-    /// Those that were members within the last day, or are asleep.
+    /// All but those that were replaced more than a day ago.
     Expected,
     /// All that this node remembers, because another model would answer in place of the target.
     Remembered,
@@ -88,14 +91,19 @@ impl Router {
             )
         });
         let asleep = mesh.machines.asleep();
-        for (id, list, seconds) in removed
+        let absent: Vec<_> = removed
             .chain(gone)
             .filter(|(_, list, _)| has(None, list).is_some())
-        {
+            .collect();
+        // A node that is alone may be the first to start after a holiday.
+        let is_alone = view.members.iter().all(|member| member.is_local);
+        let can_expire =
+            former == FormerMembers::Expected && absent.len() >= FEWEST_REPLACED && !is_alone;
+        for (id, list, seconds) in absent {
             let name = list.node.as_str();
             let (reason, to_forget) = if asleep.iter().any(|(_, machine)| machine.name == name) {
                 (ASLEEP, None)
-            } else if former == FormerMembers::Expected && seconds > EXPECTED_SECONDS {
+            } else if can_expire && seconds > EXPECTED_SECONDS {
                 continue;
             } else if is_back(name) {
                 // The name would mean the present member.

@@ -19,7 +19,7 @@ const REPEAT: &str = "if clients still get an error that names it, repeat this c
     name = "forget",
     help_triggers("-h", "--help"),
     example = "astromeshctl mesh forget worker-2",
-    note = "Without this command, a node that is dead or has left is listed for a day, and its agents and models give 503. For 30 days, no other model answers in their place.",
+    note = "Without this command, a node that is dead or has left is listed for a day. Its agents and models give 503 for up to 30 days, and no other model answers in their place.",
     note = "The other nodes follow, unless they are off or another member has its address. The errors of clients then name the node on which to repeat the command.",
     note = "No member calls its address again, so the machine can join another mesh.",
     note = "A member that is still running returns. To revoke the access of a machine, use `mesh remove`.",
