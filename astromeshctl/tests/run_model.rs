@@ -8,6 +8,8 @@ use lab::servers::scripted::{MockServer, reply_json, stream_response};
 use lab::{eventually, ok_if};
 use maia::key::{Key, Keys, Scope};
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::sleep;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_model_is_asked_without_a_failed_run_and_with_a_token_for_models_alone() {
@@ -168,4 +170,31 @@ async fn all_views_say_how_to_name_a_model_server_until_the_mesh_has_one() {
     let variables = environment("gpu", "inference").with("OPENAI_BASE_URL", &server.url("/v1"));
     let _gpu = start(member_settings(variables, &[&node])).await;
     eventually("the hints are gone", async || hints().await == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn doctor_still_fails_on_an_idle_node_whose_only_server_has_failed() {
+    let server = MockServer::with_list(|request, _| match request.path.as_str() {
+        "/v1/models" => reply_json(200, &json!({"data": [{"id": "m"}]})),
+        _ => reply_json(500, &json!({"error": {"message": "CUDA error"}})),
+    });
+    let server = server.await;
+    let variables = environment("gpu", "full").with("OPENAI_BASE_URL", &server.url("/v1"));
+    let node = start(member_settings(variables, &[])).await;
+    let url = local_url(&node);
+    eventually("the model is listed", async || {
+        let output = run_cli_at(&url, "models --json").await;
+        ok_if(output.stdout.contains("\"m\""), output)
+    })
+    .await;
+    for number in 0..5 {
+        let output = run_cli_at(&url, &format!("run m question-{number}")).await;
+        assert_eq!(output.code, 1, "{output:?}");
+    }
+    sleep(Duration::from_secs(180)).await;
+    let doctor = run_cli_at(&url, "doctor").await;
+    assert!(
+        doctor.code == 4 && doctor.stdout.contains("CUDA error"),
+        "{doctor:?}"
+    );
 }

@@ -8,14 +8,15 @@ use crate::error::ClientError;
 use crate::member_views::{self, MemberView};
 use crate::status;
 use astromesh_core::api::{
-    MeshStatus, MeshTimes, ModelServer, NodeServers, Problem, SeedState, ServerList, Topic,
-    Withheld,
+    MeshHealth, MeshStatus, MeshTimes, ModelServer, NodeServers, Problem, SeedState, ServerList,
+    ServiceKind, Topic, Withheld,
 };
+use astromesh_core::report::health::assess;
 use astromesh_core::report::mesh_summary::{self, count, setup};
 use http::Uri;
 use maia::{Host, Url};
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// One check.
@@ -223,6 +224,7 @@ fn unavailable_agents(agents: &[Withheld]) -> Vec<String> {
 
 fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
     let providers = &seen.status.providers;
+    let health = assess(&servers.nodes, &[], seen.status.mesh.as_ref());
     let (mut problems, mut notes) = (Vec::new(), Vec::new());
     for provider in providers {
         let (name, url) = (&provider.name, &provider.url);
@@ -230,7 +232,9 @@ fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
             continue;
         };
         // The status keeps the last failure until a request succeeds, and the list of servers only while it is current.
-        if own_server(name, seen, servers).is_some_and(|server| server.trouble.is_none()) {
+        let is_past =
+            |server: &ModelServer| server.trouble.is_none() && !is_needed(server, &health);
+        if own_server(name, seen, servers).is_some_and(is_past) {
             notes.push(format!("; an earlier request to {name} failed: {trouble}"));
             continue;
         }
@@ -264,6 +268,14 @@ fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
         result: count(providers.len() as u64, "provider") + " on this node" + &remarks,
         problems,
     }
+}
+
+/// Whether a model of the `server` has no healthy replica. Its next request then depends on a server that has failed.
+fn is_needed(server: &ModelServer, health: &MeshHealth) -> bool {
+    let names = server.health.iter().flat_map(BTreeMap::keys);
+    names
+        .filter_map(|name| health.service(ServiceKind::Model, name))
+        .any(|model| model.healthy_replicas == 0)
 }
 
 /// The model server `name` of the node that was asked.

@@ -75,7 +75,10 @@ async fn problems_after_repair(scene: &Scene, mesh: &Mesh, has_traffic: bool) ->
             .map(|it| it.text)
             .collect();
         for check in all_checks(&daemon).await.unwrap() {
-            texts.extend(check.problems);
+            // Only a request shows that the last server of a model works again.
+            if has_traffic || check.name != "models" {
+                texts.extend(check.problems);
+            }
         }
         texts.retain(|text| !is_about_dead(text));
         (!texts.is_empty()).then(|| format!("{name} still reports {texts:?}"))
