@@ -122,6 +122,12 @@ impl Catalog {
         self.product_of(&self.server.load().models)
     }
 
+    /// The same by the server's own list, which names the program also if the settings name models or aliases.
+    pub(crate) fn listed_product(&self) -> &'static Product {
+        let (listed, _) = self.known_models.models();
+        self.product_of(&listed.unwrap_or_default())
+    }
+
     /// Whether the server is an Ollama with the settings of another server.
     pub(crate) fn is_unnamed_ollama(&self) -> bool {
         self.endpoint.settings.kind != ProviderKind::Ollama && self.product() == Product::ollama()

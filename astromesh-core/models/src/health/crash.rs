@@ -53,13 +53,12 @@ impl Health {
     }
 
     async fn fails_check(&self, client: &ProviderClient) -> bool {
+        let product = self.catalog.listed_product();
         // A hosted service has many machines, and the check would reach another one.
         if self.endpoint.is_private.get() == Some(&false) {
             return false;
         }
-        let question = self
-            .endpoint
-            .question(self.catalog.product().health_path, None);
+        let question = self.endpoint.question(product.health_path, None);
         match timeout(CHECK_TIMEOUT, client.send(question, true)).await {
             // With a 4xx or a 501, the server or its proxy only lacks the path.
             Ok(Ok(response)) => matches!(response.status().as_u16(), 500 | 502..),

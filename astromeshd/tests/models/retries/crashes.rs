@@ -34,12 +34,22 @@ struct Scene {
 
 impl Scene {
     async fn start(layout: Layout, owner: &'static str, script: &[Run]) -> Self {
+        Self::with_settings(layout, owner, script, "").await
+    }
+
+    /// `more` continues the settings of each provider.
+    async fn with_settings(
+        layout: Layout,
+        owner: &'static str,
+        script: &[Run],
+        more: &str,
+    ) -> Self {
         let runs = Arc::new(AtomicUsize::new(0));
         let (mut servers, mut providers) = (Vec::new(), Vec::new());
         for number in 0..5 {
             let server = server(owner, script.to_vec(), Arc::clone(&runs)).await;
             providers.push(format!(
-                "{{name: s{number}, base_url: '{}'}}",
+                "{{name: s{number}, base_url: '{}'{more}}}",
                 server.url("/v1")
             ));
             servers.push(server);
@@ -134,6 +144,17 @@ async fn the_check_decides_within_seconds() {
         let start = Instant::now();
         assert_eq!(scene.ask(WHOLE).await, expected, "{owner}: {status:?}");
         assert!(start.elapsed() < 3 * SECOND, "{owner}: {status:?}");
+        scene.fleet.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_counts_also_if_the_settings_name_the_models() {
+    for more in [", models: [m]", ", models: [fast: m]"] {
+        let scene = Scene::with_settings(Layout::OneNode, "vllm", &[CRASH; 5], more).await;
+        // With `models`, only the periodic check reads the list.
+        sleep(10 * SECOND).await;
+        assert_eq!(scene.ask(WHOLE).await, (500, false, 2), "{more}");
         scene.fleet.stop().await;
     }
 }
