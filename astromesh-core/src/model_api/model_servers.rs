@@ -181,13 +181,13 @@ pub static PRODUCTS: [Product; 8] = [
         tokenize_field: Some("prompt"),
         ..OTHER
     },
-    // `entrypoints/openai/serving_chat.py` in sgl-project/sglang
+    // `entrypoints/openai/serving_chat.py` in sgl-project/sglang. Its `/health` generates a token and takes a second or more.
+    // The list of models is enough, because the whole program ends when its engine dies.
     Product {
         name: "SGLang",
         owners: &["sglang"],
         port: Some(30_000),
         answers_while_busy: true,
-        health_path: "/health",
         queue: Queue::None,
         slots: SlotSource::ServerInfo,
         continues: &[ChatCompletions, Completions],

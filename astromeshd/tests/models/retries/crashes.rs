@@ -85,6 +85,8 @@ async fn server(owner: &'static str, script: Vec<Run>, runs: Arc<AtomicUsize>) -
     MockServer::with_list(
         move |request, _| match (request.path.as_str(), broken.get()) {
             (path, Some(status)) if path == check => reply((*status)?, JSON, "{}"),
+            // SGLang answers this only after a second or more.
+            ("/health", _) if owner == "sglang" => None,
             ("/health", _) => reply(200, JSON, "{}"),
             ("/v1/models", _) => {
                 reply_json(200, &json!({"data": [{"id": "m", "owned_by": owner}]}))
@@ -146,6 +148,15 @@ async fn the_check_decides_within_seconds() {
         assert!(start.elapsed() < 3 * SECOND, "{owner}: {status:?}");
         scene.fleet.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_retry_after_an_error_of_sglang_does_not_wait() {
+    let scene = Scene::start(Layout::OneNode, "sglang", &[Run::Error; 2]).await;
+    let start = Instant::now();
+    assert_eq!(scene.ask(WHOLE).await, (200, true, 3));
+    assert!(start.elapsed() < SECOND, "{:?}", start.elapsed());
+    scene.fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
