@@ -60,7 +60,9 @@ impl Health {
         }
         let question = self.endpoint.question(product.health_path, None);
         match timeout(CHECK_TIMEOUT, client.send(question, true)).await {
-            // With a 4xx or a 501, the server or its proxy only lacks the path.
+            // The server has this path, so any other status comes from a proxy that may hide a crash.
+            Ok(Ok(response)) if product.health_path == "/health" => !response.status().is_success(),
+            // With a 4xx or a 501, the server or its proxy only lacks the list.
             Ok(Ok(response)) => matches!(response.status().as_u16(), 500 | 502..),
             Ok(Err(_)) => true,
             // A server that does one thing at a time may be working on the next request.

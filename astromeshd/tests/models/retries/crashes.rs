@@ -135,8 +135,11 @@ async fn each_order_of_errors_and_crashes_ends_at_two_crashes_or_four_runs() {
 async fn the_check_decides_within_seconds() {
     let (crashed, survived) = ((500, false, 2), (200, true, 3));
     for (owner, status, expected) in [
-        ("vllm", Some(404), survived),
-        ("vllm", Some(401), survived),
+        ("vllm", Some(200), survived),
+        // A proxy does not forward the path.
+        ("vllm", Some(404), crashed),
+        ("vllm", Some(401), crashed),
+        ("somebody", Some(404), survived),
         ("vllm", None, crashed),
         ("llamacpp", Some(502), crashed),
         // An unknown server may do one thing at a time.
