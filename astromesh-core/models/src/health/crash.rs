@@ -54,8 +54,8 @@ impl Health {
 
     async fn fails_check(&self, client: &ProviderClient) -> bool {
         let product = self.catalog.listed_product();
-        // A hosted service has many machines, and the check would reach another one.
-        if self.endpoint.is_private.get() == Some(&false) {
+        // A hosted service has many machines, and the check would reach another one. A known program is one server, such as a rented one.
+        if self.endpoint.is_private.get() == Some(&false) && product.owners.is_empty() {
             return false;
         }
         let question = self.endpoint.question(product.health_path, None);
@@ -67,6 +67,52 @@ impl Health {
             Ok(Err(_)) => true,
             // A server that does one thing at a time may be working on the next request.
             Err(_) => self.answers_while_busy(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Halt;
+    use crate::catalog::model_list;
+    use crate::endpoint::client::SimulatedNetwork;
+    use crate::provider::Provider;
+    use astromesh_core::config::settings::{HttpLimits, ProviderKind, ProviderSettings};
+    use astromesh_core::http::{Body, HttpError, empty};
+    use futures_util::future::BoxFuture;
+    use hyper::body::Bytes;
+    use hyper::{Request, Response, StatusCode};
+    use maia::Label;
+    use maia::selector::Changes;
+    use std::sync::Arc;
+
+    #[derive(Debug)]
+    struct DeadServer;
+
+    impl SimulatedNetwork for DeadServer {
+        fn answer(&self, _: Request<Bytes>) -> BoxFuture<'_, Result<Response<Body>, HttpError>> {
+            let mut response = Response::new(empty());
+            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+            Box::pin(async move { Ok(response) })
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_known_program_is_checked_at_a_public_address() {
+        let limits = HttpLimits::default();
+        let mut client = ProviderClient::new(&limits, false, Halt::default(), Changes::default());
+        let network: Arc<dyn SimulatedNetwork> = Arc::new(DeadServer);
+        client.simulated = Some(network);
+        for (owner, has_crashed) in [("vllm", true), ("llamacpp", true), ("openai", false)] {
+            let name = Label::new("rented").unwrap();
+            let provider =
+                Provider::new(ProviderSettings::found(name, ProviderKind::OpenAi, 8_000));
+            provider.endpoint.is_private.get_or_init(|| false);
+            let list = vec![model_list::model("m", None, owner, None)];
+            provider.catalog.store_list(Ok(list));
+            let fails = provider.health.fails_check(&client).await;
+            assert_eq!(fails, has_crashed, "{owner}");
         }
     }
 }
