@@ -32,6 +32,9 @@ const MAX_ANSWER_BYTES: usize = 32 * 1_024 * 1_024;
 /// After so many server errors or broken connections, a request has failed. All attempts but the first run alone.
 const MAX_FAILURES: usize = 2;
 
+/// The same for the errors of a proxy whose server passes its health check. Most of these are not about the request.
+const MAX_PROXY_ERRORS: usize = 5;
+
 /// After so many timeouts while it ran alone, a request has failed. Each attempt may cost money.
 const MAX_TIMEOUTS: usize = 2;
 
@@ -92,6 +95,8 @@ enum Verdict {
     Final,
     /// The server may have failed because of this request.
     Failed,
+    /// A proxy has failed it, although earlier requests worked. llama-swap answers so if the request crashes its server.
+    ProxyError,
     /// The answer has not begun in time. The request may have waited in the server's queue.
     TimedOut,
     /// The server has sent a stream that cannot be assembled.
@@ -101,12 +106,14 @@ enum Verdict {
 }
 
 impl Verdict {
-    fn of_model(status: u16, headers: &HeaderMap, has_crashed: bool) -> Self {
+    fn of_model(status: u16, headers: &HeaderMap, failure: Option<RunFailure>) -> Self {
+        let has_crashed = failure == Some(RunFailure::Crash);
         let has = |name| headers.contains_key(name);
         match status {
             // The server says it. Otherwise no server has the model now, and it was there when the batch began.
             404 if has(PROVIDER_HEADER) => Self::Final,
             503 if has_crashed || has(SERVER_ERROR_HEADER) => Self::Failed,
+            503 if failure.is_some() => Self::ProxyError,
             404 | 408 | 409 | 425 | 429 | 503 => Self::Delayed,
             504 => Self::TimedOut,
             500.. => Self::Failed,
@@ -131,21 +138,20 @@ impl Attempts<'_> {
         if fields.wants_logprobs() && has_top_logprobs(body) {
             after_failure = streamed.take();
         }
-        let mut earlier_runs = FailedRuns::default();
+        let (mut earlier_runs, mut proxy_errors) = (FailedRuns::default(), 0);
         loop {
             let turn = self.throttle.turn(is_suspect).await;
             let sent = streamed.as_ref().unwrap_or(body).clone();
             let mut request = self.request.clone().map(|_| full(sent));
             request.extensions_mut().insert(earlier_runs);
             let response = (self.run)(request).await;
-            let runs = response.extensions().get::<FailedRuns>();
-            let has_crashed = runs.is_some_and(|runs| runs.crashes() > earlier_runs.crashes());
-            if has_crashed {
+            let failure = worst_failure(&response, earlier_runs);
+            if failure == Some(RunFailure::Crash) {
                 // The next attempt runs alone, so one more crash shows that this request is the cause.
                 earlier_runs = FailedRuns::default().plus(RunFailure::Crash);
             }
             let pause = backoff.pause(response.headers());
-            let (verdict, outcome) = self.read(response, has_crashed).await;
+            let (verdict, outcome) = self.read(response, failure).await;
             let needs_whole = verdict == Verdict::NoStream || refuses_stream(&outcome);
             if needs_whole && (may_run_twice || outcome.is_ok()) && streamed.take().is_some() {
                 continue;
@@ -171,7 +177,12 @@ impl Attempts<'_> {
                     }
                     timeouts >= MAX_TIMEOUTS || !may_run_twice
                 }
-                Verdict::Delayed => false,
+                Verdict::Delayed if proxy_errors < MAX_FAILURES => false,
+                // Its own errors look like an outage once no other requests are answered between them.
+                Verdict::Delayed | Verdict::ProxyError => {
+                    proxy_errors += 1;
+                    proxy_errors >= MAX_PROXY_ERRORS
+                }
             };
             if is_final || backoff.is_over() {
                 return outcome;
@@ -191,11 +202,11 @@ impl Attempts<'_> {
         ModelApi::at(self.request.uri().path())
     }
 
-    /// `has_crashed` says whether a server has crashed during this attempt.
-    async fn read(&self, response: Response, has_crashed: bool) -> (Verdict, Outcome) {
+    /// `failure` is the worst one at a server during this attempt.
+    async fn read(&self, response: Response, failure: Option<RunFailure>) -> (Verdict, Outcome) {
         let (head, body) = response.into_parts();
         let (status, start) = (head.status.as_u16(), Instant::now());
-        let judge = |status| Verdict::of_model(status, &head.headers, has_crashed);
+        let judge = |status| Verdict::of_model(status, &head.headers, failure);
         let is_stream = head.status.is_success() && is_event_stream(&head.headers);
         let body = match (self.api().filter(|_| is_stream), self.log) {
             (Some(_), Some(log)) => {
@@ -251,6 +262,15 @@ impl Attempts<'_> {
             (verdict, body) => (verdict, body.map(|body| (status, body))),
         }
     }
+}
+
+/// Whether a server has crashed with the request since its `earlier` runs, or has only failed it.
+fn worst_failure(response: &Response, earlier: FailedRuns) -> Option<RunFailure> {
+    let runs = *response.extensions().get::<FailedRuns>()?;
+    if runs.crashes() > earlier.crashes() {
+        return Some(RunFailure::Crash);
+    }
+    (runs != earlier).then_some(RunFailure::Error)
 }
 
 /// Whether the answer has an object for each alternative of each token.

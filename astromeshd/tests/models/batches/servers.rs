@@ -200,6 +200,41 @@ async fn a_line_outlasts_the_errors_of_a_proxy_whose_server_is_healthy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_line_that_always_gets_the_error_of_a_proxy_fails_unless_all_requests_do() {
+    for (others_are_answered, counts) in [
+        (true, json!({"total": 1, "completed": 0, "failed": 1})),
+        (false, json!({"total": 1, "completed": 1, "failed": 0})),
+    ] {
+        let errors = AtomicUsize::new(0);
+        let model = MockServer::new(move |request, _| {
+            let fails = match prompt(request) {
+                0 => errors.fetch_add(1, Ordering::SeqCst) < 8,
+                _ => !others_are_answered,
+            };
+            if fails {
+                return reply(502, "text/html", "<h1>Bad Gateway</h1>");
+            }
+            text_response("yes")
+        });
+        let mesh = Mesh::new(model.await);
+        let home = TempDir::new().unwrap();
+        let node = mesh.start("desk", &home, &[]).await;
+        let batch = mesh.hand_in("ana", &node, 1).await;
+        // Other requests come only during the first two attempts.
+        let chat = r#"{"model": "m", "messages": [{"role": "user", "content": 1}]}"#;
+        for _ in 0..14 {
+            let headers = mesh.headers("bob");
+            post_with(&node.url(), "/v1/chat/completions", chat, headers).await;
+            sleep(Duration::from_millis(500)).await;
+        }
+        sleep(Duration::from_secs(60)).await;
+        let state = mesh.wait_until_completed("ana", &node, &batch).await;
+        assert_eq!(state["request_counts"], counts);
+        node.kill().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_requests_beside_a_poison_job_do_not_fail() {
     // The poison job breaks off all answers that have begun, or begin soon after it.
     let crashes = Arc::new(Crashes::default());

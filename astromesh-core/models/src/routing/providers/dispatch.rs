@@ -455,6 +455,7 @@ impl<'a> Dispatch<'a> {
                 .any(|(other, _)| other.name() != name)
         };
         let was_down = provider.health.is_down(wanted);
+        let was_failing = provider.health.is_in_doubt(wanted);
         let answer = {
             let (client, headers) = (&providers.client, self.headers);
             let answer = pin!(provider.send(client, request, headers, self.model_use, claim));
@@ -492,7 +493,11 @@ impl<'a> Dispatch<'a> {
             NextStep::Limited => {
                 let (health, client) = (&provider.health, &providers.client);
                 // Few requests get here, and the others need no memory for this.
-                Box::pin(health.judge_run(client, wanted, &no_answer.kind, was_down)).await
+                let failure =
+                    Box::pin(health.judge_run(client, wanted, &no_answer.kind, was_down)).await;
+                // A proxy can pass the check while its server is away, and then fails all requests.
+                let is_outage = was_failing && !no_answer.may_be_caused_by_request();
+                failure.filter(|failure| *failure != RunFailure::Error || !is_outage)
             }
             _ => None,
         };
