@@ -5,6 +5,7 @@ use super::sent_answer::{SentAnswer, has_value};
 use crate::ModelRequest;
 use crate::request::token_limits::{lower_limits, lowest_limit};
 use astromesh_core::json_object::JsonObject;
+use astromesh_core::json_tree::replace_lone_surrogates;
 use astromesh_core::model_api::ModelApi;
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -54,7 +55,9 @@ pub(super) fn request(
     if sent.is_too_long() {
         return Err("it is too long");
     }
-    let mut fields = JsonObject::parse_deep(&request.body)
+    // A text with half of a surrogate pair would be read as null, and be lost.
+    let body = replace_lone_surrogates(&request.body);
+    let mut fields = JsonObject::parse_deep(&body)
         .map_err(|_| "the request is no JSON, or has too many values")?;
     let text = sent.text.as_str();
     // A server that counts the text corrects the limit by this number. No limit is lowered below 1.
@@ -197,6 +200,28 @@ mod tests {
             {"role": "assistant", "content": "One"},
         ]);
         assert_eq!(found["messages"], expected);
+    }
+
+    #[test]
+    fn a_text_that_was_cut_inside_an_emoji_stays_in_the_request() {
+        let completion = "data: {\"choices\":[{\"text\":\"One\"}]}\n\n";
+        let line = "{\"response\":\"One\",\"done\":false}\n";
+        let question = r#""messages":[{"role":"user","content":"Count \ud83d"}]"#;
+        let beginning = r#""messages":[{"role":"assistant","content":"Count \ud83d"}]"#;
+        for (api, field, events) in [
+            (ModelApi::ChatCompletions, question, CHUNK),
+            (ModelApi::ChatCompletions, beginning, CHUNK),
+            (
+                ModelApi::Completions,
+                r#""prompt":"Count \ud83d""#,
+                completion,
+            ),
+            (ModelApi::OllamaGenerate, r#""prompt":"Count \ud83d""#, line),
+        ] {
+            let found = rest(api, &format!(r#"{{"model":"m",{field}}}"#), events);
+            let found = found.expect("it can go on").to_string();
+            assert!(found.contains("Count \u{fffd}"), "{found}");
+        }
     }
 
     #[test]
