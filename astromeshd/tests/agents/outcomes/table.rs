@@ -394,7 +394,8 @@ async fn a_failed_mcp_call_is_recorded_after_progress_and_in_a_batch() {
         (json!([mesh.call()]), EVENTS),
         (json!([mesh.call()]), "application/json"),
     ] {
-        let headers = HeaderMap::from_iter([(ACCEPT, kind.parse().unwrap())]);
+        let mut headers = HeaderMap::from_iter([(ACCEPT, kind.parse().unwrap())]);
+        headers.insert("mcp-protocol-version", "2025-03-26".parse().unwrap());
         let answer = post_with(&mesh.gateway.url(), "/mcp", &body.to_string(), headers).await;
         assert_eq!(answer.headers["content-type"], kind);
         assert_eq!(mesh.last_record().await["outcome"], "failed", "{kind}");
