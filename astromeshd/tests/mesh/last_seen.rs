@@ -19,7 +19,10 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 const GATEWAY: &str = "services: {agents: false, inference: false}";
-const SAMPLE: &str = include_str!("../../../tests/released/0.1.7/node/last_seen.json");
+const SAMPLES: [&str; 2] = [
+    include_str!("../../../tests/released/0.1.7/node/last_seen.json"),
+    include_str!("../../../tests/released/0.1.8/node/last_seen.json"),
+];
 const HOUR: u64 = 60 * 60;
 const DAY: u64 = 24 * HOUR;
 
@@ -277,18 +280,22 @@ async fn a_member_returns_at_a_new_address_and_its_namesake_does_not_stand_in() 
 async fn a_released_file_keeps_the_dead_for_a_day_and_names_for_30_days() {
     let (loading, other) = (Llama::start("own").await, Llama::start("other").await);
     *loading.model.lock().unwrap() = None;
-    for (age, is_dead, answer) in [
+    let ages = [
         (DAY / 2, true, "503"),
         (29 * DAY, false, "503"),
         (31 * DAY, false, "other"),
-    ] {
+    ];
+    let cases = SAMPLES
+        .iter()
+        .flat_map(|sample| ages.map(|age| (sample, age)));
+    for (sample, (age, is_dead, answer)) in cases {
         let machine = Machine::member("attic", &[], &providers(&[&other, &loading]));
-        let time = (clock::unix_time().as_secs() - age).to_string();
-        machine.store(
-            &SAMPLE
-                .replace("1798675200", &time)
-                .replace("http://127.0.0.1:8080", &loading.server.url("")),
-        );
+        let sample = sample.replace("http://127.0.0.1:8080", &loading.server.url(""));
+        let mut file: Value = serde_json::from_str(&sample).unwrap();
+        for time in ["/dead/0/died", "/members/0/seen", "/providers/0/seen"] {
+            *file.pointer_mut(time).unwrap() = (clock::unix_time().as_secs() - age).into();
+        }
+        machine.store(&file.to_string());
         let node = machine.start().await;
         pass_timeouts().await;
         assert_eq!(is_target(&node, "127.0.0.1:8001").await, is_dead, "{age}");
@@ -304,7 +311,7 @@ fn file_with_pods(count: u64, seen: u64) -> String {
         let (name, server) = (format!("pod-{number}"), json!({"name": "p", "models": ["wanted"]}));
         json!({"node_id": format!("id-{number}"), "name": name, "seen": seen - 2 * number, "agents": ["coder"], "servers": [server]})
     });
-    let mut file: Value = serde_json::from_str(SAMPLE).unwrap();
+    let mut file: Value = serde_json::from_str(SAMPLES[0]).unwrap();
     json!({"mesh": file["mesh"].take(), "members": Value::from_iter(pods)}).to_string()
 }
 
