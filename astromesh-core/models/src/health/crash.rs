@@ -105,7 +105,7 @@ mod tests {
         let network: Arc<dyn SimulatedNetwork> = Arc::new(DeadServer);
         client.simulated = Some(network);
         for (owner, has_crashed) in [("vllm", true), ("llamacpp", true), ("openai", false)] {
-            let name = Label::new("rented").unwrap();
+            let name = Label::new("rented").expect("a label");
             let provider =
                 Provider::new(ProviderSettings::found(name, ProviderKind::OpenAi, 8_000));
             provider.endpoint.is_private.get_or_init(|| false);
