@@ -251,7 +251,7 @@ async fn end_request(gateway: SocketAddr, way: usize, pause: Duration) -> io::Re
         0 | 1 => {
             let mut connection = send(gateway, way == 1).await?;
             let mut text = Vec::new();
-            while !text.ends_with(b"0\r\n\r\n") && !text.ends_with(b"\"}") {
+            while !text.ends_with(b"0\r\n\r\n") && !text.ends_with(b"}") {
                 if connection.read_buf(&mut text).await? == 0 {
                     break;
                 }
