@@ -16,7 +16,7 @@ const ASLEEP: &str = "asleep";
 /// For how long a replaced member is expected back. `mesh status` names it as long.
 const EXPECTED_SECONDS: u64 = 24 * 60 * 60;
 
-/// So many former members with one target count as replaced, as containers are. Fewer may be machines that are off for a weekend.
+/// From this number of former members with one target, they count as replaced containers. Fewer may be machines that are off for a weekend.
 const FEWEST_REPLACED: usize = 3;
 
 /// How many former members an error names. Each new container has a new name.
