@@ -108,9 +108,15 @@ impl Jobs {
             if self.peers.is_first_release(machine) {
                 return remote.state.as_ref() != Some(&list.state);
             }
+            // An offer keeps a spare copy here, and the message that has withdrawn it may be lost.
+            let interval = if remote.is_offer && self.is_spare(list) {
+                SILENCE
+            } else {
+                REFRESH_INTERVAL
+            };
             !self.has_acknowledged(machine, list, remote)
                 || !remote.is_known()
-                || self.now.since(remote.updated) > REFRESH_INTERVAL
+                || self.now.since(remote.updated) > interval
         })
     }
 

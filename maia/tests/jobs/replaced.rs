@@ -136,6 +136,30 @@ fn a_machine_stands_in_until_the_absent_one_is_back() {
 }
 
 #[test]
+fn a_spare_copy_goes_although_the_last_messages_of_another_one_are_lost() {
+    for (seed, seconds) in (0..2).flat_map(|seed| (1..=8).map(move |seconds| (seed, seconds))) {
+        let (mut house, batch) = with_finished_batch(seed, 6);
+        let chosen = house.holders(batch);
+        house.kill(chosen[1]);
+        house.kill(chosen[2]);
+        house.run_for(secs(330));
+        let mut spare = house.holders(batch);
+        spare.retain(|place| !chosen.contains(place));
+        // One stand-in sees the others return later, and offers the batch until then.
+        for &place in &chosen[1..] {
+            house.cuts.extend([(spare[0], place), (place, spare[0])]);
+            house.start(place);
+        }
+        house.run_for(secs(10));
+        house.cuts = [(spare[0], spare[1])].into();
+        house.run_for(secs(seconds));
+        house.cuts.clear();
+        house.run_for(secs(20));
+        assert_eq!(house.holders(batch), chosen, "seed {seed}, {seconds} s");
+    }
+}
+
+#[test]
 fn a_machine_that_was_off_does_not_bring_back_a_batch_that_has_moved_and_was_deleted() {
     let (mut house, batch) = with_finished_batch(3, 5);
     let off = house.holders(batch)[0];
