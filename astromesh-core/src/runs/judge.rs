@@ -64,6 +64,8 @@ enum State {
     MayHaveFailed(Failure),
     /// The error counts unless the agent goes on before this deadline.
     Failed(Failure, Instant),
+    /// The events have different answers, which only a client of `/run` can join. A later error still fails the run.
+    InParts(Instant),
     /// No further event counts.
     Decided(Verdict, Instant),
 }
@@ -99,11 +101,16 @@ impl RunJudge {
         // Each node on the way judges a stream, so plain text must cost little.
         let json = if data.contains(&b'{') { data } else { &[] };
         let outline = json_tree::outline_lossy(json).unwrap_or_default();
-        if self.is_decided() {
+        if matches!(self.state, State::Decided(..)) {
             return outline;
         }
         if data.trim_ascii() == b"[DONE]" {
             self.read_done();
+        } else if matches!(self.state, State::InParts(_)) {
+            if matches!(RunEvent::new(&outline, json).ending, Some(Ending::Error)) {
+                let verdict = Verdict::Failure(Failure::reported(data));
+                self.state = State::Decided(verdict, close_deadline());
+            }
         } else {
             let event = RunEvent::new(&outline, json);
             self.model_failure = AnswerOutcome::failure_in(&outline);
@@ -132,9 +139,9 @@ impl RunJudge {
         }
     }
 
-    /// Whether no further event can change the verdict.
+    /// Whether no further event can give the run an answer, or change it.
     pub fn is_decided(&self) -> bool {
-        matches!(self.state, State::Decided(..))
+        matches!(self.state, State::InParts(_) | State::Decided(..))
     }
 
     /// When to stop reading, although the stream is still open. While there is a deadline, the verdict also holds if the stream breaks
@@ -142,7 +149,10 @@ impl RunJudge {
     pub fn deadline(&self) -> Option<Instant> {
         match self.state {
             _ if self.form.is_lines => None,
-            State::Answered(_, at) | State::Failed(_, at) | State::Decided(_, at) => Some(at),
+            State::Answered(_, at)
+            | State::Failed(_, at)
+            | State::InParts(at)
+            | State::Decided(_, at) => Some(at),
             State::Working | State::Answering(_) | State::MayHaveFailed(_) => None,
         }
     }
@@ -157,6 +167,7 @@ impl RunJudge {
             State::MayHaveFailed(_) => form.has_foreign_event,
             // A plain error ends a stream of any form: the node itself adds one at a timeout.
             State::Failed(..) => form.is_last_event_foreign && !form.has_known_output,
+            State::InParts(_) => true,
             State::Decided(verdict, _) => matches!(verdict, Verdict::UnknownForm(_)),
         }
     }
@@ -169,6 +180,9 @@ impl RunJudge {
                 return Verdict::Answer(answer.json.clone());
             }
             State::MayHaveFailed(failure) | State::Failed(failure, _) => failure.clone(),
+            State::InParts(_) => Failure::incomplete(
+                "its events have different answers; send parts of the text as delta",
+            ),
             State::Working => Failure::incomplete("the stream broke off before its last event"),
         };
         failure.into_verdict(self.is_unknown_form())
@@ -207,7 +221,9 @@ impl RunJudge {
         match &self.state {
             State::Working | State::MayHaveFailed(_) => false,
             State::Answering(answer) => answer.text_bytes > 0 || self.form.is_lines,
-            State::Answered(..) | State::Failed(..) | State::Decided(..) => true,
+            State::Answered(..) | State::Failed(..) | State::InParts(_) | State::Decided(..) => {
+                true
+            }
         }
     }
 
@@ -226,9 +242,7 @@ impl RunJudge {
                 if beginning.map(hash) == Some(earlier.text_hash) {
                     State::Answering(answer)
                 } else {
-                    let reason =
-                        "its events have different answers; send parts of the text as delta";
-                    State::Decided(self.incomplete(reason), close_deadline())
+                    State::InParts(close_deadline())
                 }
             }
             _ => State::Answered(answer, close_deadline()),

@@ -129,7 +129,7 @@ impl RunWatcher {
             Verdict::Failure(failure) if failure.json.is_some() => {
                 Some(AnswerOutcome::Failed(failure.reason.into()))
             }
-            // The client of `/run` may need no last event, and may join the parts of an answer itself.
+            // The client of `/run` may need no last event.
             Verdict::Failure(_) | Verdict::UnknownForm(_) => None,
         }
     }

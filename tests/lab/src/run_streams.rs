@@ -33,6 +33,7 @@ const PROGRESS: &str = r#"{"status":"working","detail":"Searching"}"#;
 const TOOL_ERROR: &str = r#"{"tool":"search","error":"timeout"}"#;
 const ERROR: &str = r#"{"detail":"no credit"}"#;
 const TOKEN: &str = r#"{"token":"Lisbon"}"#;
+const PORTO: &str = r#"{"answer":"Porto"}"#;
 const DONE: &str = "[DONE]";
 
 /// Each event has the result of a stream that ends after it.
@@ -43,7 +44,8 @@ const FORMS: &[(&str, &[(&str, Expected)])] = &[
     (EVENTS, &[(DONE, Incomplete)]),
     (EVENTS, &[(PROGRESS, Failure), (ANSWER, LISBON), (PROGRESS, LISBON), (DONE, LISBON)]),
     (EVENTS, &[(r#"{"delta":"Lisbon","error":""}"#, Incomplete), (r#"{"answer":"Lisbon","error":""}"#, LISBON)]),
-    (EVENTS, &[(r#"{"answer":"Lis"}"#, Answer("Lis")), (ANSWER, LISBON), (r#"{"answer":"Porto"}"#, Incomplete)]),
+    (EVENTS, &[(r#"{"answer":"Lis"}"#, Answer("Lis")), (ANSWER, LISBON), (PORTO, UnknownForm), (DONE, UnknownForm)]),
+    (EVENTS, &[(ANSWER, LISBON), (PORTO, UnknownForm), (ANSWER, UnknownForm), (ERROR, Failure), (ANSWER, Failure)]),
     (EVENTS, &[(TOOL_ERROR, Failure), (TEXT, Incomplete), (ANSWER, LISBON)]),
     (EVENTS, &[(TOOL_ERROR, Failure), (TEXT, Incomplete), (DONE, LISBON)]),
     (EVENTS, &[(TEXT, Incomplete), (ERROR, Failure), (r#"{"usage":{}}"#, Failure), (DONE, Failure)]),
