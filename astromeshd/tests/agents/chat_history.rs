@@ -78,6 +78,27 @@ async fn each_order_of_roles_suits_a_strict_template_and_loses_no_text() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_model_without_a_system_role_gets_the_instructions_in_the_question() {
+    let model = server(|request| {
+        if request.json()["messages"][0]["role"] == "system" {
+            let error = json!({"error": {"message": "System role not supported"}});
+            return reply_json(400, &error);
+        }
+        text_response("yes")
+    })
+    .await;
+    let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+    let mut messages = vec![message("system", "Be brief."), message("user", "One")];
+    let seen = chat(&node, &model, &messages).await;
+    assert_eq!(seen, [message("user", "Be brief.\n\nOne")]);
+
+    messages.extend([message("assistant", "yes"), message("user", "Two")]);
+    let seen = chat(&node, &model, &messages).await;
+    assert_eq!(seen[..2], messages[1..3]);
+    assert_eq!(seen[2..], [message("user", "Be brief.\n\nTwo")]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_chat_and_a_session_make_the_same_prompts() {
     let model = server(|_| text_response("yes")).await;
     let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;

@@ -43,6 +43,8 @@ const MISSING: &str = "\n\n(These pictures and files are not available any more.
 pub(crate) struct Question {
     /// The system messages of a chat.
     pub(crate) instructions: String,
+    /// The same, once the model has rejected them in that role.
+    inlined_instructions: String,
     /// What the user of a chat has written between the last answer and the query.
     pub(crate) unanswered: String,
     /// The parts of the query.
@@ -62,6 +64,7 @@ impl Question {
         let (context, earlier) = context.unwrap_or_default();
         Self {
             instructions: String::new(),
+            inlined_instructions: String::new(),
             unanswered: String::new(),
             query: match parts.is_empty() {
                 true => vec![text_part(&request.query)],
@@ -90,9 +93,11 @@ impl Question {
         }
         let missing = if self.lacks_earlier { MISSING } else { "" };
         let more = [&self.context, missing, end].concat();
-        let mut before = self.unanswered.clone();
-        if !before.is_empty() {
-            before.push_str("\n\n");
+        let mut before = String::new();
+        for paragraph in [&self.inlined_instructions, &self.unanswered] {
+            if !paragraph.is_empty() {
+                before.extend([paragraph, "\n\n"]);
+            }
         }
         if !self.has_attachments() && self.earlier.is_empty() {
             return HistoryMessage::text("user", &(before + &text(&self.query) + &more));
@@ -120,6 +125,15 @@ impl Question {
     /// Whether the query itself is more than text.
     pub(crate) fn has_attachments(&self) -> bool {
         !self.query.iter().all(is_text)
+    }
+
+    /// Moves the system messages of a chat before the query, for a model without that role. Returns whether there were any.
+    pub(crate) fn inline_instructions(&mut self) -> bool {
+        if self.instructions.is_empty() {
+            return false;
+        }
+        self.inlined_instructions = std::mem::take(&mut self.instructions);
+        true
     }
 
     /// Leaves out the attachments of earlier messages. Returns whether there were any.

@@ -226,6 +226,10 @@ impl ToolLoop<'_> {
             if self.tools.leave_out_rejected(message) {
                 return true;
             }
+            // Some templates have no system role, and each says that in other words. An agent with a prompt needs that role.
+            if self.spec.system_prompt.is_none() && self.question.inline_instructions() {
+                return true;
+            }
         }
         if self.question.leave_out_earlier() {
             self.too_long.clone_from(&error.detail);
