@@ -580,6 +580,9 @@ impl ContinuedAnswer {
         if tokens > 0 {
             // A server has read the prompt and begun to answer, so the request did not cause the earlier failures.
             self.runs = FailedRuns::default();
+        } else if matches!(outcome, AnswerOutcome::Failed(_)) {
+            // An error event counts as a crash, but nobody has checked its server. That is too little to end the request.
+            self.runs = self.runs.without_crashes();
         }
         self.sent.limit = token_limit(&call.request);
         let lost = call.record_break(source, tokens, &outcome, &self.watch);

@@ -52,6 +52,12 @@ impl FailedRuns {
         self
     }
 
+    /// The same failures, all as errors.
+    #[must_use]
+    pub fn without_crashes(self) -> Self {
+        Self { crashes: 0, ..self }
+    }
+
     /// How many of the failures were crashes.
     pub fn crashes(self) -> u8 {
         self.crashes

@@ -15,6 +15,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// What a server does with a chat.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Run {
+    /// A whole answer as a stream.
+    Stream,
     Full,
     Error,
     /// A stream whose first event is an error.
@@ -96,6 +98,15 @@ async fn server(owner: &'static str, script: Vec<Run>, runs: Arc<AtomicUsize>) -
                 None => reply(200, JSON, GOOD),
                 Some(Run::ErrorEvent) => {
                     reply(200, "text/event-stream", format!("data: {ENGINE_DIED}\n\n"))
+                }
+                Some(Run::Stream) => {
+                    let choice = json!({"delta": {"content": "Lisbon"}, "finish_reason": "stop"});
+                    let event = json!({"choices": [choice]});
+                    reply(
+                        200,
+                        "text/event-stream",
+                        format!("data: {event}\n\ndata: [DONE]\n\n"),
+                    )
                 }
                 Some(Run::Full) => reply(429, JSON, "{}"),
                 Some(Run::Error) => reply(500, JSON, r#"{"error":"cannot parse the tool call"}"#),
@@ -211,12 +222,25 @@ async fn servers_that_have_crashed_before_end_no_later_request() {
 async fn a_stream_that_fails_before_its_first_word_keeps_the_count() {
     let streamed = WHOLE.replacen('{', r#"{"stream":true,"#, 1);
     for script in [
-        &[CRASH, Run::ErrorEvent][..],
+        &[CRASH, Run::ErrorEvent, CRASH][..],
+        &[CRASH, Run::Error, Run::Error, Run::ErrorEvent],
         &[Run::ErrorEvent, CRASH],
+        &[Run::ErrorEvent, Run::ErrorEvent],
         &[Run::Error, Run::ErrorEvent, Run::Error, Run::Error],
     ] {
         let scene = Scene::start(Layout::Mesh, "vllm", script).await;
         assert_eq!(scene.ask(&streamed).await.2, script.len(), "{script:?}");
+        scene.fleet.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_event_after_a_crash_ends_no_request() {
+    let streamed = WHOLE.replacen('{', r#"{"stream":true,"#, 1);
+    for layout in LAYOUTS {
+        let scene = Scene::start(layout, "vllm", &[CRASH, Run::ErrorEvent, Run::Stream]).await;
+        let text = String::from_utf8(scene.fleet.ask(&streamed).await.body).unwrap();
+        assert!(text.contains("Lisbon") && !text.contains("error"), "{text}");
         scene.fleet.stop().await;
     }
 }
