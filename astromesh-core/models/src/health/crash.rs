@@ -6,6 +6,7 @@
 //! crashes the runner counts as an error, and can cause a reload with each attempt. That is the
 //! price for retrying the errors that a server survives.
 
+use crate::catalog::model_list::ListError;
 use crate::endpoint::CHECK_TIMEOUT;
 use crate::endpoint::client::ProviderClient;
 use crate::endpoint::no_answer::NoAnswerKind;
@@ -53,9 +54,18 @@ impl Health {
     }
 
     async fn fails_check(&self, client: &ProviderClient) -> bool {
+        let is_public = self.endpoint.is_private.get() == Some(&false);
+        // If the settings name the models of a public server, nothing else reads its list.
+        if is_public && self.catalog.known_models.models().0.is_none() {
+            match timeout(CHECK_TIMEOUT, self.catalog.list(client)).await {
+                Ok(Ok(list)) => self.catalog.store_list(Ok(list)),
+                Ok(Err(ListError::Unreachable(_))) => return true,
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
         let product = self.catalog.listed_product();
         // A hosted service has many machines, and the check would reach another one. A known program is one server, such as a rented one.
-        if self.endpoint.is_private.get() == Some(&false) && product.owners.is_empty() {
+        if is_public && product.owners.is_empty() {
             return false;
         }
         let question = self.endpoint.question(product.health_path, None);
@@ -79,40 +89,77 @@ mod tests {
     use crate::endpoint::client::SimulatedNetwork;
     use crate::provider::Provider;
     use astromesh_core::config::settings::{HttpLimits, ProviderKind, ProviderSettings};
-    use astromesh_core::http::{Body, HttpError, empty};
+    use astromesh_core::http::{Body, HttpError, full};
     use futures_util::future::BoxFuture;
     use hyper::body::Bytes;
     use hyper::{Request, Response, StatusCode};
     use maia::Label;
     use maia::selector::Changes;
+    use serde_json::json;
     use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
-    #[derive(Debug)]
-    struct DeadServer;
+    /// Answers everything with 503, except for its list of models if that has an `owner`.
+    #[derive(Debug, Default)]
+    struct DeadServer {
+        owner: Option<&'static str>,
+        requests: AtomicUsize,
+    }
 
     impl SimulatedNetwork for DeadServer {
-        fn answer(&self, _: Request<Bytes>) -> BoxFuture<'_, Result<Response<Body>, HttpError>> {
-            let mut response = Response::new(empty());
-            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        fn answer(
+            &self,
+            request: Request<Bytes>,
+        ) -> BoxFuture<'_, Result<Response<Body>, HttpError>> {
+            self.requests.fetch_add(1, Ordering::Relaxed);
+            let list = json!({"data": [{"id": "m", "owned_by": self.owner}]});
+            let mut response = Response::new(full(list.to_string()));
+            if self.owner.is_none() || request.uri().path() != "/v1/models" {
+                *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+            }
             Box::pin(async move { Ok(response) })
         }
     }
 
-    #[tokio::test]
-    async fn only_a_known_program_is_checked_at_a_public_address() {
+    /// A provider at a public address, and a client that reaches this `server` there.
+    fn public(server: Arc<DeadServer>) -> (Provider, ProviderClient) {
         let limits = HttpLimits::default();
         let mut client = ProviderClient::new(&limits, false, Halt::default(), Changes::default());
-        let network: Arc<dyn SimulatedNetwork> = Arc::new(DeadServer);
-        client.simulated = Some(network);
+        client.simulated = Some(server);
+        let name = Label::new("rented").expect("a label");
+        let provider = Provider::new(ProviderSettings::found(name, ProviderKind::OpenAi, 8_000));
+        provider.endpoint.is_private.get_or_init(|| false);
+        (provider, client)
+    }
+
+    #[tokio::test]
+    async fn only_a_known_program_is_checked_at_a_public_address() {
         for (owner, has_crashed) in [("vllm", true), ("llamacpp", true), ("openai", false)] {
-            let name = Label::new("rented").expect("a label");
-            let provider =
-                Provider::new(ProviderSettings::found(name, ProviderKind::OpenAi, 8_000));
-            provider.endpoint.is_private.get_or_init(|| false);
+            let (provider, client) = public(Arc::default());
             let list = vec![model_list::model("m", None, owner, None)];
             provider.catalog.store_list(Ok(list));
             let fails = provider.health.fails_check(&client).await;
             assert_eq!(fails, has_crashed, "{owner}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_public_server_is_asked_for_its_list_until_that_is_known() {
+        for (owner, has_crashed, requests) in [
+            (Some("vllm"), true, 3),
+            (Some("openai"), false, 1),
+            (None, true, 2),
+        ] {
+            let server = Arc::new(DeadServer {
+                owner,
+                ..DeadServer::default()
+            });
+            let (provider, client) = public(Arc::clone(&server));
+            for _ in 0..2 {
+                let fails = provider.health.fails_check(&client).await;
+                assert_eq!(fails, has_crashed, "{owner:?}");
+            }
+            assert_eq!(server.requests.load(Ordering::Relaxed), requests);
         }
     }
 }
