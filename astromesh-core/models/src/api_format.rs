@@ -53,14 +53,8 @@ impl ApiFormat {
         json(status, &self.body(status, field, None, message))
     }
 
-    /// There is no such model. The message says where it was `last_seen`, and names the most similar one in `known`.
-    pub fn model_not_found(
-        self,
-        model: &str,
-        provider: Option<&str>,
-        last_seen: Option<&str>,
-        known: &[&str],
-    ) -> Response {
+    /// There is no such model. The message names the most similar one in `known`.
+    pub fn model_not_found(self, model: &str, provider: Option<&str>, known: &[&str]) -> Response {
         let shown = excerpt(model);
         let mut message = match (self, provider.map(excerpt)) {
             // Programs for Ollama know these words.
@@ -68,9 +62,6 @@ impl ApiFormat {
             (_, Some(provider)) => format!("no provider {provider:?} has a model {shown:?}"),
             (_, None) => format!("no provider has a model {shown:?}"),
         };
-        if let Some(last_seen) = last_seen {
-            message = format!("{message} ({last_seen})");
-        }
         // `qwen3` may stand for `qwen3:8b`.
         let tagged = known.iter().find(|name| {
             name.strip_prefix(model)

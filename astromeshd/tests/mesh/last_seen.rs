@@ -19,6 +19,7 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 const GATEWAY: &str = "services: {agents: false, inference: false}";
+const WORKER: &str = "services: {inference: false}";
 const SAMPLES: [&str; 2] = [
     include_str!("../../../tests/released/0.1.7/node/last_seen.json"),
     include_str!("../../../tests/released/0.1.8/node/last_seen.json"),
@@ -316,12 +317,12 @@ fn file_with_pods(count: u64, seen: u64) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_day_a_name_is_not_found_unless_another_model_would_answer() {
+async fn after_a_day_an_agent_is_not_found_unless_another_model_would_answer() {
     const RUN: &str = "/v1/agents/coder/run";
     let llama = Llama::start("other").await;
     for (age, servers, expected) in [
         (23 * HOUR, &[][..], [503, 503, 503]),
-        (25 * HOUR, &[], [404, 404, 404]),
+        (25 * HOUR, &[], [404, 404, 503]),
         (25 * HOUR, &[&llama], [404, 503, 503]),
     ] {
         let machine = Machine::member("attic", &[], &providers(servers));
@@ -331,8 +332,8 @@ async fn after_a_day_a_name_is_not_found_unless_another_model_would_answer() {
             (clock::unix_time().as_secs() - age) | 1,
         ));
         let node = machine.restart(machine.start().await).await;
-        let gateway = Machine::member("gateway", &[&machine], GATEWAY);
-        let _other = gateway.start().await;
+        let worker = Machine::member("worker", &[&machine], WORKER);
+        let _other = worker.start().await;
         pass_timeouts().await;
         let of_cli = HeaderMap::from_iter([(CLIENT_HEADER, "astromeshctl/0.1.7".parse().unwrap())]);
         let answers = [
@@ -364,30 +365,35 @@ async fn a_time_that_a_release_has_rounded_down_does_not_shorten_the_day() {
         ((clock::unix_time().as_secs() + HOUR) / DAY - 1) * DAY,
     ));
     let node = machine.start().await;
-    let gateway = Machine::member("gateway", &[&machine], GATEWAY);
-    let _other = gateway.start().await;
+    let worker = Machine::member("worker", &[&machine], WORKER);
+    let _other = worker.start().await;
     pass_timeouts().await;
     assert_eq!(run(&node, "coder", "hi").await.status, 503);
 }
 
 #[tokio::test(start_paused = true)]
 async fn machines_that_are_off_for_a_weekend_are_still_expected() {
-    for (count, is_alone, expected) in [(2, false, 503), (3, true, 503), (3, false, 404)] {
+    for (count, other, of_agent) in [
+        (2, Some(WORKER), 503),
+        (3, None, 503),
+        (3, Some(GATEWAY), 503),
+        (3, Some(WORKER), 404),
+    ] {
         let machine = Machine::member("attic", &[], "");
         let friday = clock::unix_time().as_secs() - 3 * DAY;
         machine.store(&file_with_pods(count, friday));
         let node = machine.start().await;
-        let gateway = Machine::member("gateway", &[&machine], GATEWAY);
-        let _other = match is_alone {
-            true => None,
-            false => Some(gateway.start().await),
+        let second = other.map(|spec| Machine::member("second", &[&machine], spec));
+        let _second = match &second {
+            Some(second) => Some(second.start().await),
+            None => None,
         };
         pass_timeouts().await;
         let statuses = [
             run(&node, "coder", "hi").await.status,
             post(&node, CHAT, r#"{"model": "wanted"}"#).await.status,
         ];
-        assert_eq!(statuses, [expected; 2], "{count} off, alone: {is_alone}");
+        assert_eq!(statuses, [of_agent, 503], "{count} off, beside {other:?}");
     }
 }
 

@@ -31,7 +31,7 @@ impl ModelCall {
         if servers.any(|server| ServerFit::of(server, &wanted).is_some()) {
             return Ok(());
         }
-        let mut reasons = models.unavailable_nodes(FormerMembers::Expected, &wanted);
+        let mut reasons = models.unavailable_nodes(&wanted);
         if !is_complete {
             reasons.push("some nodes have not sent the lists of their models yet".to_owned());
         }
@@ -46,23 +46,20 @@ impl ModelCall {
 
 impl Models {
     /// The other nodes that list the model or did so, each with the reason why it cannot run it now.
-    pub(crate) fn unavailable_nodes(&self, former: FormerMembers, wanted: &Wanted) -> Vec<String> {
-        self.router.unavailable_nodes(former, |_, list| {
-            Some(listing_server(list, wanted)?.trouble.clone())
-        })
+    pub(crate) fn unavailable_nodes(&self, wanted: &Wanted) -> Vec<String> {
+        self.router
+            .unavailable_nodes(FormerMembers::Remembered, |_, list| {
+                Some(listing_server(list, wanted)?.trouble.clone())
+            })
     }
 
     /// The response if neither these `providers` nor another node has the model of `request`.
     pub(crate) fn not_found(&self, request: &ModelRequest, providers: &Providers) -> Response {
-        let (names, wanted) = (self.names(providers), request.wanted());
+        let names = self.names(providers);
         let known: Vec<&str> = names.iter().map(String::as_str).collect();
-        let last_seen = self
-            .router
-            .last_seen(|list| listing_server(list, &wanted).is_some());
         ApiFormat::of(request.api).model_not_found(
             &request.model,
             request.provider.as_deref(),
-            last_seen.as_deref(),
             &known,
         )
     }

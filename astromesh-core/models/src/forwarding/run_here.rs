@@ -148,9 +148,6 @@ impl ModelTarget<'_> {
                 {
                     let mut reasons = self.unavailable();
                     if reasons.is_empty() {
-                        if self.best_present_name().is_none() {
-                            return Err(NotRun::Rejected(rejection));
-                        }
                         reasons.push("the node that had it is missing".to_owned());
                     }
                     let reason = format!(

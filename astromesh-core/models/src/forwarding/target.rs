@@ -9,7 +9,7 @@ use astromesh_core::api::{SlotTarget, WantedModel};
 use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::text::excerpt;
-use astromesh_router::{ErrorResponses, FormerMembers, Target};
+use astromesh_router::{ErrorResponses, Target};
 use astromesh_telemetry::requests::Recorder;
 use hyper::StatusCode;
 use maia::NodeId;
@@ -50,14 +50,6 @@ impl ModelTarget<'_> {
     /// The servers of this node that the client may use. A reload may replace them while the request waits.
     pub(super) fn providers(&self) -> Arc<Providers> {
         self.models.providers_for(self.is_local)
-    }
-
-    /// The best name by which a server of any present node takes the request. `None` if none does.
-    pub(super) fn best_present_name(&self) -> Option<NameMatch> {
-        let own = self.providers().fit(&self.wanted).map(|fit| fit.best.name);
-        let others = self.models.router.inventory.others();
-        let others = self.models.nodes.fits(&others, &self.wanted);
-        own.into_iter().chain(others.best_present_name).min()
     }
 }
 
@@ -107,11 +99,6 @@ impl ErrorResponses for ModelTarget<'_> {
     }
 
     fn unavailable(&self) -> Vec<String> {
-        let former = match self.best_present_name() {
-            // Only the memory of a former member keeps this server from answering.
-            Some(name) if name > self.worst_name => FormerMembers::Remembered,
-            _ => FormerMembers::Expected,
-        };
-        self.models.unavailable_nodes(former, &self.wanted)
+        self.models.unavailable_nodes(&self.wanted)
     }
 }

@@ -3,11 +3,12 @@
 use crate::Router;
 use astromesh_core::api::NodeServers;
 use astromesh_core::clock;
+use astromesh_core::config::settings::Service;
 use astromesh_core::report::health::text::some_of;
 use astromesh_core::report::mesh_summary::{age, shell_word};
 use astromesh_mesh::is_asleep;
 use maia::Instant;
-use maia::view::{Member, Status};
+use maia::view::{Capability, Member, Status};
 use std::cmp::Reverse;
 
 /// Why the node of a sleeping machine runs nothing.
@@ -16,7 +17,7 @@ const ASLEEP: &str = "asleep";
 /// For how long a replaced member is expected back. `mesh status` names it as long.
 const EXPECTED_SECONDS: u64 = 24 * 60 * 60;
 
-/// From this number of former members with one target, they count as replaced containers. Fewer may be machines that are off for a weekend.
+/// From this number of former members with one agent, they count as replaced containers. Fewer may be machines that are off for a weekend.
 const FEWEST_REPLACED: usize = 3;
 
 /// How many former members an error names. Each new container has a new name.
@@ -25,9 +26,9 @@ const MOST_NAMED: usize = 3;
 /// Which former members make a target unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormerMembers {
-    /// All but those that were replaced more than a day ago.
+    /// All but the workers that were replaced more than a day ago.
     Expected,
-    /// All that this node remembers, because another model would answer in place of the target.
+    /// All that this node remembers. Machines with models are often off for days, and no other model may answer for a missing target.
     Remembered,
 }
 
@@ -95,10 +96,12 @@ impl Router {
             .chain(gone)
             .filter(|(_, list, _)| has(None, list).is_some())
             .collect();
-        // A node that is alone may be the first to start after a holiday.
-        let is_alone = view.members.iter().all(|member| member.is_local);
+        // Without a successor, the workers may only be off. This node is none, because it may be the first to start after a holiday.
+        let has_successor = view
+            .with(Capability::Service(&Service::Agents.label()))
+            .any(|member| !member.is_local && member.takes_requests());
         let can_expire =
-            former == FormerMembers::Expected && absent.len() >= FEWEST_REPLACED && !is_alone;
+            former == FormerMembers::Expected && absent.len() >= FEWEST_REPLACED && has_successor;
         for (id, list, seconds) in absent {
             let name = list.node.as_str();
             let (reason, to_forget) = if asleep.iter().any(|(_, machine)| machine.name == name) {

@@ -1,5 +1,5 @@
 //! The last lists of nodes that are no members any more. For 30 days, no other model answers in the place of their agents and models.
-//! Clients get 503 meanwhile, or only for a day if the nodes were replaced.
+//! Clients get 503 meanwhile, or only for a day for an agent whose workers were replaced.
 
 use super::{Inventory, Need, OtherNode, OtherNodes};
 use crate::Router;
