@@ -53,12 +53,20 @@ part_containers() {
 }
 
 part_release() {
-    local version folder=target/release-check
-    if ! docker info >/dev/null 2>&1 || ! rustup target add x86_64-pc-windows-gnu aarch64-apple-darwin; then
-        not_run 'the files of a release: they need Docker, and rustup with the targets for Windows and macOS'
+    local PATH=$PATH version folder=target/release-check
+    if ! docker info >/dev/null 2>&1; then
+        not_run 'the files of a release: they need Docker'
         return
     fi
+    if ! rustup target add x86_64-pc-windows-gnu aarch64-apple-darwin 2>/dev/null; then
+        if ! rust_source; then
+            not_run 'the files of a release: rustup cannot add the targets, and micromamba cannot install rust-src'
+            return
+        fi
+        local -x BUILD_STD=1
+    fi
     apt_tools busybox:busybox-static curl
+    cargo_tool cargo-deb@3.8.0
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
     rm -rf "$folder"
     step 'files of a release' unoptimized recipes/release.sh "$version" "$folder"
@@ -75,11 +83,10 @@ profile_tools() {
 
 # type_check TARGET: nothing is linked, so the C parts need no compiler for the other system.
 type_check() {
-    local PATH=$PATH version name=${1//-/_} check=(cargo check)
+    local PATH=$PATH name=${1//-/_} check=(cargo check)
     if ! rustup target add "$1" 2>/dev/null; then
         # Cargo then builds the standard library from its source, which is an unstable option.
-        version=$(rustc -vV | sed -n 's/^release: //p')
-        if ! conda_tool "rust-src=$version" "rust=$version"; then
+        if ! rust_source; then
             not_run "the type check for $1: rustup cannot add the target, and micromamba cannot install rust-src"
             return
         fi

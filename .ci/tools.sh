@@ -57,6 +57,13 @@ rust_toolchain() {
     fi
 }
 
+# rust_source: puts the same release of Rust on the PATH, with the source of its standard library.
+rust_source() {
+    local version
+    version=$(rustc -vV | sed -n 's/^release: //p')
+    conda_tool "rust-src=$version" "rust=$version"
+}
+
 helm_tool() {
     conda_tool kubernetes-helm=4.2.0
 }

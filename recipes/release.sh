@@ -7,6 +7,9 @@
 # As root on Debian for x86-64, with rustup, Python and Docker. To try it out in a third of the time:
 #
 #   CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off CARGO_PROFILE_DIST_CODEGEN_UNITS=16 recipes/release.sh VERSION
+#
+# Where rustup cannot add the other targets, BUILD_STD=1 compiles their standard library from the component rust-src. That option of Cargo
+# is unstable, so use it only to try the script out.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 usage='usage: recipes/release.sh VERSION [FOLDER]'
@@ -31,7 +34,7 @@ notes() {
 }
 
 install_tools() {
-    rustup target add "$arm" "$mac" "$windows"
+    [ -n "${BUILD_STD:-}" ] || rustup target add "$arm" "$mac" "$windows"
     type x86_64-w64-mingw32-gcc-posix busybox >/dev/null 2>&1 \
         || apt-get install -qq -y --no-install-recommends gcc-mingw-w64-x86-64-posix busybox-static python3-venv
     # Zig has the linkers and C libraries of the other systems.
@@ -78,16 +81,21 @@ describe_macos() {
 compile() {
     recipes/build.sh --static
     describe_macos
+    local options=(--locked --profile dist)
+    if [ -n "${BUILD_STD:-}" ]; then
+        local -x RUSTC_BOOTSTRAP=1
+        options+=(-Zbuild-std)
+    fi
     # One file for both programs, as in the image. Cargo's own way to strip needs a tool of Apple.
     PATH=$tools/bin:$PATH CFLAGS_aarch64_apple_darwin=-I$macos CARGO_PROFILE_DIST_STRIP=none \
         CARGO_TARGET_AARCH64_APPLE_DARWIN_RUSTFLAGS="-C link-arg=-F$macos -C link-arg=-Wl,-s" \
         CARGO_TARGET_AARCH64_UNKNOWN_LINUX_MUSL_RUSTFLAGS='-C link-arg=-Wl,-s' \
-        cargo zigbuild --locked --profile dist --target "$arm" --target "$mac" -p astromeshd --features ctl
+        cargo zigbuild "${options[@]}" --target "$arm" --target "$mac" -p astromeshd --features ctl
     ln -sf astromeshd "$target/$arm/dist/astromeshctl"
     ln -sf astromeshd "$target/$mac/dist/astromeshctl"
     local gcc=x86_64-w64-mingw32-gcc-posix
     CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$gcc CC_x86_64_pc_windows_gnu=$gcc AR_x86_64_pc_windows_gnu=x86_64-w64-mingw32-ar \
-        cargo build --locked --profile dist --target "$windows" -p astromeshd -p astromeshctl
+        cargo build "${options[@]}" --target "$windows" -p astromeshd -p astromeshctl
 }
 
 # archive SYSTEM TARGET PROGRAM...
