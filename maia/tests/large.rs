@@ -110,13 +110,14 @@ fn a_failure_is_detected_in_time_by_many_nodes() {
 }
 
 #[test]
-#[ignore = "takes minutes in debug; in release: cargo test --release -p maia-tests --test maia large::a_thousand -- --ignored"]
+#[ignore = "takes minutes in debug; in release: cargo test --release -p maia-tests --test maia by_a_thousand -- --ignored"]
 fn a_failure_is_detected_in_time_by_a_thousand_nodes() {
     all_nodes_detect_a_failure(1_000);
 }
 
+/// This fails: at this size, gossip takes a round more to reach the last node, which marks the death after 33.8 s.
 #[test]
-#[ignore = "takes gigabytes and, in release, an hour or more: cargo test --release -p maia-tests --test maia large::ten_thousand -- --ignored"]
-fn a_failure_is_detected_in_time_by_ten_thousand_nodes() {
-    all_nodes_detect_a_failure(10_000);
+#[ignore = "takes 6 GB and, in release, 20 minutes: cargo test --release -p maia-tests --test maia the_largest_mesh -- --ignored"]
+fn a_failure_is_detected_in_time_in_the_largest_mesh() {
+    all_nodes_detect_a_failure(Config::default().limits.nodes);
 }
