@@ -19,6 +19,7 @@ use crate::health::replicas::ModelLogs;
 use crate::request::Wanted;
 use hyper::StatusCode;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,6 +31,8 @@ pub(crate) struct Health {
     pub(crate) record: HealthRecord,
     /// Whether the server has answered a health check during a request. A later check without an answer is then a failure.
     pub(crate) busy: BusyWatch,
+    /// Whether the check after an error has asked a public server for its list in vain.
+    has_tried_list: AtomicBool,
     /// What people see of each model.
     pub(crate) logs: ModelLogs,
 }
@@ -41,6 +44,7 @@ impl Health {
             catalog,
             record: HealthRecord::default(),
             busy: BusyWatch::default(),
+            has_tried_list: AtomicBool::new(false),
             logs: ModelLogs::default(),
         }
     }

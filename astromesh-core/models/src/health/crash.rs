@@ -13,6 +13,7 @@ use crate::endpoint::no_answer::NoAnswerKind;
 use crate::health::Health;
 use crate::request::Wanted;
 use astromesh_router::RunFailure;
+use std::sync::atomic::Ordering;
 use tokio::time::timeout;
 
 impl Health {
@@ -55,12 +56,14 @@ impl Health {
 
     async fn fails_check(&self, client: &ProviderClient) -> bool {
         let is_public = self.endpoint.is_private.get() == Some(&false);
-        // If the settings name the models of a public server, nothing else reads its list.
-        if is_public && self.catalog.known_models.models().0.is_none() {
+        // If the settings name the models of a public server, nothing else reads its list. The request waits for it, so a
+        // service with a slow list, or with none, is not asked again.
+        let lacks_list = self.catalog.known_models.models().0.is_none();
+        if is_public && lacks_list && !self.has_tried_list.load(Ordering::Relaxed) {
             match timeout(CHECK_TIMEOUT, self.catalog.list(client)).await {
                 Ok(Ok(list)) => self.catalog.store_list(Ok(list)),
                 Ok(Err(ListError::Unreachable(_))) => return true,
-                Ok(Err(_)) | Err(_) => {}
+                Ok(Err(_)) | Err(_) => self.has_tried_list.store(true, Ordering::Relaxed),
             }
         }
         let product = self.catalog.listed_product();
@@ -97,12 +100,22 @@ mod tests {
     use maia::selector::Changes;
     use serde_json::json;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
 
-    /// Answers everything with 503, except for its list of models if that has an `owner`.
+    /// What a server does when it is asked for its models.
+    #[derive(Clone, Copy, Debug, Default)]
+    enum List {
+        Owner(&'static str),
+        Missing,
+        Late,
+        #[default]
+        Unavailable,
+    }
+
+    /// Answers everything else with 503.
     #[derive(Debug, Default)]
     struct DeadServer {
-        owner: Option<&'static str>,
+        list: List,
         requests: AtomicUsize,
     }
 
@@ -112,11 +125,17 @@ mod tests {
             request: Request<Bytes>,
         ) -> BoxFuture<'_, Result<Response<Body>, HttpError>> {
             self.requests.fetch_add(1, Ordering::Relaxed);
-            let list = json!({"data": [{"id": "m", "owned_by": self.owner}]});
-            let mut response = Response::new(full(list.to_string()));
-            if self.owner.is_none() || request.uri().path() != "/v1/models" {
-                *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-            }
+            let (status, body) = match (request.uri().path(), self.list) {
+                ("/v1/models", List::Owner(owner)) => (
+                    StatusCode::OK,
+                    json!({"data": [{"id": "m", "owned_by": owner}]}),
+                ),
+                ("/v1/models", List::Missing) => (StatusCode::NOT_FOUND, json!({})),
+                ("/v1/models", List::Late) => return Box::pin(std::future::pending()),
+                _ => (StatusCode::SERVICE_UNAVAILABLE, json!({})),
+            };
+            let mut response = Response::new(full(body.to_string()));
+            *response.status_mut() = status;
             Box::pin(async move { Ok(response) })
         }
     }
@@ -143,23 +162,29 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_public_server_is_asked_for_its_list_until_that_is_known() {
-        for (owner, has_crashed, requests) in [
-            (Some("vllm"), true, 3),
-            (Some("openai"), false, 1),
-            (None, true, 2),
+    #[tokio::test(start_paused = true)]
+    async fn a_public_server_that_is_up_is_asked_for_its_list_once() {
+        for (list, has_crashed, requests) in [
+            (List::Owner("vllm"), true, 3),
+            (List::Owner("openai"), false, 1),
+            (List::Missing, false, 1),
+            (List::Late, false, 1),
+            (List::Unavailable, true, 2),
         ] {
             let server = Arc::new(DeadServer {
-                owner,
+                list,
                 ..DeadServer::default()
             });
             let (provider, client) = public(Arc::clone(&server));
             for _ in 0..2 {
                 let fails = provider.health.fails_check(&client).await;
-                assert_eq!(fails, has_crashed, "{owner:?}");
+                assert_eq!(fails, has_crashed, "{list:?}");
             }
-            assert_eq!(server.requests.load(Ordering::Relaxed), requests);
+            assert_eq!(
+                server.requests.load(Ordering::Relaxed),
+                requests,
+                "{list:?}"
+            );
         }
     }
 }
