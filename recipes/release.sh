@@ -34,7 +34,7 @@ notes() {
 }
 
 install_tools() {
-    [ -n "${BUILD_STD:-}" ] || rustup target add "$arm" "$mac" "$windows"
+    [ "${BUILD_STD:-}" = 1 ] || rustup target add "$arm" "$mac" "$windows"
     type x86_64-w64-mingw32-gcc-posix busybox >/dev/null 2>&1 \
         || apt-get install -qq -y --no-install-recommends gcc-mingw-w64-x86-64-posix busybox-static python3-venv
     # Zig has the linkers and C libraries of the other systems.
@@ -82,7 +82,7 @@ compile() {
     recipes/build.sh --static
     describe_macos
     local options=(--locked --profile dist)
-    if [ -n "${BUILD_STD:-}" ]; then
+    if [ "${BUILD_STD:-}" = 1 ]; then
         local -x RUSTC_BOOTSTRAP=1
         options+=(-Zbuild-std)
     fi
