@@ -115,7 +115,7 @@ fn a_failure_is_detected_in_time_by_a_thousand_nodes() {
     all_nodes_detect_a_failure(1_000);
 }
 
-/// This fails: at this size, gossip takes a round more to reach the last node, which marks the death after 33.8 s.
+/// This fails: the last node marks the death after 33.8 s, probably because gossip takes a round more at this size.
 #[test]
 #[ignore = "takes 6 GB and, in release, 20 minutes: cargo test --release -p maia-tests --test maia the_largest_mesh -- --ignored"]
 fn a_failure_is_detected_in_time_in_the_largest_mesh() {
