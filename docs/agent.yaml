@@ -36,9 +36,10 @@ metadata:
 spec:
   model:
     primary:
-      # The name of a provider on any inference node. `echo` repeats the question.
+      # The name of a provider on any inference node. None by default: the agent then uses each server that has the
+      # model. `echo` repeats the question.
       provider: ollama
-      # The name of the model there.
+      # The name of the model.
       model: llama3.2
       # Added to each request to the model. None by default.
       parameters: {temperature: 0.2}

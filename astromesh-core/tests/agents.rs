@@ -44,8 +44,8 @@ fn an_agent_file_with_a_model_is_parsed() {
         panic!("the agent must have a model");
     };
     assert_eq!(
-        (llm.provider.as_str(), llm.model.as_str()),
-        ("ollama", "qwen")
+        (llm.provider.as_deref(), llm.model.as_str()),
+        (Some("ollama"), "qwen")
     );
     assert_eq!(
         llm.endpoint.expect("it was set").to_string(),
@@ -82,8 +82,8 @@ fn the_provider_echo_needs_no_model() {
         panic!("the agent must have a model");
     };
     assert_eq!(
-        (llm.provider.as_str(), llm.model.as_str()),
-        ("echo", "echo")
+        (llm.provider.as_deref(), llm.model.as_str()),
+        (Some("echo"), "echo")
     );
 }
 
@@ -131,6 +131,18 @@ fn an_error_has_its_line_and_key() {
         (
             file("  http: {url: 'http://a'}\n  model: {primary: {provider: echo}}\n"),
             "5: spec: expected either model.primary or http.url",
+        ),
+        (
+            file("  model: qwen3:8b\n"),
+            r#"6: spec.model: expected a map, as in model: {primary: {model: "qwen3:8b"}}"#,
+        ),
+        (
+            file("  model: {primary: fox}\n"),
+            r#"6: spec.model.primary: expected a map, as in model: {primary: {model: "fox"}}"#,
+        ),
+        (
+            file("  model:\n    primary:\n      model:fox\n"),
+            "7: spec.model.primary: write a space after the colon",
         ),
         (
             file("  orchestraton: {}\n"),

@@ -10,6 +10,7 @@ mod unsupported;
 use crate::config::config_file::{ConfigFile, FileContent, optional_duration};
 use crate::config::error::ConfigError;
 use crate::config::settings::address::HttpUrl;
+use crate::text::suggest::quote;
 use http::Uri;
 use http::uri::PathAndQuery;
 use maia::Invalid;
@@ -117,8 +118,8 @@ impl Default for HealthCheck {
 /// How a model runs an agent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Llm {
-    /// The name of the model's provider, such as `ollama`.
-    pub provider: String,
+    /// The name of the model's provider, such as `ollama`. `None` for each provider that has the model.
+    pub provider: Option<String>,
     /// The provider's name for the model.
     pub model: String,
     /// The provider's `http` or `https` URL, if it is not the usual one.
@@ -227,9 +228,10 @@ struct ModelSection {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Primary {
-    /// The name of a provider on any inference node. `echo` repeats the question.
-    provider: String,
-    /// The name of the model there.
+    /// The name of a provider on any inference node. None by default: the agent then uses each server that has the model. `echo` repeats
+    /// the question.
+    provider: Option<String>,
+    /// The name of the model.
     model: Option<String>,
     // Without effect: the inference nodes set the URL of a provider.
     #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
@@ -264,6 +266,24 @@ struct HttpSection {
     health_interval: Option<Duration>,
 }
 
+/// Shows the right form to a user who has written only the name of the model, as other programs take it.
+fn reject_bare_model_name(file: &ConfigFile) -> Result<(), ConfigError> {
+    for key in ["spec.model", "spec.model.primary"] {
+        let Some(name) = file.get(key).and_then(|value| value.into_string()) else {
+            continue;
+        };
+        let lacks_space = matches!(
+            name.split_once(':'),
+            Some(("primary" | "provider" | "model", _))
+        );
+        if !lacks_space {
+            let form = format!("model: {{primary: {{model: {}}}}}", quote(&name));
+            return Err(file.error(key, format!("expected a map, as in {form}")));
+        }
+    }
+    Ok(())
+}
+
 impl Agent {
     /// Reads an agent from the `text` of the file `path`.
     ///
@@ -273,6 +293,7 @@ impl Agent {
         let file = ConfigFile::new(&path.display().to_string(), text, "Agent")?;
         unsupported::check(&file)?;
         tool::reject_commands(&file)?;
+        reject_bare_model_name(&file)?;
         let FileContent { metadata, spec, .. } = file.content::<AgentSpec>()?;
         let mut warnings = Vec::new();
         let mut ignore = |key: &str, reason: &str| {
@@ -324,7 +345,8 @@ impl Agent {
                 }
                 unquote_numbers(&mut primary.parameters);
                 // The built-in provider has one model.
-                let usual = (primary.provider == "echo").then(|| "echo".to_owned());
+                let usual =
+                    (primary.provider.as_deref() == Some("echo")).then(|| "echo".to_owned());
                 let Some(model) = primary.model.or(usual) else {
                     return error("spec.model.primary", "missing key \"model\"");
                 };

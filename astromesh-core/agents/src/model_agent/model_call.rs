@@ -22,16 +22,18 @@ impl Run {
     /// Calls a model. `events` get its text as it arrives. `sent` is the beginning of an answer that the client has from a node that is gone.
     pub(crate) async fn call_model(
         &self,
-        provider: &str,
+        provider: Option<&str>,
         body: Bytes,
         sent: Option<String>,
         events: &EventSender,
     ) -> Result<Completion, RunError> {
         let mut request = json_request(body);
-        let provider = HeaderValue::from_str(provider).map_err(|_| {
-            RunError::bad_gateway(format!("{provider:?} is not a valid provider name"))
-        })?;
-        request.headers_mut().insert(PROVIDER_HEADER, provider);
+        if let Some(provider) = provider {
+            let provider = HeaderValue::from_str(provider).map_err(|_| {
+                RunError::bad_gateway(format!("{provider:?} is not a valid provider name"))
+            })?;
+            request.headers_mut().insert(PROVIDER_HEADER, provider);
+        }
         self.trace_headers.write(request.headers_mut());
         self.client.write(request.headers_mut());
         // The header is for the next node, which is one hop further.

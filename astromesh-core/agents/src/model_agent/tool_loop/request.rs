@@ -63,7 +63,7 @@ impl ToolLoop<'_> {
         let mut waited = Duration::ZERO;
         let completion = loop {
             let request = self.request(tool_use);
-            let provider = &self.spec.provider;
+            let provider = self.spec.provider.as_deref();
             let events = self.text_events(tool_use);
             let is_for_client = self.is_for_client(tool_use);
             let sent = self.sent.take_if(|_| is_for_client);
