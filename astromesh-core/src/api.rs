@@ -74,7 +74,7 @@ pub use revocations::{
 pub use run_answer::{RunAnswer, incomplete_reason};
 pub use servers::{
     AgentServer, ModelServer, ModelStorage, NodeServers, PauseScope, Rejected, ServerList,
-    ServerOfModel, WantedLists, running,
+    ServerOfModel, StoppedServer, WantedLists, running,
 };
 pub use sleep::{SleepAnswer, SleepRequest, WakeRequest};
 pub use slots::{PromptQuote, QuoteRequest, SlotGrant, SlotReservation, SlotTarget, WantedModel};

@@ -444,7 +444,7 @@ MODEL     SIZE  SERVERS
 fox     5.2 GB  desk/ollama
 owl    98.0 MB  desk/ollama (not loaded), laptop/ollama
 
-only desk has fox; astromeshctl pull MODEL --copies 2 copies one
+only desk has fox; to copy a model, run: astromeshctl pull MODEL --copies 2
 
 As {} sees it
 ",

@@ -4,6 +4,7 @@ use crate::stage::daemons::{
     environment, local_url, member_settings, run_cli_at, run_cli_with, settings_of, start,
     start_member,
 };
+use crate::stage::{FakeDaemon, http};
 use lab::servers::scripted::{MockServer, reply_json, stream_response};
 use lab::{eventually, ok_if};
 use maia::key::{Key, Keys, Scope};
@@ -159,7 +160,7 @@ async fn all_views_say_how_to_name_a_model_server_until_the_mesh_has_one() {
         }
         texts
             .iter()
-            .filter(|text| text.contains("OLLAMA_HOST"))
+            .filter(|text| text.contains("OLLAMA_HOST (OLLAMA_URL in the Compose recipes)"))
             .count()
     };
     assert_eq!(hints().await, 3);
@@ -197,4 +198,24 @@ async fn doctor_still_fails_on_an_idle_node_whose_only_server_has_failed() {
         doctor.code == 4 && doctor.stdout.contains("CUDA error"),
         "{doctor:?}"
     );
+}
+
+#[test]
+fn no_download_is_advised_for_the_model_of_a_stopped_server() {
+    let daemon = FakeDaemon::new(|call| {
+        match call {
+        "GET /v1/mesh/servers" => http(200, br#"{"nodes":[{"node":"desk","stopped_servers":[{"name":"ollama","models":["fox:latest"]}]}]}"#),
+        "POST /v1/chat/completions" => http(404, br#"{"error":{"message":"the words of the node"}}"#),
+        _ => http(404, br#"{"detail":"no such agent"}"#),
+    }
+    });
+    for (model, is_advised) in [("owl", true), ("fox", false)] {
+        let output = daemon.run_cli(&format!("run {model} hi"));
+        assert_eq!(output.code, 1, "{output:?}");
+        assert!(
+            output.stderr.contains("the words of the node"),
+            "{output:?}"
+        );
+        assert_eq!(output.stderr.contains("pull"), is_advised, "{output:?}");
+    }
 }

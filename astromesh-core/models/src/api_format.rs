@@ -53,8 +53,14 @@ impl ApiFormat {
         json(status, &self.body(status, field, None, message))
     }
 
-    /// There is no such model. The message names the most similar one in `known`.
-    pub fn model_not_found(self, model: &str, provider: Option<&str>, known: &[&str]) -> Response {
+    /// There is no such model. The message has the `advice`, or else names the most similar model in `known`.
+    pub fn model_not_found(
+        self,
+        model: &str,
+        provider: Option<&str>,
+        advice: Option<&str>,
+        known: &[&str],
+    ) -> Response {
         let shown = excerpt(model);
         let mut message = match (self, provider.map(excerpt)) {
             // Programs for Ollama know these words.
@@ -70,9 +76,10 @@ impl ApiFormat {
         let usual = known
             .iter()
             .map(|name| name.strip_suffix(":latest").unwrap_or(name));
-        message += &match tagged {
-            Some(name) => format!("; did you mean {name:?}?"),
-            None => did_you_mean(model, &usual.collect::<Vec<_>>()),
+        message += &match (advice, tagged) {
+            (Some(advice), _) => format!("; {advice}"),
+            (None, Some(name)) => format!("; did you mean {name:?}?"),
+            (None, None) => did_you_mean(model, &usual.collect::<Vec<_>>()),
         };
         let (status, code) = (StatusCode::NOT_FOUND, Some("model_not_found"));
         json(status, &self.body(status, None, code, &message))

@@ -26,7 +26,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// How long another program is left alone.
 const OTHER_PROGRAM: Duration = Duration::from_secs(10 * 60);
 
-/// A server that is gone for so long is forgotten. Before, it may only be restarting.
+/// A server that is gone for so long is no provider any more, and so no problem: people close such programs on purpose. Before, it may
+/// only be restarting.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,6 +74,7 @@ impl Models {
                 let providers = found.clone().filter_map(|(_, provider)| provider.clone());
                 let providers = providers.collect();
                 self.providers.replace(|sources| sources.found = providers);
+                self.providers_here().request_found_lists();
                 let found = found.map(|(server, _)| server.clone());
                 self.found.send_replace(Some(found.collect()));
                 self.router.inventory.notify();
@@ -129,6 +131,7 @@ impl Models {
             name,
             port,
             models: models.map(|models| models.len()),
+            is_shared: self.providers.shares(port),
         };
         log::info!("{}", server.describe());
         place.found = Some((server, provider));

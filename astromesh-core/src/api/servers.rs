@@ -40,6 +40,9 @@ pub struct NodeServers {
     /// Its model servers, available or not.
     #[serde(default)]
     pub models: Vec<ModelServer>,
+    /// The model servers that it had found on its machine, and that have stopped. Absent if there are none, and for nodes of earlier releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopped_servers: Vec<StoppedServer>,
     /// Whether its machine is asleep. A request for one of its models wakes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub asleep: bool,
@@ -71,6 +74,16 @@ pub struct NodeServers {
     /// The clients whose tokens it rejects. Absent without a key, and for nodes of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<RevokedClients>,
+}
+
+/// A model server that a node had found, and that has stopped. It gets no requests, and counts as no problem.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StoppedServer {
+    /// Its name as a provider.
+    pub name: String,
+    /// The names of the models on its last list.
+    pub models: Vec<String>,
 }
 
 /// What a node has read from its files and does not use.
@@ -390,6 +403,16 @@ impl ServerList {
 }
 
 impl NodeServers {
+    /// Says which server to start for a missing `model`, if a stopped server of this node had it.
+    pub fn stopped_server_advice(&self, model: &str) -> Option<String> {
+        let mut servers = self.stopped_servers.iter();
+        let server = servers.find(|it| it.models.iter().any(|name| is_same_model(name, model)))?;
+        Some(format!(
+            "{}/{} had it, and has stopped: start that server",
+            self.node, server.name
+        ))
+    }
+
     /// The same servers without what changes with each request.
     #[must_use]
     pub fn without_load(mut self) -> Self {

@@ -445,7 +445,7 @@ pub fn single_copies(machine: &str, models: &[String]) -> Problem {
         further => format!(" and {further} more"),
     };
     intended(format!(
-        "only {machine} has {named}{further}; astromeshctl pull MODEL --copies 2 copies one"
+        "only {machine} has {named}{further}; to copy a model, run: astromeshctl pull MODEL --copies 2"
     ))
 }
 

@@ -2,13 +2,15 @@
 
 use crate::call::ModelCall;
 use crate::fit::ServerFit;
-use crate::names::NameMatch;
+use crate::names::{NameMatch, find_same};
 use crate::request::Wanted;
 use crate::{ApiFormat, ModelRequest, Models, Providers};
 use astromesh_core::api::{ModelServer, NodeServers};
 use astromesh_core::http::response::Response;
+use astromesh_core::report::health::text::some_of;
 use astromesh_core::text::excerpt;
 use astromesh_router::{FormerMembers, Need};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// When a client may ask again if servers that may have its model are absent.
@@ -60,8 +62,41 @@ impl Models {
         ApiFormat::of(request.api).model_not_found(
             &request.model,
             request.provider.as_deref(),
+            self.advice_for_missing(request, providers).as_deref(),
             &known,
         )
+    }
+
+    /// What to do if the name of the model is right, and its server has stopped or has another name than the request says.
+    fn advice_for_missing(&self, request: &ModelRequest, providers: &Providers) -> Option<String> {
+        let own = NodeServers {
+            node: self.context.node.name.to_string(),
+            models: providers.servers(),
+            stopped_servers: providers.stopped_servers(),
+            ..NodeServers::default()
+        };
+        let others = self.router.inventory.others();
+        let mut nodes = vec![&own];
+        nodes.extend(others.lists().map(|(_, list, _)| &**list));
+        let mut advice = Vec::new();
+        advice.extend(
+            nodes
+                .iter()
+                .find_map(|node| node.stopped_server_advice(&request.model)),
+        );
+        if let Some(wanted) = &request.provider {
+            let mut names = BTreeSet::new();
+            for server in nodes.iter().flat_map(|node| &node.models) {
+                if server.name != *wanted && find_same(&server.models, &request.model).is_some() {
+                    names.insert(server.name.clone());
+                }
+            }
+            if !names.is_empty() {
+                let names = some_of(&Vec::from_iter(names));
+                advice.push(format!("providers with that model: {names}"));
+            }
+        }
+        (!advice.is_empty()).then(|| advice.join("; "))
     }
 }
 

@@ -123,6 +123,7 @@ impl ModelTarget<'_> {
             let providers = self.providers();
             let (all, own) = (Arc::clone(models), Arc::clone(&providers));
             let options = DispatchOptions {
+                node: models.context.node.name.as_str(),
                 worst: self.worst_name,
                 admission,
                 queued,

@@ -20,13 +20,14 @@ use crate::request::Wanted;
 use crate::routing::providers::echo::ECHO;
 use crate::routing::providers::selection::Servers;
 use crate::{Halt, ModelRequest};
-use astromesh_core::api::{ModelServer, ProviderStatus};
+use astromesh_core::api::{ModelServer, ProviderStatus, StoppedServer};
 use astromesh_core::config::settings::{self, HttpLimits, Service, Settings};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_id;
 use astromesh_telemetry::replica_log::ReplicaLog;
 use maia::NodeId;
 use maia::selector::{Candidate, Changes};
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,6 +44,8 @@ pub struct Providers {
     pub(crate) providers: Vec<Arc<Provider>>,
     /// The same providers, with the requests in flight.
     pub(crate) servers: Servers,
+    /// The found servers that have stopped, by their ports.
+    pub(crate) stopped: BTreeMap<u16, StoppedServer>,
     pub(crate) has_echo: bool,
     pub(crate) echo_log: Arc<ReplicaLog>,
     pub(crate) client: ProviderClient,
@@ -61,6 +64,7 @@ impl Providers {
             is_replaced: AtomicBool::new(false),
             providers: Vec::new(),
             servers: Servers::default(),
+            stopped: BTreeMap::new(),
             has_echo: settings.services.contains(&Service::Inference) && settings.defaults.echo,
             echo_log: Arc::default(),
             client: ProviderClient::new(&settings.limits, false, Halt::default(), changes)
@@ -89,6 +93,7 @@ impl Providers {
             .any(|provider| provider.endpoint.uses_tls());
         Self {
             servers: self.servers.with(names),
+            stopped: BTreeMap::new(),
             has_echo: self.has_echo,
             echo_log: Arc::clone(&self.echo_log),
             client: ProviderClient::new(
@@ -198,7 +203,7 @@ impl Providers {
         let is_ready = fit.is_ready() && !provider.health.record.has_left(request, now);
         server.preference = 4 * u8::from(lacks_conversation)
             + 2 * u8::from(!is_ready)
-            + u8::from(self.is_fallback(provider));
+            + u8::from(self.is_fallback(provider, fit.name));
         (server.warm_up, server.swap) = (fit.warm_up, fit.swap);
         server.servers = provider.slot_weight().count;
         server.slots = Some(server.servers).filter(|_| !provider.health.is_in_doubt(wanted));
@@ -206,7 +211,16 @@ impl Providers {
     }
 
     /// Paid services and local servers do not share the work. The kind of the first provider in the file gets it.
-    fn is_fallback(&self, provider: &Provider) -> bool {
+    ///
+    /// If the file has only paid services, a found server comes first, but only for a `name` that is listed: a request without a model
+    /// fits each server, and is meant for the named one.
+    fn is_fallback(&self, provider: &Provider, name: NameMatch) -> bool {
+        // Found servers follow the named ones.
+        let first_local = self.providers.iter().find(|it| !it.endpoint.uses_tls());
+        let is_found = first_local.is_some_and(|it| it.endpoint.settings.found_on_port.is_some());
+        if is_found && name == NameMatch::Listed {
+            return provider.endpoint.uses_tls();
+        }
         let first = self.providers.first();
         first.is_some_and(|first| first.endpoint.uses_tls() != provider.endpoint.uses_tls())
     }
@@ -314,10 +328,8 @@ impl Providers {
         let now = Instant::now();
         let providers = self.providers.iter();
         let fits = providers.filter_map(|provider| {
-            let fit = ServerFit {
-                is_fallback: self.is_fallback(provider),
-                ..provider.fit(wanted, now)?
-            };
+            let mut fit = provider.fit(wanted, now)?;
+            fit.is_fallback = self.is_fallback(provider, fit.name);
             Some((fit, Some(provider.slot_weight())))
         });
         let echo = self.has_echo(wanted).then_some(ServerFit {
@@ -384,7 +396,7 @@ impl Providers {
         let providers = self.providers.iter().zip(self.servers.loads());
         let servers = providers.map(|(provider, (_, requests))| {
             let mut server = provider.as_server(requests);
-            server.fallback = self.is_fallback(provider);
+            server.fallback = self.is_fallback(provider, NameMatch::Listed);
             server
         });
         let echo_report = self.echo_log.report().map(|it| (ECHO.to_owned(), it));
@@ -397,6 +409,18 @@ impl Providers {
             ..ModelServer::default()
         });
         servers.chain(echo).collect()
+    }
+
+    /// The servers that the node had found, and that have stopped since.
+    pub fn stopped_servers(&self) -> Vec<StoppedServer> {
+        self.stopped.values().cloned().collect()
+    }
+
+    /// Requests the first lists of found servers. Until these arrive, a paid service gets the requests for their models.
+    pub(crate) fn request_found_lists(&self) {
+        let mut found = self.providers.clone();
+        found.retain(|it| it.endpoint.settings.found_on_port.is_some() && it.catalog.is_new());
+        tokio::spawn(refresh(found, self.client.clone(), TTL, false));
     }
 
     /// The base URL of each provider, and the names on its last list.

@@ -100,6 +100,7 @@ impl Simulation {
         let answer = gateway.forward(
             &request,
             DispatchOptions {
+                node: "gateway",
                 worst,
                 admission,
                 queued: Duration::ZERO,
@@ -173,6 +174,7 @@ fn gateway(lines: &[Line], servers: &Arc<Servers>) -> Providers {
     let network: Arc<dyn SimulatedNetwork> = Arc::<Servers>::clone(servers);
     client.simulated = Some(network);
     Providers {
+        stopped: BTreeMap::new(),
         servers: selection::Servers::default().with(names),
         is_replaced: false.into(),
         has_echo: false,

@@ -87,6 +87,7 @@ pub(crate) fn own(app: &App, providers: &Providers) -> NodeServers {
         node: app.name().to_owned(),
         agents: agents.servers(),
         models: providers.servers(),
+        stopped_servers: providers.stopped_servers(),
         asleep: false,
         storage: app.copies.storage(),
         queued: Vec::new(),

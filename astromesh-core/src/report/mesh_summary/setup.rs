@@ -14,7 +14,7 @@ const MAX_WARNINGS: usize = 32;
 
 /// Says how to name a model server, if the `nodes` have only the built-in one. That is no problem: agents may have their own servers.
 pub fn model_server_hint(nodes: &[NodeServers]) -> Option<&'static str> {
-    const HINT: &str = "No model server: set OLLAMA_HOST, OPENAI_BASE_URL or ASTROMESH_FIND_SERVERS=true on a node with the role full or inference";
+    const HINT: &str = "No model server is known: start one. If it is not found, set OLLAMA_HOST (OLLAMA_URL in the Compose recipes) or OPENAI_BASE_URL on a node with the role full or inference";
     let mut servers = nodes.iter().flat_map(|node| &node.models);
     (!nodes.is_empty() && servers.all(|server| server.name == "echo")).then_some(HINT)
 }

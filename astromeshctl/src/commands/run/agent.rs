@@ -96,11 +96,16 @@ pub(super) async fn ask(
                 message
             }
         };
-        let errors = errors_elsewhere(&conversation.agent, detail, daemon).await;
-        *detail += &match errors.is_empty() {
-            true => format!("\n{no_model}\n{WHERE_NAMES_ARE}"),
-            false => errors,
-        };
+        if stopped_server(&conversation.agent, daemon).await.is_some() {
+            // The name is right, and the node has said which server to start.
+            *detail = no_model;
+        } else {
+            let errors = errors_elsewhere(&conversation.agent, detail, daemon).await;
+            *detail += &match errors.is_empty() {
+                true => format!("\n{no_model}\n{WHERE_NAMES_ARE}"),
+                false => errors,
+            };
+        }
     }
     let (answer, mut remarks) = match result {
         Ok(answer) => (answer, Vec::from_iter(explanation)),
@@ -123,6 +128,15 @@ pub(super) async fn ask(
         ..CommandOutput::silent()
     };
     Ok(output.remarking(remarks.join("\n")))
+}
+
+/// Says which server to start, if a server that had the `model` has stopped.
+pub(super) async fn stopped_server(model: &str, daemon: &DaemonClient) -> Option<String> {
+    let nodes = daemon.servers_or_empty().await.nodes;
+    let advice = nodes
+        .iter()
+        .find_map(|node| node.stopped_server_advice(model))?;
+    Some(one_line(&advice))
 }
 
 /// The names of all agents in a list, even if they cannot run now.

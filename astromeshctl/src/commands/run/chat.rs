@@ -59,6 +59,9 @@ async fn missing(name: &str, daemon: &DaemonClient) -> Option<String> {
     if models.incomplete || has_prefix || models.data.iter().any(|it| is_meant(&it.id)) {
         return None;
     }
+    if let Some(advice) = agent::stopped_server(name, daemon).await {
+        return Some(format!("no provider has a model {name:?}; {advice}"));
+    }
     known.extend(models.data.iter().map(|model| model.id.as_str()));
     let (suggestion, advice) = (did_you_mean(name, &known), agent::WHERE_NAMES_ARE);
     Some(format!(

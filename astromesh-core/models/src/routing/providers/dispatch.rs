@@ -46,6 +46,8 @@ const RETRY_AFTER_STOP: Duration = Duration::from_secs(2);
 
 /// What the node that has chosen this one allows a request.
 pub(crate) struct DispatchOptions<'a> {
+    /// The name of this node, for errors: the machine of the client may have a provider with the same name.
+    pub(crate) node: &'a str,
     /// Servers that list the model worse would answer with another one.
     pub(crate) worst: NameMatch,
     pub(crate) admission: Admission,
@@ -402,7 +404,7 @@ impl<'a> Dispatch<'a> {
             first = wait.acquire(offers, available) => first,
             () = sleep(room_timeout), if room_delay.is_some() => None,
             () = sleep(timeout) => {
-                self.failed.add(too_busy(chosen.provider, places));
+                self.failed.add(too_busy(self.options.node, chosen.provider, places));
                 return Err(NoSlot::TimedOut);
             }
         };
@@ -526,14 +528,14 @@ impl<'a> Dispatch<'a> {
         let runs = &mut *self.options.runs;
         if let Some(failure) = failure {
             *runs = runs.plus(failure);
-            runs.has_used_fallback |= providers.is_fallback(&attempt.provider);
+            runs.has_used_fallback |= providers.is_fallback(&attempt.provider, self.choices.worst);
         }
         // At the limit for errors, the client gets the same as if no server were left.
         if failure.is_none() || matches!(runs.end(), None | Some(RunFailure::Error)) {
             self.failed.add(attempt);
             return None;
         }
-        let mut response = attempt.final_response(request);
+        let mut response = attempt.final_response(self.options.node, request);
         self.failed.add_causes(&mut response);
         Some(response)
     }
@@ -599,16 +601,18 @@ impl<'a> Dispatch<'a> {
                 providers.echo_log.begin().attach(response),
             ));
         }
-        Err(NoProvider::Rejected(Box::new(
-            self.failed.rejection(request, is_echo),
-        )))
+        Err(NoProvider::Rejected(Box::new(self.failed.rejection(
+            self.options.node,
+            request,
+            is_echo,
+        ))))
     }
 }
 
 /// The attempt of a request that has waited too long for one of these slots.
-fn too_busy(provider: &Arc<Provider>, places: &Places) -> FailedAttempt {
+fn too_busy(node: &str, provider: &Arc<Provider>, places: &Places) -> FailedAttempt {
     let message = format!(
-        "provider {} has too many requests, and had no time for this one: try again later",
+        "provider {node}/{} has too many requests, and had no time for this one: try again later",
         provider.name()
     );
     FailedAttempt {

@@ -107,13 +107,14 @@ impl FailedAttempts {
         }
     }
 
-    /// Why this node has not run the request. `is_echo` says whether that is for the built-in model, which lacks its API.
-    pub(crate) fn rejection(&self, request: &ModelRequest, is_echo: bool) -> Rejection {
+    /// Why this `node` has not run the request. `is_echo` says whether that is for the built-in model, which lacks its API.
+    pub(crate) fn rejection(&self, node: &str, request: &ModelRequest, is_echo: bool) -> Rejection {
         let mut refusals = self.with(NextStep::NextOrDeliver);
         if let Some(limited) = refusals.find(|it| it.status() == StatusCode::TOO_MANY_REQUESTS) {
             return limited.rejection();
         }
-        let failures = self.failures();
+        let failures = self.failures().into_iter();
+        let failures: Vec<_> = failures.map(|it| format!("{node}/{it}")).collect();
         if !failures.is_empty() {
             return self.rejection_for_failures(request, &failures.join("; "));
         }
@@ -204,10 +205,11 @@ impl FailedAttempt {
     }
 
     /// What the client gets if no other server may get its request.
-    pub(crate) fn final_response(&self, request: &ModelRequest) -> Response {
+    pub(crate) fn final_response(&self, node: &str, request: &ModelRequest) -> Response {
         let (name, reason) = (self.provider.name(), &self.no_answer.reason);
         let error = |status, more: &str| {
-            ApiFormat::of(request.api).error(status, &format!("provider {name} {reason}{more}"))
+            ApiFormat::of(request.api)
+                .error(status, &format!("provider {node}/{name} {reason}{more}"))
         };
         let mut response = match (self.next, self.no_answer.reply()) {
             (NextStep::Late, _) => error(StatusCode::GATEWAY_TIMEOUT, ""),

@@ -52,7 +52,7 @@ impl Providers {
             return self.has_echo(wanted).then_some(queues);
         };
         for (provider, fit) in servers {
-            if self.is_fallback(provider) == is_fallback
+            if self.is_fallback(provider, fit.name) == is_fallback
                 && let Some(places) =
                     provider.places(wanted.api, &wanted.model, model.many_texts, client)
             {
@@ -137,7 +137,7 @@ impl Providers {
 
     /// Less is better.
     fn rank(&self, (provider, fit): &(&Arc<Provider>, ServerFit)) -> (bool, u32) {
-        (self.is_fallback(provider), fit.warm_up)
+        (self.is_fallback(provider, fit.name), fit.warm_up)
     }
 
     /// The cache-aware rule among the `available` servers, if there is a choice and the slots of one are known.

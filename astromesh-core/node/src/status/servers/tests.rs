@@ -1,17 +1,21 @@
 //! Model servers that nobody named: which ones are found, and who can use them.
 
 use crate::Daemon;
+use astromesh_core::config::settings::Seed;
 use astromesh_core::http::{Body, empty, full, read_bounded};
 use astromesh_models::FoundServer;
 use astromesh_server::{ClientAddr, Handler};
 use hyper::{Method, Request};
+use lab::servers::scripted::{MockServer, reply};
 use maia::key::Key;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+
+const NOT_SHARED: &str = "; not shared with other machines until the mesh requires a key";
 
 const LIST: (u16, &str) = (
     200,
@@ -106,7 +110,10 @@ async fn found_servers_are_for_this_machine_until_the_mesh_has_a_key() {
         lines.collect::<Vec<_>>()
     };
     let lines = wait_for(2).await;
-    assert_eq!(lines[0], format!("Found Ollama on port {ollama}: 1 model"));
+    assert_eq!(
+        lines[0],
+        format!("Found Ollama on port {ollama}: 1 model{NOT_SHARED}")
+    );
     assert!(lines[1].starts_with(&format!("Jan on port {secured} wants a key: set")));
 
     let (get, post) = (Method::GET, Method::POST);
@@ -126,7 +133,7 @@ async fn found_servers_are_for_this_machine_until_the_mesh_has_a_key() {
     // The next look finds the server that was loading its model, and leaves other programs alone.
     assert_eq!(
         wait_for(3).await[2],
-        format!("Found vLLM on port {loading}: 1 model")
+        format!("Found vLLM on port {loading}: 1 model{NOT_SHARED}")
     );
     assert_eq!(requests.load(Ordering::Relaxed), 1);
     finding.abort();
@@ -145,7 +152,10 @@ async fn only_the_models_that_exo_runs_count() {
     let all = timeout(Duration::from_secs(30), found.wait_for(is_found)).await;
     let all = all.expect("it is found in time").expect("it runs").clone();
     let lines: Vec<_> = all.iter().flatten().map(FoundServer::describe).collect();
-    assert_eq!(lines, [format!("Found exo on port {exo}: 1 model")]);
+    assert_eq!(
+        lines,
+        [format!("Found exo on port {exo}: 1 model{NOT_SHARED}")]
+    );
     finding.abort();
     daemon.kill().await;
 }
@@ -163,6 +173,75 @@ async fn members_with_the_key_can_use_found_servers() {
     assert!(look.expect("it looks at once").is_ok());
     let servers = models.providers().servers();
     assert!(servers.iter().any(|server| server.name == "ollama"));
+    let lines: Vec<_> = found
+        .borrow()
+        .iter()
+        .flatten()
+        .map(FoundServer::describe)
+        .collect();
+    assert_eq!(lines, [format!("Found Ollama on port {ollama}: 1 model")]);
     finding.abort();
     daemon.kill().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_server_is_named_to_the_clients_that_could_use_it_and_is_no_problem() {
+    const HERE: &str = "127.0.0.1:4711";
+    const ADVICE: &str = "desk/ollama had it, and has stopped: start that server";
+    let chat = async |daemon: &Daemon, client: &str, model: &str| {
+        let body = full(format!(r#"{{"model":"{model}","messages":[]}}"#));
+        ask(daemon, client, Method::POST, "/v1/chat/completions", body).await
+    };
+    for key in [String::new(), Key::generate().expose()] {
+        let is_on = Arc::new(AtomicBool::new(true));
+        let state = Arc::clone(&is_on);
+        let server = MockServer::with_list(move |_, _| match state.load(Ordering::Relaxed) {
+            true => reply(200, "application/json", LIST.1),
+            false => reply(503, "application/json", "{}"),
+        })
+        .await;
+        let start = async |name: &str, seeds: Vec<Seed>| {
+            let mut settings =
+                Daemon::settings(&[("ASTROMESH_KEY", &key), ("ASTROMESH_NODE_NAME", name)]);
+            settings.api.trust_local = true;
+            settings.mesh.as_mut().expect("a mesh").seeds = seeds;
+            lab::follow_test_clock(&mut settings);
+            Daemon::start(settings).await.expect("it starts")
+        };
+        let desk = start("desk", Vec::new()).await;
+        let mini = start("mini", vec![Seed::Place(desk.url())]).await;
+        let places = vec![(server.address.port(), "Ollama")];
+        let finding = tokio::spawn(Arc::clone(&desk.app.models).find_servers(places));
+        sleep(Duration::from_secs(10)).await;
+        is_on.store(false, Ordering::Relaxed);
+        sleep(Duration::from_secs(80)).await;
+
+        let status = ask(&desk, HERE, Method::GET, "/v1/system/status", empty()).await;
+        assert!(status.contains(r#""problems":[]"#), "{status}");
+        for (node, model, is_named) in [
+            (&desk, "other", false),
+            (&desk, "q", true),
+            (&mini, "q", !key.is_empty()),
+        ] {
+            let answer = chat(node, HERE, model).await;
+            assert!(answer.contains("model_not_found"), "{answer}");
+            assert_eq!(answer.contains(ADVICE), is_named, "{answer}");
+        }
+        assert!(!chat(&desk, "10.0.0.9:4711", "q").await.contains(ADVICE));
+
+        is_on.store(true, Ordering::Relaxed);
+        sleep(Duration::from_secs(10)).await;
+        let answer = chat(&desk, HERE, "q").await;
+        assert!(answer.contains("library"), "the server answers: {answer}");
+        assert!(
+            desk.app
+                .models
+                .providers_here()
+                .stopped_servers()
+                .is_empty()
+        );
+        finding.abort();
+        desk.kill().await;
+        mini.kill().await;
+    }
 }
