@@ -6,6 +6,7 @@ pub mod agent;
 pub mod arguments;
 mod config_file;
 pub mod error;
+pub mod file_edit;
 #[cfg(feature = "schema")]
 pub mod file_schemas;
 pub mod settings;

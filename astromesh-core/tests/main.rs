@@ -3,6 +3,7 @@
 
 mod agents;
 mod anything;
+mod file_edit;
 mod http;
 mod ignored;
 mod key_settings;
