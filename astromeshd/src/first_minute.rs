@@ -2,7 +2,9 @@
 //!
 //! Both write a configuration into the home folder of the user, and use it from then on.
 
-use astromesh_core::api::{BeginAnswer, BeginRequest, HealthReport, JoinCode, SystemStatus};
+use astromesh_core::api::{
+    BeginAnswer, BeginRequest, HealthReport, JoinCode, NodeStatus, SystemStatus,
+};
 use astromesh_core::config::settings::{Environment, Flags, MeshKey, Settings};
 use astromesh_core::http::{CallError, Client};
 use astromesh_core::text::one_line;
@@ -78,6 +80,11 @@ async fn begin_there(start: &Start, port: u16, key: Option<Tls>) -> Result<(), S
     };
     let client = Client::with_key(JOINED_WITHIN, key);
     let answer = client.post(&url, "/v1/mesh/begin", &request).await;
+    if answer.is_err() && matches!(start, Start::Invite) && lacks_mesh_key(&url).await {
+        return Err(format!(
+            "a node runs on this machine already, on port {port}, and has no mesh with a key: stop it first"
+        ));
+    }
     let BeginAnswer { node, key } = answer.map_err(|error| match (error, start) {
         (CallError::Status { status, detail, .. }, Start::Join(_)) if status == 409 => {
             format!("a node runs on this machine already, on port {port}: {}", one_line(&detail))
@@ -93,20 +100,22 @@ async fn begin_there(start: &Start, port: u16, key: Option<Tls>) -> Result<(), S
     loop {
         // It starts again.
         sleep(Duration::from_millis(200)).await;
-        match &node {
-            None => {
+        let status = client.get::<SystemStatus>(&url, "/v1/system/status").await;
+        match (status, &node) {
+            (Err(_), _) => {}
+            (Ok(status), None) => {
                 let code = client
                     .post(&url, "/v1/mesh/code", &serde_json::json!({}))
                     .await;
                 if let Ok(code) = code {
+                    show_settings(&status.node);
                     show_code(&code);
                     return Ok(());
                 }
             }
-            Some(name) => {
-                let status = client.get::<SystemStatus>(&url, "/v1/system/status").await;
-                let mesh = status.ok().and_then(|status| status.mesh);
-                if mesh.is_some_and(|mesh| mesh.members.len() > 1) {
+            (Ok(status), Some(name)) => {
+                if status.mesh.is_some_and(|mesh| mesh.members.len() > 1) {
+                    show_settings(&status.node);
                     say(&format!(
                         "The node that runs on this machine has joined {}",
                         one_line(name)
@@ -121,6 +130,19 @@ async fn begin_there(start: &Start, port: u16, key: Option<Tls>) -> Result<(), S
                     .to_owned(),
             );
         }
+    }
+}
+
+/// Whether the node at `url` is known to have no mesh with a key, and so cannot make a code.
+async fn lacks_mesh_key(url: &Url) -> bool {
+    let client = Client::new(JOINED_WITHIN);
+    let status = client.get::<SystemStatus>(url, "/v1/system/status").await;
+    status.is_ok_and(|status| !status.has_mesh_key())
+}
+
+fn show_settings(node: &NodeStatus) {
+    if let Some(line) = node.settings_line() {
+        say(&line);
     }
 }
 
@@ -193,6 +215,7 @@ async fn is_node(port: u16) -> bool {
 impl FirstMinute {
     /// Says what the node has found, and who joins. Runs until it is dropped.
     pub(crate) async fn describe(self, daemon: &Daemon) {
+        show_settings(&daemon.node_status());
         let found = daemon.found_servers().await;
         for server in &found {
             say(&server.describe());
@@ -253,9 +276,12 @@ async fn joined(daemon: &Daemon, name: &str, page: &str) -> BTreeMap<String, Str
         }
         if sees_others && begun.elapsed() > REACHED_WITHIN && !has_complained {
             has_complained = true;
-            let how = match cfg!(windows) {
-                true => "open \"Allow an app through firewall\" and tick astromeshd",
-                false => "allow astromeshd in the firewall here",
+            let how = if daemon.address().ip().is_loopback() {
+                "set spec.api.host to 0.0.0.0, and restart the node"
+            } else if cfg!(windows) {
+                "open \"Allow an app through firewall\" and tick astromeshd"
+            } else {
+                "allow astromeshd in the firewall here"
             };
             let port = daemon.address().port();
             say(&format!(

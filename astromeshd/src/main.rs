@@ -126,8 +126,11 @@ async fn supervise(
         log::info!(
             "astromeshd {}, configured by {}",
             env!("CARGO_PKG_VERSION"),
-            settings.origin
+            settings.origin.absolute()
         );
+        if let Some(note) = &settings.hidden_file_note {
+            log::warn!("{note}");
+        }
         let file_limit = system::raise_file_limit(settings.limits.connections);
         settings.system_warnings.extend(file_limit);
         for warning in settings.warnings.iter().chain(&settings.system_warnings) {

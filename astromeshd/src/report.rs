@@ -16,6 +16,9 @@ pub(crate) fn print_check(settings: &Settings) -> Result<(), ExitError> {
     for warning in settings.warnings.iter().chain(&found.withheld) {
         logging::print(&format!("astromeshd: warning: {warning}"));
     }
+    if let Some(note) = &settings.hidden_file_note {
+        logging::print(&format!("astromeshd: note: {note}"));
+    }
     let mesh = match &settings.mesh {
         Some(mesh) if mesh.seeds.is_empty() => "the mesh is on, without seeds".to_owned(),
         Some(mesh) => format!("the mesh is on, with {} seed(s)", mesh.seeds.len()),

@@ -62,7 +62,9 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
         _ => Vec::new(),
     };
     let servers = daemon.servers_or_empty().await;
-    let mut checks = vec![ready, settings(), agents(&seen), models(&seen, &servers)];
+    let mut checks = vec![ready];
+    checks.extend(source(&seen));
+    checks.extend([settings(&seen), agents(&seen), models(&seen, &servers)]);
     checks.extend(slots::guessed(&servers));
     checks.extend(certificate(&seen));
     if let Some(mesh) = seen.status.mesh.as_ref().filter(|_| !may_call_members) {
@@ -165,10 +167,28 @@ async fn ready(daemon: &DaemonClient) -> Result<Check, ClientError> {
     })
 }
 
-fn settings() -> Check {
+/// Says where the settings come from. It is a check of its own, because the problems of a check replace its result.
+fn source(seen: &StatusResponse) -> Option<Check> {
+    let node = &seen.status.node;
+    let mut result = node.describe_sources()?;
+    if let Some(note) = &node.settings_note {
+        result = format!("{result}. Note: {note}");
+    }
+    Some(Check {
+        name: "source",
+        result,
+        problems: Vec::new(),
+    })
+}
+
+fn settings(seen: &StatusResponse) -> Check {
+    let ignored = match seen.status.node.settings_note {
+        Some(_) => "nothing else",
+        None => "nothing",
+    };
     Check {
         name: "settings",
-        result: "nothing is ignored, and the limits of the system are high enough".to_owned(),
+        result: format!("{ignored} is ignored, and the limits of the system are high enough"),
         problems: Vec::new(),
     }
 }
@@ -250,9 +270,14 @@ fn models(seen: &StatusResponse, servers: &ServerList) -> Check {
     let different = different.map(|(model, (one, other))| {
         format!("{one} and {other} have different files under the name {model}, so their answers and vectors differ: run \"ollama pull {model}\" on both")
     });
+    let sharing = if seen.status.mesh.is_some() && !seen.status.has_mesh_key() {
+        ", and not shared without a key"
+    } else {
+        ""
+    };
     let found = providers.iter().filter_map(|provider| {
         let port = provider.found_on_port?;
-        Some(format!("; {} found on port {port}", provider.name))
+        Some(format!("; {} found on port {port}{sharing}", provider.name))
     });
     let assumed = providers.iter().filter_map(|provider| {
         let (name, number) = (&provider.name, provider.assumed_parallel?);

@@ -1,6 +1,7 @@
 //! The state of the node that responds.
 
 use super::{MeshStatus, Problem, Withheld, grouped};
+use crate::text::one_line;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -58,6 +59,14 @@ impl fmt::Display for BatchStatus {
     }
 }
 
+impl SystemStatus {
+    /// Whether the node is in a mesh, and has a key.
+    pub fn has_mesh_key(&self) -> bool {
+        let mut members = self.mesh.iter().flat_map(|mesh| &mesh.members);
+        members.any(|member| member.here && !member.keys.is_empty())
+    }
+}
+
 /// A model provider.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -107,6 +116,12 @@ pub struct NodeStatus {
     /// The agent files that it does not use, because they have an error.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rejected_files: Vec<Withheld>,
+    /// The absolute path of its configuration file, or `built-in profile NAME`. Absent in older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_source: Option<String>,
+    /// Says that this source hides the file that `--invite` or `--join` wrote. Absent if it does not, and in older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_note: Option<String>,
     /// The folder of its agent files. Absent without the service `agents`, and in older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agents_dir: Option<String>,
@@ -128,6 +143,22 @@ pub struct NodeStatus {
     /// Clients that have used a token of a key that is being replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outdated_tokens: Vec<OutdatedToken>,
+}
+
+impl NodeStatus {
+    /// Says where the node has its settings and its agents. `None` for older releases.
+    pub fn describe_sources(&self) -> Option<String> {
+        let source = self.settings_source.as_ref()?;
+        Some(match &self.agents_dir {
+            Some(folder) => format!("{source}; agents in {folder}"),
+            None => source.clone(),
+        })
+    }
+
+    /// The same as the line that the programs print, and that the manual refers to.
+    pub fn settings_line(&self) -> Option<String> {
+        Some(format!("Settings  {}", one_line(&self.describe_sources()?)))
+    }
 }
 
 /// A client whose token is signed with a key that is being replaced.

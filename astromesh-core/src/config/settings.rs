@@ -44,7 +44,8 @@ pub use layers::{Environment, Flags, Origin};
 pub use limits::HttpLimits;
 pub use memory::SessionStoreSettings;
 pub use own_folder::{
-    STOP_REQUEST, lock_folder, node_folder, node_folder_name, record_for_services, service_folder,
+    STOP_REQUEST, is_of_package, lock_folder, node_folder, node_folder_name, record_for_services,
+    service_folder,
 };
 pub use providers::{ProviderKind, ProviderSettings};
 pub use service_record::ServiceRecord;
@@ -85,6 +86,8 @@ const REMOVED: &str = "this machine is in no mesh any more, because its key is r
 pub struct Settings {
     /// The file or the profile that they are based on.
     pub origin: Origin,
+    /// Says that `origin` hides the file of `--invite` or `--join`. It is no warning, because a second node on a machine does so on purpose.
+    pub hidden_file_note: Option<String>,
     /// Settings without effect and likely mistakes, to be logged at the start.
     pub warnings: Vec<String>,
     /// What the program has found wrong with its system, such as a low limit of open files. The node reports these until it stops.
@@ -578,6 +581,7 @@ impl Settings {
             .usage_file
             .or_else(|| usage_file::default(environment, &origin, &node_name));
         let mut settings = Self {
+            hidden_file_note: environment.hidden_file_note(&origin),
             warnings,
             system_warnings: Vec::new(),
             was_removed,
@@ -650,7 +654,7 @@ impl Settings {
     pub fn is_new(&self) -> bool {
         let is_as_delivered = match &self.origin {
             Origin::BuiltIn(name) => name == "full",
-            Origin::File(_) => own_folder::is_of_package(self.file.text()),
+            Origin::File(_) => is_of_package(self.file.text()),
         };
         is_as_delivered && self.mesh.is_none() && self.key.is_none()
     }

@@ -70,8 +70,9 @@ fn render_without_mesh(
             "Here      {name} (role {role}, {url}, up {})",
             age(node.uptime_seconds)
         ),
-        format!("Load      {running} running"),
     ];
+    lines.extend(node.settings_line());
+    lines.push(format!("Load      {running} running"));
     if !health.services.is_empty() {
         lines.extend(count_lines(&summarize(health)));
     }

@@ -291,6 +291,8 @@ pub fn seen_by_gateway(members: Vec<MemberStatus>) -> SystemStatus {
             agents: Vec::new(),
             withheld: Vec::new(),
             rejected_files: Vec::new(),
+            settings_source: None,
+            settings_note: None,
             agents_dir: None,
             sessions: SessionStatus::default(),
             time: None,

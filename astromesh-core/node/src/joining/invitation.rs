@@ -6,7 +6,7 @@ use crate::api::call::{Call, HandlerResult, conflict, parse};
 use crate::app::App;
 use crate::status::health;
 use crate::status::servers::{self, LIST_TIMEOUT};
-use astromesh_core::api::{JoinAnswer, JoinCode, JoinCodeRequest, JoinRequest};
+use astromesh_core::api::{JoinAnswer, JoinCode, JoinCodeRequest, JoinRequest, NodeStatus};
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{error_response, json};
 use astromesh_core::report::mesh_summary::{count, problems};
@@ -184,6 +184,11 @@ impl Daemon {
     /// Names the settings that are missing.
     pub async fn invite(&self) -> Result<JoinCode, String> {
         self.app.invite(false).await
+    }
+
+    /// Returns what the node reports of itself in `/v1/system/status`.
+    pub fn node_status(&self) -> NodeStatus {
+        health::node(&self.app)
     }
 
     /// Returns the model servers that the node has found on its machine. Waits for the first look.

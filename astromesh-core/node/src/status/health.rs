@@ -267,7 +267,7 @@ pub(crate) fn outcomes(app: &App) -> BTreeMap<String, u64> {
     outcomes
 }
 
-fn node(app: &App) -> NodeStatus {
+pub(crate) fn node(app: &App) -> NodeStatus {
     let services = app.settings.services.iter();
     let agents = app.agents.hosted.registry();
     NodeStatus {
@@ -280,6 +280,8 @@ fn node(app: &App) -> NodeStatus {
         agents: agents.names().iter().map(ToString::to_string).collect(),
         withheld: agents.unavailable(),
         rejected_files: app.agents.rejected_files(),
+        settings_source: Some(app.settings.origin.absolute().to_string()),
+        settings_note: app.settings.hidden_file_note.clone(),
         agents_dir: (app.settings.agents_dir.as_ref()).map(|dir| dir.display().to_string()),
         sessions: app.agents.hosted.session_status(),
         time: Some(unix_seconds()),

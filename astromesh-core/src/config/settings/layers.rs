@@ -147,6 +147,28 @@ impl Environment {
         is_own.then(|| own_file.with_file_name(name))
     }
 
+    /// Whether a variable selects a built-in profile, which hides the file in the node's own folder.
+    pub(super) fn selects_profile(&self) -> bool {
+        self.get(ROLE).is_some() || self.get(MESH_ENABLED).is_some()
+    }
+
+    /// Says that `origin` hides the file in the node's own folder, if it does.
+    pub(super) fn hidden_file_note(&self, origin: &Origin) -> Option<String> {
+        let own_file = self.own_file.as_ref()?;
+        let real_path = fs::canonicalize(own_file).ok()?;
+        let source = match origin {
+            Origin::File(path) if fs::canonicalize(path).is_ok_and(|it| it == real_path) => {
+                return None;
+            }
+            Origin::File(_) => origin.absolute().to_string(),
+            Origin::BuiltIn(_) => format!("{origin}, because {ROLE} or {MESH_ENABLED} is set"),
+        };
+        Some(format!(
+            "{} is ignored, so its mesh and key do not apply: this node is configured by {source}",
+            own_file.display()
+        ))
+    }
+
     /// Warns of each `runtime.yml` in a place where the node would read a `runtime.yaml`.
     pub(super) fn misnamed_files(&self, flags: &Flags) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -232,6 +254,17 @@ pub enum Origin {
     File(PathBuf),
     /// A built-in profile.
     BuiltIn(String),
+}
+
+impl Origin {
+    /// The same with an absolute path, for readers who do not know the working folder of the node.
+    #[must_use]
+    pub fn absolute(&self) -> Self {
+        match self {
+            Self::File(path) => Self::File(path::absolute(path).unwrap_or_else(|_| path.clone())),
+            Self::BuiltIn(_) => self.clone(),
+        }
+    }
 }
 
 impl fmt::Display for Origin {
@@ -343,10 +376,9 @@ pub(super) fn read(
     // An error about a file that cannot be accessed is better than another configuration.
     let mut searched = environment.search.iter();
     let found = searched.find(|path| path.try_exists().unwrap_or(true));
-    // The home folder may belong to another user, and these variables select a profile.
-    let has_profile = [ROLE, MESH_ENABLED].map(|name| environment.get(name).is_some());
+    // The home folder may belong to another user.
     let own_file = environment.own_file.as_ref();
-    let own_file = own_file.filter(|path| has_profile == [false; 2] && path.exists());
+    let own_file = own_file.filter(|path| !environment.selects_profile() && path.exists());
     let named = flags.config.as_ref().map(|path| file_in(path));
     let mut source = None;
     if let Some(path) = named.or_else(|| found.cloned()) {

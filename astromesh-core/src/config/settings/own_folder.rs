@@ -144,7 +144,7 @@ pub fn record_for_services(file: &Path) -> io::Result<()> {
 }
 
 /// Whether a configuration has the same settings as the file in the Debian package. Its comments may differ.
-pub(super) fn is_of_package(text: &str) -> bool {
+pub fn is_of_package(text: &str) -> bool {
     let read = |text: &str| ConfigFile::new(FILE, text, "RuntimeConfig").ok();
     match (read(text), read(OF_PACKAGE)) {
         (Some(file), Some(of_package)) => file.changed_keys(&of_package).is_empty(),

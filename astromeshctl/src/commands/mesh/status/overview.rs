@@ -13,8 +13,12 @@ pub(super) fn render(status: &SystemStatus, mesh: &MeshStatus, warnings: Vec<Str
         format!("Mesh      {}", tally(mesh)),
         format!("Leader    {leader}"),
         format!("Here      {}", here(node, mesh)),
-        format!("Load      {} running", count(running(mesh), "request")),
     ];
+    lines.extend(node.settings_line());
+    lines.push(format!(
+        "Load      {} running",
+        count(running(mesh), "request")
+    ));
     lines.extend(mesh.health.iter().flat_map(count_lines));
     for (place, batch) in status.batches.iter().enumerate() {
         let title = if place == 0 { "Batches" } else { "" };
