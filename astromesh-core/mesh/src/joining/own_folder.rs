@@ -1,11 +1,14 @@
 //! The files in which a node keeps what it has learned: its mesh, the keys, and the identity of its machine.
 
+use astromesh_core::config::error::ConfigError;
+use astromesh_core::config::file_edit::FileEdit;
 use astromesh_core::config::settings::{
     Environment, Flags, MeshKey, Origin, Settings, node_folder, record_for_services,
 };
 use astromesh_core::text::text_file;
 use maia::key::{Key, Keys, MachineId};
 use maia::tokio::Tls;
+use serde_json::json;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -58,7 +61,13 @@ impl OwnFolder {
         self.path.join(name)
     }
 
-    /// Writes the files of a mesh that the node belongs to from now on. The last one makes them valid.
+    /// Whether the folder has the configuration of a mesh. The node may use another one.
+    pub fn has_mesh(&self) -> bool {
+        self.file(CONFIGURATION).exists()
+    }
+
+    /// Writes the files of a mesh that the node belongs to from now on. The last one makes them valid. An existing configuration keeps its
+    /// other settings.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -70,14 +79,61 @@ impl OwnFolder {
         keys: &Keys,
         seeds: &[String],
     ) -> io::Result<()> {
+        let mut edit = None;
+        if self.has_mesh() {
+            let changed = self.changed_configuration(flags, port, mesh, keys);
+            edit = Some(changed.map_err(io::Error::other)?);
+        }
         fs::create_dir_all(&self.path)?;
         self.write_keys(keys)?;
         text_file::replace(&self.file(MEMBERS), &seeds.join("\n"))?;
+        drop(fs::remove_file(self.file(REMOVED)));
+        let file = self.file(CONFIGURATION);
+        match edit {
+            Some(edit) => edit.write()?,
+            None => text_file::replace(&file, &self.new_configuration(flags, port, mesh))?,
+        }
+        if !self.is_of_service
+            && let Err(error) = record_for_services(&file)
+        {
+            log::debug!(target: LOG, "services of this machine do not find this node: {error}");
+        }
+        Ok(())
+    }
+
+    /// The existing configuration with the flags, and with what makes the node a member of the `mesh`.
+    fn changed_configuration(
+        &self,
+        flags: &Flags,
+        port: u16,
+        mesh: &str,
+        keys: &Keys,
+    ) -> Result<FileEdit, ConfigError> {
+        let mut edit = FileEdit::read(&self.file(CONFIGURATION))?;
+        let path = |name| json!(self.file(name).to_string_lossy());
+        // Other nodes may read a key file that the owner has chosen, so it is never written.
+        let key_file = edit.get("api", "key_file").as_str();
+        let present = key_file.and_then(|file| MeshKey::read(Path::new(file)).ok());
+        let has_keys = |present: Keys| keys.ids().all(|id| present.ids().any(|it| it == id));
+        if !present.is_some_and(has_keys) {
+            edit.set("api", "key_file", &path(KEYS))?;
+        }
+        if let Some(host) = &flags.host {
+            edit.set("api", "host", &json!(host))?;
+        }
+        edit.set("api", "port", &json!(port))?;
+        edit.set("mesh", "enabled", &json!(true))?;
+        edit.set("mesh", "name", &json!(mesh))?;
+        edit.set("mesh", "seeds_file", &path(MEMBERS))?;
+        Ok(edit)
+    }
+
+    fn new_configuration(&self, flags: &Flags, port: u16, mesh: &str) -> String {
         // A JSON text is also YAML, whatever characters a path has.
         let quoted = |text: &str| serde_json::Value::from(text).to_string();
         let path = |name: &str| quoted(&self.file(name).to_string_lossy());
         let host = flags.host.as_deref().unwrap_or("0.0.0.0");
-        let text = format!(
+        format!(
             "# astromeshd --invite or --join wrote this. You can change it: docs/runtime.yaml explains all settings.\n\
              apiVersion: astromesh/v1\n\
              kind: RuntimeConfig\n\
@@ -97,16 +153,7 @@ impl OwnFolder {
             path(KEYS),
             quoted(mesh),
             path(MEMBERS),
-        );
-        drop(fs::remove_file(self.file(REMOVED)));
-        let file = self.file(CONFIGURATION);
-        text_file::replace(&file, &text)?;
-        if !self.is_of_service
-            && let Err(error) = record_for_services(&file)
-        {
-            log::debug!(target: LOG, "services of this machine do not find this node: {error}");
-        }
-        Ok(())
+        )
     }
 
     /// Whether the node has its key from this folder and may replace it.

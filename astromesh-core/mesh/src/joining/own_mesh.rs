@@ -63,7 +63,7 @@ pub async fn begin(
     let path = folder.path().display();
     let failed = |error: io::Error| format!("cannot write {path}: {error}");
     match start {
-        Start::Invite if settings.is_new() => {
+        Start::Invite if settings.is_new() && !folder.has_mesh() => {
             let key = Key::generate().into();
             let written = folder.write_mesh(flags, port, "default", &key, &[]);
             written.map_err(failed)?;
@@ -72,7 +72,11 @@ pub async fn begin(
         Start::Invite => Ok(Membership::Invites),
         Start::Join(_) if !settings.is_new() && !is_own(settings) => Err(format!(
             "this node is configured by {} already: set spec.mesh.seeds and spec.api.key_file there, as astromeshctl --json mesh invite prints them",
-            settings.origin
+            settings.origin.absolute()
+        )),
+        // The node would not use the new key, and the mesh of the hidden file would be lost.
+        Start::Join(_) if let Some(note) = &settings.hidden_file_note => Err(format!(
+            "{note}; unset ASTROMESH_ROLE and ASTROMESH_MESH_ENABLED, and try again"
         )),
         Start::Join(code) => join(code, settings, flags, &folder, port)
             .await
@@ -101,10 +105,15 @@ async fn join(
         .parse()
         .map_err(|_| join_request::not_a_node(code))?;
     if !known.is_empty() && !shares_key(settings.key.as_ref(), &keys) {
+        let mesh = settings.mesh.as_ref();
+        let configured = if mesh.is_some_and(|mesh| mesh.seeds.len() > mesh.stored_seeds.len()) {
+            " without spec.mesh.seeds, ASTROMESH_SEEDS and --seed"
+        } else {
+            ""
+        };
         return Err(format!(
-            "this machine belongs to a mesh with {} already. To leave that one, delete {} and try again",
-            known.join(", "),
-            folder.path().display()
+            "this machine belongs to a mesh with {} already. To leave that one, start astromeshd, run astromeshctl mesh leave, and stop the node. Then try again{configured}",
+            known.join(", ")
         ));
     }
     // At this address it has just answered.

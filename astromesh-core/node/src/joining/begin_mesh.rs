@@ -31,6 +31,13 @@ async fn begin(app: &App, code: Option<&str>) -> Result<BeginAnswer, String> {
             false => format!("it is configured by {} already", settings.origin),
         });
     }
+    let folder = OwnFolder::of(&settings.environment);
+    let folder = folder.ok_or("there is no home folder for the configuration: set HOME")?;
+    if settings.is_new() && folder.has_mesh() {
+        // The caller has shown no key, so it may neither replace that mesh nor get its key.
+        let path = folder.path().display();
+        return Err(format!("it does not use the mesh in {path}: stop it first"));
+    }
     let start = match code {
         Some(code) => Start::Join(code.parse().map_err(|error| format!("{error}"))?),
         None => Start::Invite,
@@ -38,7 +45,6 @@ async fn begin(app: &App, code: Option<&str>) -> Result<BeginAnswer, String> {
     let (flags, environment) = (Flags::default(), &settings.environment);
     let port = settings.api.port;
     let membership = own_mesh::begin(&start, settings, &flags, environment, port).await?;
-    let folder = OwnFolder::of(environment).ok_or("there is no own folder")?;
     Ok(BeginAnswer {
         node: match membership {
             Membership::Joined(node) => Some(node),
