@@ -15,7 +15,8 @@ mod step;
 
 pub use error::ServiceError;
 
-use astromesh_core::config::settings::ServiceRecord;
+use astromesh_core::config::settings::{ServiceRecord, is_of_package};
+use astromesh_core::text::text_file;
 use configuration::Configuration;
 use error::failed;
 use folder_move::FolderMove;
@@ -33,11 +34,17 @@ use step::{System, ThisSystem, run_all};
 pub struct Installation {
     /// Whether the service has the files of a mesh.
     pub has_mesh: bool,
+    /// The configuration file of the machine, which comes before that in the folder of the service. It may not exist.
+    pub machine_file: PathBuf,
+    /// Whether the service has its settings from that file.
+    pub uses_machine_file: bool,
+    /// The `runtime.yaml` in the working folder, if the service does not read it. It is in `left_behind` too.
+    pub working_file: Option<PathBuf>,
     /// The folder of the service.
     pub folder: PathBuf,
     /// The folder from which the node was moved. `None` after an update, and if there was no node.
     pub moved_from: Option<PathBuf>,
-    /// What is still in the home folder, and is not used by the service.
+    /// The files that the service does not use, such as those that are still in the home folder.
     pub left_behind: Vec<PathBuf>,
     /// The folders of other nodes in the home folder. The files that these nodes share have stayed there too.
     pub other_nodes: Vec<PathBuf>,
@@ -45,6 +52,27 @@ pub struct Installation {
     pub status_command: &'static str,
     /// Why the files that let this machine sleep in a mesh could not be written. The service runs without them.
     pub sleep_error: Option<ServiceError>,
+}
+
+impl Installation {
+    /// Finds out which configuration the service reads, and which ones a user may wrongly expect it to read.
+    fn review_configurations(&mut self, working_folder: Option<&Path>) {
+        let own_file = Configuration::file_in(&self.folder);
+        let text = text_file::read(&self.machine_file);
+        self.uses_machine_file = text.is_ok_and(|text| !is_of_package(&text));
+        if self.uses_machine_file {
+            self.left_behind.extend(own_file.clone());
+        }
+        let Some(file) = working_folder.and_then(Configuration::file_in) else {
+            return;
+        };
+        let real_path = fs::canonicalize(&file).ok();
+        let is_same = |path: &PathBuf| fs::canonicalize(path).ok() == real_path;
+        if !is_same(&self.machine_file) && !self.left_behind.iter().chain(&own_file).any(is_same) {
+            self.left_behind.push(file.clone());
+            self.working_file = Some(file);
+        }
+    }
 }
 
 /// Installs and starts the service, with the programs in the folder of the running one. The first call shuts the node of this user down,
@@ -63,7 +91,9 @@ pub fn install() -> Result<Installation, ServiceError> {
         }
     }
     let home = HomeNode::of_this_user(&plan.state_folder);
-    set_up(&plan, home.as_ref(), &Disk::default(), &mut ThisSystem)
+    let mut installation = set_up(&plan, home.as_ref(), &Disk::default(), &mut ThisSystem)?;
+    installation.review_configurations(env::current_dir().ok().as_deref());
+    Ok(installation)
 }
 
 fn set_up(
@@ -77,6 +107,9 @@ fn set_up(
     run_all(&plan.protect, system).map_err(ServiceError)?;
     let mut installation = Installation {
         has_mesh: false,
+        machine_file: plan.machine_file.clone(),
+        uses_machine_file: false,
+        working_file: None,
         folder: folder.clone(),
         moved_from: None,
         left_behind: Vec::new(),

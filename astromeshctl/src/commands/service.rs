@@ -31,7 +31,7 @@ enum ServiceCommand {
     Remove(ServiceRemove),
 }
 
-/// Installs the node as a system service, in the mesh that this machine has joined.
+/// Installs the node as a system service, in the mesh that this machine has from --invite or --join.
 #[derive(Debug, ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
@@ -39,6 +39,7 @@ enum ServiceCommand {
     help_triggers("-h", "--help"),
     example = "sudo astromeshctl service install",
     note = "The first installation shuts your node down, and moves its data from your home folder to the service.",
+    note = "The service does not read a `runtime.yaml` in the current folder.",
     note = "Later installations replace only the programs."
 )]
 struct ServiceInstall {}
@@ -65,7 +66,11 @@ pub(super) fn run(options: &Options, _: &Context) -> CommandResult {
 
 fn install() -> CommandResult {
     let installation = service::install()?;
-    let next = if installation.has_mesh {
+    let machine_file = installation.machine_file.display();
+    let in_machine_file = format!("Its settings are in {machine_file}");
+    let next = if installation.uses_machine_file {
+        in_machine_file.as_str()
+    } else if installation.has_mesh {
         "It is in the mesh of this machine"
     } else {
         "It has no mesh yet: astromeshd --join CODE adds one, and astromeshd --invite makes one"
@@ -94,6 +99,12 @@ fn install() -> CommandResult {
         "These files were left behind, and the service does not read them:",
         &installation.left_behind,
     );
+    if let Some(file) = &installation.working_file {
+        lines.push(format!(
+            "To give the service these settings, copy {} to {machine_file}, with absolute paths that the service can read, and restart the service.",
+            one_line(&file.to_string_lossy())
+        ));
+    }
     lines.push(format!(
         "{} shows how the service is",
         installation.status_command

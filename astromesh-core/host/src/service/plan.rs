@@ -26,6 +26,9 @@ const SLEEP_FILES: [(&str, &str); 3] = [
 /// The file for macOS in the archives.
 const LAUNCHD: &str = include_str!("../../../../recipes/package/astromeshd.plist");
 
+/// The configuration of a machine with Linux or macOS.
+const MACHINE_FILE: &str = "/etc/astromesh/runtime.yaml";
+
 /// Where things are, and the programs that know about services.
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -35,6 +38,8 @@ pub(super) struct Plan {
     pub(super) program_folder: PathBuf,
     /// Where the service keeps the mesh.
     pub(super) state_folder: PathBuf,
+    /// The configuration file that a node looks for first.
+    pub(super) machine_file: PathBuf,
     /// The file that defines the service, and its text.
     pub(super) definition_file: PathBuf,
     pub(super) definition: String,
@@ -77,6 +82,7 @@ impl Plan {
             programs: ["astromeshd", "astromeshctl"],
             program_folder: "/usr/local/bin".into(),
             state_folder,
+            machine_file: MACHINE_FILE.into(),
             definition_file: "/etc/systemd/system/astromeshd.service".into(),
             definition: SYSTEMD.replace(start, "ExecStart=/usr/local/bin/astromeshd"),
             sleep_files: &SLEEP_FILES,
@@ -118,6 +124,7 @@ impl Plan {
         Self {
             programs: ["astromeshd", "astromeshctl"],
             program_folder: "/usr/local/bin".into(),
+            machine_file: MACHINE_FILE.into(),
             definition_file: file.into(),
             definition: LAUNCHD.replace("<key>RunAtLoad</key>", &variables),
             state_folder,
@@ -166,6 +173,7 @@ impl Plan {
         let (state, file) = (text(&state_folder), text(&definition_file));
         Self {
             programs: ["astromeshd.exe", "astromeshctl.exe"],
+            machine_file: state_folder.with_file_name("runtime.yaml"),
             protect: vec![
                 // By their numbers, because their names are translated: the system, administrators, and the account of the service.
                 Step::required(&[

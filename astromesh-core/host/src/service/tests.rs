@@ -429,3 +429,33 @@ fn no_file_behind_a_link_is_deleted_and_the_copies_are_private() {
     let mode = |path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
     assert_eq!([state.join("mesh.key"), state].map(mode), [0o600, 0o700]);
 }
+
+#[test]
+fn each_configuration_that_the_service_does_not_read_is_named() {
+    const OF_PACKAGE: &str = include_str!("../../../../recipes/package/runtime.yaml");
+    let edited = OF_PACKAGE.replace("127.0.0.1", "0.0.0.0");
+    for (of_machine, working_folder, unread) in [
+        (OF_PACKAGE, "project", &["project"][..]),
+        (OF_PACKAGE, "empty", &[]),
+        (OF_PACKAGE, "state", &[]),
+        (OF_PACKAGE, "etc", &[]),
+        (edited.as_str(), "etc", &["state"]),
+        (edited.as_str(), "project", &["state", "project"]),
+    ] {
+        let mut machine = Machine::new(Plan::systemd);
+        let root = machine.root.path().to_owned();
+        let file = |folder: &str| root.join(folder).join("runtime.yaml");
+        write(&file("etc"), of_machine).expect("it can be written");
+        write(&file("project"), &edited).expect("it can be written");
+        machine.plan.machine_file = file("etc");
+        let mut installation = machine.install();
+        installation.review_configurations(Some(&root.join(working_folder)));
+        let expected: Vec<_> = unread.iter().copied().map(file).collect();
+        assert_eq!(installation.left_behind, expected, "{working_folder}");
+        assert_eq!(installation.uses_machine_file, of_machine == edited);
+        assert_eq!(
+            installation.working_file.is_some(),
+            working_folder == "project"
+        );
+    }
+}
