@@ -173,6 +173,7 @@ fn credentials(environment: &Environment, url: &DaemonUrl) -> Result<Credentials
     if let (Ok(Some(key)), false) = (&environment.key, url.is_https()) {
         return Ok(Credentials {
             key: Some(key.tls()),
+            key_source: key.source.clone(),
             ..Credentials::default()
         });
     }

@@ -154,6 +154,7 @@ impl CommandError {
             Self::Usage(_) | Self::Setting { .. } | Self::Key(_) => Exit::Usage,
             Self::Client(
                 ClientError::Unreachable { .. }
+                | ClientError::WrongKey { .. }
                 | ClientError::Untrusted { .. }
                 | ClientError::TimedOut { .. }
                 | ClientError::Broken { .. }

@@ -411,6 +411,8 @@ async fn a_client_without_the_key_can_use_a_token() {
     let none = run_cli("ASTROMESH_TOKEN", "", "mesh status").await;
     assert_eq!(none.code, 1, "{none:?}");
     assert!(none.stderr.contains("clients need a token"), "{none:?}");
+    let advice = "set ASTROMESH_TOKEN to it, or ASTROMESH_KEY_FILE to the file with the key\n";
+    assert!(none.stderr.ends_with(advice), "{none:?}");
     let read = run_cli("ASTROMESH_TOKEN", &token, "mesh status").await;
     assert_eq!((read.code, read.stderr.as_str()), (0, ""), "{read:?}");
     let invite = run_cli("ASTROMESH_TOKEN", &token, "mesh invite").await;

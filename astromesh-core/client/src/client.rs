@@ -28,6 +28,9 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The error message of nodes without a mesh. Retries do not help, unlike after another 503.
 const MESH_OFF: &str = "Mesh not enabled on this node";
 
+/// How nodes begin their advice to a client without a token.
+const HEADER_ADVICE: &str = "; send it as Authorization";
+
 /// The name and version of this program, for the daemon.
 const CLIENT: HeaderValue =
     HeaderValue::from_static(concat!("astromeshctl/", env!("CARGO_PKG_VERSION")));
@@ -49,6 +52,8 @@ pub struct DaemonClient {
 pub struct Credentials {
     /// The key, which gives this program the rights of a member.
     pub key: Option<Tls>,
+    /// The file or the variable with that key, for errors.
+    pub key_source: String,
     /// The value of `Authorization` with a client token.
     pub token: Option<HeaderValue>,
     /// The authorities for HTTPS, if not those of the machine.
@@ -343,11 +348,23 @@ impl DaemonClient {
                 detail => ClientError::Refused {
                     url: url(),
                     status,
-                    detail,
+                    detail: self.with_own_advice(detail),
                 },
             }),
             other => Err(self.unexpected_response(&format!("status {other}"))),
         }
+    }
+
+    /// Replaces the advice to send a header, which a user of this program cannot follow.
+    fn with_own_advice(&self, detail: String) -> String {
+        let Some((start, _)) = detail.split_once(HEADER_ADVICE) else {
+            return detail;
+        };
+        let mut advice = format!("{start}; set ASTROMESH_TOKEN to it");
+        if !self.url.is_https() {
+            advice += ", or ASTROMESH_KEY_FILE to the file with the key";
+        }
+        advice
     }
 
     /// Parses the JSON of a body.
@@ -440,6 +457,11 @@ impl DaemonClient {
                 let why = one_line(&cause.reason());
                 ClientError::Untrusted { url, why }
             }
+            CallError::NotReachable(cause) if cause.is_unverified() => ClientError::WrongKey {
+                url,
+                why: one_line(&cause.reason()),
+                key_source: one_line(&self.credentials.key_source).into(),
+            },
             CallError::NotReachable(cause) => ClientError::Unreachable {
                 url,
                 why: one_line(&cause.reason()),

@@ -18,6 +18,18 @@ pub enum ClientError {
         /// The cause.
         why: String,
     },
+    /// The daemon has another key than this program, or none.
+    #[error(
+        "cannot reach {url}: {why}; this command uses the key in {key_source} (ASTROMESH_KEY_FILE names another, and ASTROMESH_PLAIN=accepted allows a node without a key)"
+    )]
+    WrongKey {
+        /// The daemon.
+        url: DaemonUrl,
+        /// The cause.
+        why: String,
+        /// The file or the variable with the key of this program.
+        key_source: Box<str>,
+    },
     /// The certificate of the daemon is not trusted, or is not valid for its name.
     #[error(
         "cannot verify {url}: {why}; use a name that is in its certificate, and name its authority with --ca-cert FILE or ASTROMESH_CA_CERT"
@@ -113,6 +125,8 @@ impl ClientError {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::TimedOut { .. } | Self::Broken { .. } => true,
+            // It may be about to restart with this key.
+            Self::WrongKey { .. } => true,
             Self::Refused { status, .. } => *status >= 500,
             _ => false,
         }

@@ -78,7 +78,9 @@ fn unix_seconds() -> f64 {
 
 fn reason(failure: ClientError) -> String {
     match failure {
-        ClientError::Unreachable { why, .. } | ClientError::Untrusted { why, .. } => why,
+        ClientError::Unreachable { why, .. }
+        | ClientError::WrongKey { why, .. }
+        | ClientError::Untrusted { why, .. } => why,
         ClientError::TimedOut { after, .. } => {
             format!("no answer within {}s", after.as_secs_f64())
         }

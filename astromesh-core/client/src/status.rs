@@ -11,7 +11,7 @@ use astromesh_core::text::one_line;
 use std::fmt::Write;
 
 /// Requests the status until `nodes` are alive and, with `check`, there are no problems, or until the timeout. Returns the
-/// last status. The daemon itself may still be starting.
+/// last status. The daemon itself may still be starting. `on_wrong_key` gets the first such error, because waiting rarely ends it.
 ///
 /// # Errors
 /// If the daemon rejects the request, or does not respond at the end of the timeout.
@@ -19,11 +19,13 @@ pub async fn wait_for(
     nodes: usize,
     check: bool,
     daemon: &DaemonClient,
+    on_wrong_key: impl FnOnce(&ClientError),
 ) -> Result<StatusResponse, ClientError> {
     // A node without a mesh will not get one, so it is not waited for.
     let as_wanted =
         |mesh: &MeshStatus| count_alive(mesh) >= nodes && !(check && first_problem(mesh).is_some());
     let mut last = None;
+    let mut on_wrong_key = Some(on_wrong_key);
     loop {
         let look = daemon
             .status_within(daemon.time_left().min(POLL_TIMEOUT))
@@ -35,6 +37,11 @@ pub async fn wait_for(
             // The last request had less time than usual, so its timeout does not mean that the daemon is down.
             Err(failure @ ClientError::TimedOut { .. }) if over => return last.ok_or(failure),
             Err(failure) if over || !failure.is_transient() => return Err(failure),
+            Err(failure @ ClientError::WrongKey { .. }) => {
+                if let Some(report) = on_wrong_key.take() {
+                    report(&failure);
+                }
+            }
             Err(_) => (),
         }
         tokio::time::sleep(POLL_INTERVAL).await;

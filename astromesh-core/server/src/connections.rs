@@ -7,6 +7,7 @@ use astromesh_core::api::Refusal;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_telemetry::requests::Recorder;
 use maia::key::{ClientToken, KeyId};
+use maia::tokio::Tls;
 use parking_lot::{Mutex, MutexGuard};
 use socket2::SockRef;
 use std::collections::HashMap;
@@ -325,9 +326,14 @@ impl Drop for ActiveRequest {
     }
 }
 
+/// What a caller with a key does at a node without one.
+pub(crate) const MESH_TLS: &str =
+    "opened a TLS connection with the key of a mesh (this node has no key)";
+
 /// Recognises by the first bytes what load balancers and clients often send by mistake.
 fn foreign_protocol(start: &[u8]) -> Option<&'static str> {
     match start {
+        [0x16, 0x03, ..] if Tls::is_member(start) => Some(MESH_TLS),
         [0x16, 0x03, ..] => Some("opened a TLS connection (https://, which needs spec.api.tls)"),
         [b'P', b'R', b'O', b'X', b'Y', b' ', ..] | [b'\r', b'\n', b'\r', b'\n', 0, ..] => {
             Some("sent a header of the PROXY protocol")

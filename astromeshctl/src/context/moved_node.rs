@@ -63,6 +63,7 @@ impl MovedNode {
         let copy = MeshKey::read(&file).map(|keys| MeshKey {
             keys,
             accepts_plain: false,
+            source: file.display().to_string(),
         });
         *key = match copy {
             Ok(copy) if !self.rejects(&copy).await => Ok(Some(copy)),
@@ -92,7 +93,7 @@ impl MovedNode {
         };
         matches!(
             health(Some(key.tls())).await,
-            Err(ClientError::Unreachable { .. })
+            Err(ClientError::Unreachable { .. } | ClientError::WrongKey { .. })
         ) && health(None).await.is_ok()
     }
 }

@@ -1,6 +1,6 @@
 //! The key of the mesh, and where the node has it. The key itself is never in `runtime.yaml`.
 
-use super::layers::{self, Environment, Flags, KEY_FILE, MESH_ENABLED, ROLE};
+use super::layers::{self, Environment, Flags, KEY_FILE, MESH_ENABLED, Origin, ROLE};
 use super::{Api, RuntimeSpec};
 use crate::config::config_file::ConfigFile;
 use crate::config::error::ConfigError;
@@ -9,7 +9,7 @@ use maia::Invalid;
 use maia::key::Keys;
 use maia::tokio::Tls;
 use serde::Deserialize;
-use std::path::Path;
+use std::path::{self, Path};
 
 const KEY: &str = "ASTROMESH_KEY";
 const KEY_FILE_SETTING: &str = "spec.api.key_file";
@@ -21,6 +21,8 @@ pub struct MeshKey {
     pub keys: Keys,
     /// Whether the node also exchanges messages with nodes that have no key.
     pub accepts_plain: bool,
+    /// The absolute path of the file with the keys, or the name of their variable.
+    pub source: String,
 }
 
 /// What a node with a key does with nodes that have none.
@@ -45,16 +47,23 @@ impl MeshKey {
         }
     }
 
-    /// Reads only the key of the daemon that has these flags and this environment; `None` if it has none.
+    /// Reads only the key of the daemon that has these flags and this environment; `None` if it has none. If the variables of a profile hide
+    /// the file of `--invite`, the result is the key of that file, and also accepts nodes without a key.
     ///
     /// # Errors
     /// If the configuration cannot be read, or there is no valid key where it should be.
     pub fn load(flags: &Flags, environment: &Environment) -> Result<Option<Self>, ConfigError> {
         // Every profile has the same key. A shell may have the variables of a mesh, and none for the role of one node.
-        let environment = environment.clone().with(ROLE, "").with(MESH_ENABLED, "");
-        let environment = &environment;
-        let (file, _) = layers::read(flags, environment)?;
-        let api = file.content::<RuntimeSpec>()?.spec.api;
+        let without_profile = environment.clone().with(ROLE, "").with(MESH_ENABLED, "");
+        let (file, origin) = layers::read(flags, &without_profile)?;
+        let mut api = file.content::<RuntimeSpec>()?.spec.api;
+        // A node that this shell starts ignores the file of `--invite`, and has no key. A node of another shell, or the service, has that key.
+        let is_hidden = environment.selects_profile()
+            && flags.config.is_none()
+            && matches!(&origin, Origin::File(path) if environment.own_file() == Some(path.as_path()));
+        if is_hidden && environment.get(KEY).is_none() && environment.get(KEY_FILE).is_none() {
+            api.plain = PlainNodes::Accepted;
+        }
         Self::new(&api, &file, environment)
     }
 
@@ -78,8 +87,16 @@ impl MeshKey {
             }
             (None, None) => None,
         };
+        let source = match (environment.get(KEY), &api.key_file) {
+            (None, Some(file)) => {
+                let file = path::absolute(file).unwrap_or_else(|_| file.clone());
+                file.display().to_string()
+            }
+            _ => KEY.to_owned(),
+        };
         Ok(keys.map(|keys| Self {
             keys,
+            source,
             accepts_plain: api.plain == PlainNodes::Accepted,
         }))
     }

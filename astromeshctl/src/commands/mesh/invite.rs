@@ -6,7 +6,6 @@ use crate::terminal::text::list;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::mesh_of;
-use astromesh_core::api::MemberStatus;
 use astromesh_core::report::mesh_summary::shell_word;
 use astromesh_core::text::one_line;
 use maia::Url;
@@ -38,9 +37,10 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     }
     let seen = daemon.status().await?;
     let mesh = mesh_of(&seen, daemon)?;
-    let keys = context.environment.keys()?;
-    let has_key = |member: &MemberStatus| member.here && !member.keys.is_empty();
-    if keys.is_none() && mesh.members.iter().any(has_key) {
+    let has_key = seen.status.has_mesh_key();
+    // Beside a node without a key, the key of this command belongs to another mesh.
+    let keys = context.environment.keys()?.filter(|_| has_key);
+    if keys.is_none() && has_key {
         return Err(CommandError::Setting {
             name: "ASTROMESH_KEY",
             why: "is not set, and the new node needs the key of this mesh; set it or ASTROMESH_KEY_FILE as on the nodes".to_owned(),

@@ -4,9 +4,10 @@ mod all_views;
 mod overview;
 
 use crate::context::{Context, DEFAULT_TIMEOUT};
-use crate::output::{CommandOutput, CommandResult, Exit};
+use crate::output::{CommandOutput, CommandResult, Exit, print_output};
 use crate::terminal::text::warnings;
 use argh::{ArgsInfo, FromArgs};
+use astromesh_client::error::ClientError;
 use astromesh_client::member_views;
 use astromesh_client::status::{count_alive, first_problem, mesh_of, wait_for};
 use astromesh_core::api::MeshStatus;
@@ -52,7 +53,7 @@ pub(crate) async fn run(options: &Options, context: &Context) -> CommandResult {
     };
     let daemon = &context.client(timeout)?;
     let seen = match options.wait {
-        Some(nodes) => wait_for(nodes, options.check, daemon).await?,
+        Some(nodes) => wait_for(nodes, options.check, daemon, print_obstacle).await?,
         None => daemon.status().await?,
     };
     let mesh = mesh_of(&seen, daemon)?;
@@ -85,6 +86,11 @@ pub(crate) async fn run(options: &Options, context: &Context) -> CommandResult {
         Some(why) => outcome.but(Exit::NotAlive, &why),
         None => outcome,
     })
+}
+
+fn print_obstacle(error: &ClientError) {
+    let remark = format!("astromeshctl: still waiting: {error}");
+    print_output(&CommandOutput::silent().remarking(remark));
 }
 
 /// Returns the error of `--wait`, if too few nodes are alive.
