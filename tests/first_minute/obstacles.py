@@ -9,6 +9,7 @@ You need root, Debian's packages iproute2, iptables and curl, and our programs i
 import os
 import re
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -24,6 +25,7 @@ PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
 ADDRESSES = {"mac": "192.168.1.20", "pc": "192.168.1.30"}
 THIRD = {"box": "192.168.1.40"}
 OLLAMA = ["ollama", "11434", "qwen3:8b", "hello"]
+RUNTIME_CONFIG = "apiVersion: astromesh/v1\nkind: RuntimeConfig\n"
 PATIENCE = 60  # seconds
 AT_A_TIME = 4
 
@@ -69,9 +71,18 @@ class Home:
         self.see(window, "Page: ")
         return window, found[1]
 
-    def stop(self, window):
-        """Ends a program as Ctrl-C does."""
-        os.killpg(window.process.pid, 2)
+    def file(self, machine, name=".astromesh/runtime.yaml"):
+        return self.machines[machine].home / name
+
+    def ctl(self, machine, words, code=0, variables=""):
+        """Runs a command to its end, checks its exit code, and returns what it has printed."""
+        window, found = self.type(machine, f"{variables} ./astromeshctl {words}; echo exit $?", r"exit (\d+)\s")
+        assert int(found[1]) == code, f"`{window.line}` does not exit with {code}:\n{window.text}"
+        return window.text
+
+    def stop(self, window, by=signal.SIGINT):
+        """Ends a program as Ctrl-C does. Python ignores that signal if this test runs in the background."""
+        os.killpg(window.process.pid, by)
         assert window.wait_for(r"$^", time.monotonic() + PATIENCE) is None
 
 
@@ -231,7 +242,181 @@ def a_mesh_is_not_left_by_mistake(home):
     home.type("mac", "rm -r .astromesh && echo done", "done")
     mac, code = home.invite()
     home.stop(pc)
-    home.type("pc", f"./astromeshd --join {code}", "belongs to a mesh with http://192.168.1.20:8000 already. To leave")
+    home.type("pc", f"./astromeshd --join {code}", "belongs to a mesh with http://192.168.1.20:8000 already. To leave.* mesh leave")
+
+
+def expect(text, part):
+    assert part in text, f"{part!r} is not in:\n{text}"
+
+
+@case
+def a_second_join_keeps_the_file(home):
+    _, code = home.invite()
+    pc, _ = home.type("pc", f"./astromeshd --join {code}", "Joined mac")
+    home.stop(pc)
+    file = home.file("pc")
+    shutil.copy(home.file("pc", ".astromesh/mesh.key"), home.file("pc", ".astromesh/my.key"))
+    text = file.read_text().replace("trust_local: true", "trust_local: false # guests").replace("mesh.key", "my.key")
+    text = text.replace("0.0.0.0", ADDRESSES["pc"]) + "  providers: [{name: gpu, base_url: 'http://127.0.0.1:9000/v1'}]\n"
+    file.write_text(text)
+    for flags, expected in [("", text), ("--port 8005", text.replace("port: 8000", "port: 8005"))]:
+        pc, _ = home.type("pc", f"./astromeshd --join {code} {flags}", "Joined mac")
+        home.stop(pc)
+        assert file.read_text() == expected, file.read_text()
+
+
+@case
+def an_invalid_file_stops_a_join(home):
+    _, code = home.invite()
+    file, text = home.file("pc"), RUNTIME_CONFIG + "spec: {provider: []}\n"
+    file.parent.mkdir()
+    file.write_text(text)
+    home.type("pc", f"./astromeshd --join {code}; echo exit $?", r"(?s)unknown key.*exit 1")
+    assert file.read_text() == text and list(file.parent.iterdir()) == [file]
+
+
+@case
+def a_machine_with_its_own_key_file_moves_to_another_mesh(home):
+    mac, code = home.invite()
+    pc, _ = home.type("pc", f"./astromeshd --join {code}", "Joined mac")
+    home.stop(pc)
+    home.stop(mac)
+    shutil.rmtree(home.file("mac", ".astromesh"))
+    file, own_key = home.file("pc"), home.file("pc", ".astromesh/my.key")
+    key = home.file("pc", ".astromesh/mesh.key").rename(own_key).read_text()
+    file.write_text(file.read_text().replace("mesh.key", "my.key"))
+    _, found = home.type("mac", "ASTROMESH_MESH_NAME=other ./astromeshd --invite", r"--join (\S+)\s")
+    # The old mesh is gone, which must not keep the machine from leaving it.
+    pc, _ = home.type("pc", "./astromeshd", "listens on")
+    home.ctl("pc", "mesh leave")
+    home.stop(pc)
+    home.type("pc", f"./astromeshd --join {found[1]}", "Joined mac: 2 machines")
+    assert own_key.read_text() == key
+
+
+@case
+def a_node_names_its_settings(home):
+    def sources(machine):
+        return f"{home.file(machine)}; agents in {home.file(machine, '.astromesh/agents')}"
+
+    mac, code = home.invite()
+    for text in [mac.text, home.ctl("mac", "status")]:
+        expect(text, f"Settings  {sources('mac')}")
+    doctor = home.ctl("mac", "doctor")
+    expect(doctor, sources("mac"))
+    expect(doctor, "nothing is ignored")
+    home.type("pc", "./astromeshd", "listens on")
+    expect(home.ctl("pc", "status"), f"Settings  built-in profile full; agents in {home.file('pc', 'agents')}")
+    home.type("pc", f"./astromeshd --join {code}", re.escape(f"Settings  {sources('pc')}"))
+
+
+@case
+def a_hidden_file_is_named_and_is_no_problem(home):
+    home.stop(home.invite()[0])
+    other = home.file("mac", "project/runtime.yaml")
+    other.parent.mkdir()
+    other.write_text(RUNTIME_CONFIG + "spec: {mesh: {enabled: true}}\n")
+    for line, source in [
+        ("cd project; ../astromeshd", other),
+        ("./astromeshd --config project", other),
+        ("ASTROMESH_MESH_ENABLED=true ./astromeshd", "built-in profile full, because"),
+    ]:
+        mac, _ = home.type("mac", line, "listens on")
+        note = f"{home.file('mac')} is ignored, so its mesh and key do not apply: this node is configured by {source}"
+        expect(mac.text, note)
+        home.ctl("mac", "status --wait 1 --check", variables="ASTROMESH_PLAIN=accepted")
+        expect(home.ctl("mac", "doctor", variables="ASTROMESH_PLAIN=accepted"), note)
+        home.stop(mac)
+    same, _ = home.type("mac", "cd .astromesh; ../astromeshd --check", "is valid")
+    assert "ignored" not in same.text, same.text
+
+
+@case
+def a_hidden_mesh_keeps_its_key(home):
+    home.stop(home.invite()[0])
+    file = home.file("mac", ".astromesh/mesh.key")
+    key = file.read_text()
+    mac, _ = home.type("mac", "ASTROMESH_ROLE=full ./astromeshd --invite", "No model server")
+    assert file.read_text() == key, "the key is replaced"
+    home.type("mac", "ASTROMESH_ROLE=full ./astromeshd --invite", "stop it first")
+    home.stop(mac)
+    _, found = home.type("pc", "./astromeshd --invite", r"--join (\S+)\s")
+    home.type("mac", f"ASTROMESH_ROLE=full ./astromeshd --join {found[1]}", "unset ASTROMESH_ROLE")
+    assert file.read_text() == key, "the key is replaced"
+
+
+@case
+def a_shell_with_a_role_reaches_nodes_with_and_without_the_key(home):
+    role = "ASTROMESH_MESH_ENABLED=true ASTROMESH_ROLE=gateway"
+    mac, _ = home.invite()
+    # Only a caller with the key gets a code.
+    expect(home.ctl("mac", "mesh invite", variables=role), "--join")
+    home.stop(mac)
+    mac, _ = home.type("mac", f"{role} ./astromeshd", "listens on")
+    home.ctl("mac", "mesh status", variables=role)
+    assert "amk1-" not in home.ctl("mac", "mesh invite", variables=role)
+    home.ctl("mac", "mesh status", 3, f"{role} ASTROMESH_KEY_FILE=.astromesh/mesh.key")
+    home.stop(mac)
+    assert "TLS" not in mac.text, mac.text
+
+
+@case
+def a_wrong_key_is_named_while_a_command_waits(home):
+    home.stop(home.invite()[0])
+    source = f"this command uses the key in {home.file('mac', '.astromesh/mesh.key')}"
+    for key, cause in [("", "it has no key"), ("$(./astromeshctl key new)", "another key")]:
+        mac, _ = home.type("mac", f"ASTROMESH_KEY={key} ASTROMESH_MESH_ENABLED=true ./astromeshd", "listens on")
+        expect(home.ctl("mac", "status", 3), source)
+        waiting, _ = home.type("mac", "./astromeshctl status --wait 1 --timeout 600", f"{cause}.*{re.escape(source)}")
+        home.stop(mac)
+    home.type("mac", "./astromeshd", "listens on")
+    home.see(waiting, "1 alive")
+
+
+@case
+def a_second_invite_advises_a_code_only_if_the_node_can_make_one(home):
+    home.invite()
+    home.type("mac", "./astromeshd --invite", "astromeshctl mesh invite shows a code")
+    home.type("pc", "ASTROMESH_MESH_ENABLED=true ./astromeshd", "listens on")
+    home.type("pc", "./astromeshd --invite", "has no mesh with a key: stop it first")
+
+
+@case
+def a_found_server_says_if_it_is_not_shared(home):
+    start = "ASTROMESH_MESH_ENABLED=true ASTROMESH_FIND_SERVERS=true ./astromeshd"
+    for machine in ADDRESSES:
+        home.serve_models(machine, *OLLAMA)
+    home.type("pc", f"OLLAMA_HOST=127.0.0.1 {start}", r"Found Ollama on port 11434: 1 model\s")
+    _, found = home.type("mac", start, r"Found Ollama.*\n")
+    expect(found[0], "not shared with other machines")
+    home.type("mac", "until ./astromeshctl doctor | grep found; do sleep 0.2; done", "not shared without a key")
+    home.type("pc", "./astromeshctl --url http://192.168.1.20:8000 run qwen3:8b hi", "no provider has a model")
+
+
+@case
+def an_error_names_the_machine_of_the_server(home):
+    server = home.serve_models("mac", *OLLAMA)
+    _, found = home.type("mac", "OLLAMA_HOST=127.0.0.1 ./astromeshd --invite", r"--join (\S+)\s")
+    home.type("pc", f"./astromeshd --join {found[1]}", "Joined mac: 2 machines, 1 model")
+    home.stop(server, signal.SIGTERM)
+    expect(home.ctl("pc", "run qwen3:8b hi", 1), "(mac/ollama ")
+
+
+@case
+def only_an_agent_with_a_provider_stays_with_it(home):
+    first, _ = [home.serve_models("mac", "vllm", port, "fox", f"from-{port}") for port in [9001, 9002]]
+    providers = ", ".join(f"{{name: gpu-{n}, base_url: 'http://127.0.0.1:900{n}/v1'}}" for n in [1, 2])
+    home.file("mac", "runtime.yaml").write_text(RUNTIME_CONFIG + f"spec: {{providers: [{providers}]}}\n")
+    home.file("mac", "agents").mkdir()
+    for name, provider in [("free", ""), ("bound", "provider: gpu-1, "), ("mistyped", "provider: gpu1, ")]:
+        start = f"apiVersion: astromesh/v1\nkind: Agent\nmetadata: {{name: {name}}}\n"
+        home.file("mac", f"agents/{name}.agent.yaml").write_text(start + f"spec:\n  model:\n    primary: {{{provider}model: fox}}\n")
+    home.type("mac", "./astromeshd", "listens on")
+    expect(home.ctl("mac", "run bound hi"), "from-9001")
+    home.stop(first, signal.SIGTERM)
+    home.ctl("mac", "run bound hi", 1)
+    expect(home.ctl("mac", "run free hi"), "from-9002")
+    expect(home.ctl("mac", "run mistyped hi", 1), "providers with that model: gpu-1 and gpu-2")
 
 
 def plug(home, machine, cable, *, unplug):
