@@ -49,8 +49,8 @@ x-worker: &worker
   environment: &worker-environment
     <<: *mesh
     ASTROMESH_ROLE: worker
-    ASTROMESH_LOG: info,astromeshd::mesh=debug
-    ASTROMESH_LOG_FORMAT: json
+    ASTROMESH_LOG: ${ASTROMESH_LOG:-info,astromeshd::mesh=debug}
+    ASTROMESH_LOG_FORMAT: ${ASTROMESH_LOG_FORMAT:-json}
     ASTROMESH_SEEDS: http://gateway:8000
     OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT-http://otel-collector:4318}
     # Without ASTROMESH_NODE_NAME, each worker is named after the host name of its container.
@@ -65,8 +65,8 @@ services:
     environment:
       <<: *mesh
       ASTROMESH_ROLE: gateway
-      ASTROMESH_LOG: info,astromeshd::mesh=debug
-      ASTROMESH_LOG_FORMAT: json
+      ASTROMESH_LOG: ${ASTROMESH_LOG:-info,astromeshd::mesh=debug}
+      ASTROMESH_LOG_FORMAT: ${ASTROMESH_LOG_FORMAT:-json}
       ASTROMESH_NODE_NAME: gateway
       OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT-http://otel-collector:4318}
     # For this machine only. ASTROMESH_PUBLISH=0.0.0.0:8000 opens the port to every host that can reach this machine: each of
@@ -98,8 +98,8 @@ services:
     environment:
       <<: *mesh
       ASTROMESH_ROLE: inference
-      ASTROMESH_LOG: info,astromeshd::mesh=debug
-      ASTROMESH_LOG_FORMAT: json
+      ASTROMESH_LOG: ${ASTROMESH_LOG:-info,astromeshd::mesh=debug}
+      ASTROMESH_LOG_FORMAT: ${ASTROMESH_LOG_FORMAT:-json}
       ASTROMESH_NODE_NAME: inference
       OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT-http://otel-collector:4318}
       ASTROMESH_SEEDS: http://gateway:8000

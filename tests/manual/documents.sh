@@ -69,6 +69,16 @@ for variable in $variables; do
     [[ $variable == ASTROMESH_ETC || $table == *"\`$variable\`"* ]] || report_error "docs/reference/variables.md lacks $variable"
 done
 
+# The nodes of each recipe get the variables that the table promises, and no service replaces one with a fixed value.
+passed_on=$(grep -F '**Recipes**' <<<"$table" | grep -oE 'ASTROMESH_[A-Z_]+')
+for recipe in recipes/{single-node,mesh-3node,mesh-gpu,dev-full,pairs}.yml; do
+    for variable in $passed_on; do
+        if ! lines=$(grep -E "^ +$variable:" "$recipe") || grep -qvF "\${$variable:-" <<<"$lines"; then
+            report_error "$recipe: a node does not get $variable, against docs/reference/variables.md"
+        fi
+    done
+done
+
 for target in $(git grep -hE 'const [A-Z]+: &str = "astromeshd::' -- '*/src/*.rs' | cut -d '"' -f 2 | sort -u); do
     grep -qF "\`$target\`" docs/reference/logs.md || report_error "docs/reference/logs.md lacks the target $target"
 done
