@@ -284,7 +284,7 @@ impl Cluster {
             .await?)
     }
 
-    /// Prints an answer as it arrives, and kills the node that sends it.
+    /// Prints an answer as it arrives, kills the node that sends it, and starts that node again.
     async fn kill_while_talking(&mut self) -> Outcome<()> {
         say!(
             "\nA model answers through the gateway, word by word. Its node is killed in the middle of a sentence:\n"
@@ -327,7 +327,10 @@ impl Cluster {
         }
         say!("");
         match killed {
-            Some((name, port)) => self.start_node("inference", &name, port).await,
+            Some((name, port)) => {
+                say!("\nThe example restarts {name}, which joins the mesh again.");
+                self.start_node("inference", &name, port).await
+            }
             None => Ok(()),
         }
     }

@@ -36,9 +36,18 @@ async fn read_after(output: &mut Output, text: &str) -> String {
 async fn the_first_instance_leads_and_the_second_joins_at_the_printed_address() {
     let (_first, mut first_output) = start(None);
     read_after(&mut first_output, "I lead in term").await;
+    // The claim is repeated, so a reader sees when it ends.
+    read_after(&mut first_output, "I lead in term").await;
     let address = read_after(&mut first_output, "members: ").await;
     let (_second, mut second_output) = start(Some(&address));
     read_after(&mut second_output, &address).await;
+}
+
+#[tokio::test]
+async fn a_wrong_seed_is_named() {
+    let seed = format!("http://127.0.0.1:{}", lab::free_port(&["127.0.0.1"]));
+    let (_process, mut output) = start(Some(&seed));
+    read_after(&mut output, &format!("cannot join through {seed}")).await;
 }
 
 #[test]
