@@ -16,6 +16,8 @@ part_tests() {
     step 'container entrypoint' tests/containers/entrypoint.sh
     step 'monitoring' tests/monitoring/run
     step 'documents' tests/manual/documents.sh
+    step 'one installation through the guides' optional 'one installation through the guides: this needs namespaces, iproute2 and nginx' \
+        tests/manual/run --journey
     step 'the commands of the examples' tests/manual/guide.sh
     step 'the outputs in the manual' optional 'the outputs in the manual: this needs namespaces, iproute2 and nginx' tests/manual/run
     step 'random runs' cargo run --locked --release -q -p soak -- --runs 20 --events 100000

@@ -73,16 +73,25 @@ two_machines_with_caches() {
 three_voters() {
     # shellcheck disable=SC2034 # for `block`
     pages=("$root/docs/concepts/leader.md")
-    block yaml 'kind: RuntimeConfig' >runtime.yaml
-    local number leader
+    printf 'apiVersion: astromesh/v1\nkind: RuntimeConfig\nspec:\n%s\n' "$(block yaml expected_nodes)" >runtime.yaml
+    local number
     for number in 0 1 2; do
         node "node-$number" full "127.0.0.1:800$number"
         echo $! >"node-$number.pid"
     done
     wait_for_nodes 3
-    # By then, the node with the greatest id has taken over, and all nodes vote.
-    sleep 20
-    until leader=$(astromeshctl mesh status | grep -oP '^Leader +\Knode-\d'); do sleep 0.2; done
+    eventually python3 "$root/tests/manual/settled_election.py" 8000 8001 8002
+    until leader=$(leader_name); do sleep 0.2; done
     cp "$leader.pid" leader.pid
     export ASTROMESH_URL=http://127.0.0.1:800$(((${leader#node-} + 1) % 3))
+    # shellcheck disable=SC2034 # for `kill`
+    after_kill=has_another_leader
+}
+
+leader_name() {
+    astromeshctl mesh status | grep -oP '^Leader +\Knode-\d'
+}
+
+has_another_leader() {
+    leader_name | grep -vx "$leader"
 }

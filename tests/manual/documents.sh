@@ -106,12 +106,15 @@ trap 'rm -r "$folder"' EXIT
 daemon=target/debug/astromeshd
 configurations=0
 if [[ -x $daemon ]]; then
-    # Writes each complete YAML file in the documents to a new folder, as runtime.yaml or as agents/example.agent.yaml.
+    # Writes each complete YAML file in the documents to a new folder, as runtime.yaml or as agents/example.agent.yaml. A fragment
+    # with providers or settings of the mesh becomes such a file.
     awk -v folder="$folder" '
         /^```yaml/ { path = folder "/" ++number; inside = 1; text = ""; next }
         /^```/ && inside {
             inside = 0
             runtime = "apiVersion: astromesh/v1\nkind: RuntimeConfig\n"
+            if (text ~ /^  (providers|mesh):/) text = runtime "spec:\n" text
+            gsub("/home/USER/maia", folder, text)
             if (text !~ /kind: (Agent|RuntimeConfig)/) next
             system("mkdir -p " path "/agents")
             if (text ~ /kind: Agent/) printf "%s", text > (path "/agents/example.agent.yaml")
@@ -123,7 +126,8 @@ if [[ -x $daemon ]]; then
     install -m 600 tests/released/0.1.7/home/.astromesh/mesh.key "$folder/mesh.key"
     for configuration in "$folder"/*/; do
         configurations=$((configurations + 1))
-        env -i -C "$folder" "$PWD/$daemon" --config "$configuration" --check >/dev/null || report_error "a configuration in the documents is not valid"
+        env -i PAID_API_KEY=invented "$daemon" --config "$configuration" --check >/dev/null ||
+            report_error "a configuration in the documents is not valid"
     done
 else
     not_run "configurations in the documents, because there is no $daemon"

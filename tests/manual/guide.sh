@@ -91,7 +91,7 @@ a_killed_leader_is_replaced() {
     extract sh 'for port in' >start.sh
     # shellcheck source=/dev/null
     source start.sh &>log
-    within 30 the_greatest_id_leads
+    within 30 python3 "$root/tests/manual/settled_election.py" "${free[@]:1:3}"
     local leader successor
     leader=$(leader_at "${free[1]}")
     extract sh 'kill -9' | sed -E "s/[0-9]+\$/${leader#pid-}/" >kill.sh
@@ -108,18 +108,6 @@ a_killed_leader_is_replaced() {
 # leader_at PORT: prints the name of the leader, as this node sees it.
 leader_at() {
     astromeshctl --url "http://127.0.0.1:$1" mesh status | sed -nE 's/^Leader +([^,]+),.*/\1/p'
-}
-
-# Whether the election has settled: no node will replace the leader any more.
-the_greatest_id_leads() {
-    local port
-    for port in "${free[@]:1:3}"; do
-        curl -sf "http://127.0.0.1:$port/v1/mesh/state" | python3 -c '
-import json, sys
-state = json.load(sys.stdin)
-ids = [node["node_id"] for node in state["nodes"]]
-sys.exit(len(ids) != 3 or state["leader_id"] != max(ids))' || return
-    done
 }
 
 both_name_a_leader_after_line() {

@@ -2,7 +2,9 @@
 
 import re
 from dataclasses import dataclass
+from pathlib import Path
 
+ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 # A command may continue after a backslash. Its output reaches to the next command.
 COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
@@ -34,6 +36,27 @@ def read_page(path):
         elif name := FILE_NAME.match(block[2]):
             steps.append(File(name[1], block[2]))
     return steps
+
+
+def find_block(name, pattern):
+    """Returns the only block of the page that matches the pattern."""
+    return only_match(name, pattern, [block[2] for block in BLOCK.finditer((ROOT / name).read_text())])
+
+
+def find_command(name, pattern):
+    """Returns the only command of the page that matches the pattern, without its comment."""
+    commands = [step.text for step in read_page(ROOT / name) if isinstance(step, Command)]
+    for block in BLOCK.finditer((ROOT / name).read_text()):
+        if block[1] == "sh":
+            commands += [line.partition(" # ")[0].strip() for line in block[2].splitlines()]
+    return only_match(name, pattern, commands)
+
+
+def only_match(name, pattern, texts):
+    found = [text for text in texts if re.search(pattern, text)]
+    if len(found) != 1:
+        raise LookupError(f"{name} has {len(found)} places that match {pattern!r}, instead of one")
+    return found[0]
 
 
 def write_outputs(path, outputs):

@@ -9,15 +9,11 @@ used_blocks=/dev/null
 # set_scene PAGE
 set_scene() {
     set -e
-    hostname desk
-    # A node that is installed on this machine must not lend its configuration or its key.
-    local folder
-    for folder in /etc/astromesh /var/lib/astromesh; do
-        [[ ! -d $folder ]] || mount -t tmpfs none "$folder"
-    done
+    become_machine desk
     ln -s "$root/target" target
     case ${1#docs/} in
-        README.md | guides/install.md | MAIA_GUIDE.md | operations/keys.md | reference/configuration.md) ;;
+        README.md | guides/install.md | MAIA_GUIDE.md | operations/keys.md) ;;
+        reference/configuration.md) machine_that_invites ;;
         guides/containers.md) compose_recipe ;;
         guides/kubernetes.md) pods ;;
         guides/examples.md) local_cluster ;;
@@ -35,6 +31,22 @@ set_scene() {
         *) tutorial_mesh ;;
     esac
     set +e
+}
+
+# become_machine NAME: a node that is installed on the real machine must not lend its configuration or its key, and `--invite` must
+# leave no file there.
+become_machine() {
+    hostname "$1"
+    [[ ! -d /etc/astromesh ]] || mount -t tmpfs none /etc/astromesh
+    if mkdir -p /var/lib/astromesh 2>/dev/null; then mount -t tmpfs none /var/lib/astromesh; fi
+}
+
+# A reader types the next command only when a killed process is gone, and what the page announces has happened.
+kill() {
+    builtin kill "$@" || return
+    [[ $1 == -9 ]] || return 0
+    wait "$2" 2>/dev/null
+    eventually "${after_kill:-true}"
 }
 
 # Stands in for `cargo run --example NAME` and `cargo run -q --bin NAME -- ARGUMENT...`, with the programs that are already built.
@@ -162,6 +174,12 @@ machine_at_home() {
     ollama 11434 qwen3:8b
 }
 
+machine_that_invites() {
+    machine_at_home
+    astromeshd --invite &>node.log &
+    wait_for_nodes 1
+}
+
 three_machines_and_static_peers() {
     pages=("$root/docs/guides/several-machines.md")
     # The page saves another runtime.yaml, for the gateway of the static peers.
@@ -188,8 +206,10 @@ two_vllm_machines() {
     pages=("$root/docs/guides/vllm.md")
     python3 "$root/tests/lab/model_server.py" --kind vllm --answer 'The capital of Portugal is Lisbon.' 9000 qwen3-8b &>/dev/null &
     eventually curl -sf http://127.0.0.1:9000/v1/models
+    mkdir maia
+    cd maia || return
     block sh 'key new' | bash
-    block yaml 'kind: RuntimeConfig' >runtime.yaml
+    block yaml 'kind: RuntimeConfig' | sed "s#/home/USER#$HOME#" >runtime.yaml
     add_addresses 10.0.0.{1,2}
     local number
     for number in 1 2; do

@@ -23,10 +23,13 @@ done
 class Terminal:
     """Its processes end with the namespace of the page."""
 
-    def __init__(self, variables):
+    def __init__(self, variables, prefix=()):
+        """`prefix` is a command that starts the shell on another machine."""
+        self.home = variables["HOME"]
         variables = {"LANG": "C.UTF-8", "NO_COLOR": "1", "TZ": "UTC", **variables}
         pipe = subprocess.PIPE
-        self.shell = subprocess.Popen(["bash", "-c", SHELL], env=variables, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, bufsize=0)
+        command = [*prefix, "bash", "-c", SHELL]
+        self.shell = subprocess.Popen(command, env=variables, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, bufsize=0)
 
     def run(self, command, until=None):
         """Returns the exit code and the output. With `until`, the command goes on running after it has printed that text."""
@@ -43,7 +46,7 @@ class Terminal:
             elif ready:
                 status = int(self.shell.stdout.readline())
             elif is_done:
-                return status, as_displayed(output.decode())
+                return status, as_displayed(output.decode()).replace(self.home, "/home/USER")
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{command} has not ended within {TIMEOUT} s:\n{output.decode()}")
 

@@ -15,7 +15,7 @@ PLACEHOLDERS = [
     (r"^\d+ of \d+ answered.*\n", ""),
     # The leader has the greatest of some random ids.
     (r"(?<=^Leader) +\S+", " NODE"),
-    (r"(?<=have elected )\S+", "NODE"),
+    (r"(?<=have elected )\S+|(?<=^The example restarts )\S+", "NODE"),
     (r"^[*>]+ |, > this node", ""),
     # Of two equal nodes, either one may get a request.
     (r'(?<="node":")worker-\d|(?<=answered by )worker-\d|^(worker-\d|desk|mini)(?= ran it)', "NODE"),
