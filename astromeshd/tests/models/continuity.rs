@@ -2,6 +2,7 @@
 //! ones.
 
 mod complete_answers;
+mod refusals;
 mod restarts;
 
 use crate::support::provider_node::{node, node_with};

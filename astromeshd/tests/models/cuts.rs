@@ -1,5 +1,5 @@
 //! Cuts each form of streamed answer at each place, in each way. One check judges all: the client assembles what it would have without
-//! the fault, or it gets an error that the manual announces.
+//! the fault, or it gets an error that the manual announces. After output, a refusal of the content must be such an error.
 //!
 //! `EXHAUSTIVE=1 cargo test --test astromeshd cuts:: -- --nocapture` runs all cuts, and prints the result of each.
 
@@ -7,16 +7,16 @@ mod client;
 mod forms;
 
 use crate::support::provider_node::node;
-use crate::support::{PATIENCE, TestNode, eventually, open, settle};
+use crate::support::{PATIENCE, Reports, TestNode, eventually, open, settle};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::row::Tokens;
 use astromesh_core::random;
 use astromeshd::Daemon;
 use client::Assembled;
-use forms::{ACTING_TOOLS, Form};
+use forms::{ACTING_TOOLS, Form, SIGNED};
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
-use lab::servers::known_text::{Fault, Kind, KnownText, Place, THOUGHTS};
+use lab::servers::known_text::{Fault, Kind, KnownText, Place, Refusal, TEXT, THOUGHTS};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -38,7 +38,7 @@ struct Cut<'a> {
     fault: Fault,
 }
 
-fn cuts_of<'a>(form: &'a Form, events: &'a [String]) -> Vec<Cut<'a>> {
+fn failures_of<'a>(form: &'a Form, events: &'a [String]) -> Vec<Cut<'a>> {
     let mut places = vec![Place::BeforeHead, Place::After(0)];
     places.extend(
         (0..events.len()).flat_map(|index| [Place::Inside(index), Place::After(index + 1)]),
@@ -56,8 +56,10 @@ fn cuts_of<'a>(form: &'a Form, events: &'a [String]) -> Vec<Cut<'a>> {
                 Fault::Closed | Fault::NodeDies => true,
                 // A stream without text is complete when its body ends.
                 Fault::Ended => place != Place::BeforeHead && form.api.text().is_some(),
-                Fault::Error => !matches!(place, Place::Inside(_)),
-                Fault::ErrorInChunk => matches!(place, Place::After(1..)),
+                Fault::Error | Fault::Refusal(_) => !matches!(place, Place::Inside(_)),
+                Fault::ErrorInChunk | Fault::RefusalInChunk(_) => {
+                    matches!(place, Place::After(1..))
+                }
             };
             if exists {
                 cuts.push(Cut {
@@ -72,7 +74,46 @@ fn cuts_of<'a>(form: &'a Form, events: &'a [String]) -> Vec<Cut<'a>> {
     cuts
 }
 
+/// A guardrail refuses each form of request. The other refusals differ only in their event, so they take one form for each kind of output.
+fn refusals_of<'a>(form: &'a Form, events: &'a [String]) -> Vec<Cut<'a>> {
+    let refusals = match form.name {
+        // The servers that refuse in a stream have only the APIs of OpenAI and Anthropic.
+        _ if form.api.text().is_none() || !form.api.path().starts_with("/v1/") => Vec::new(),
+        "plain" | "thoughts" | "tool call" => [
+            &Refusal::OF_CONTENT[..],
+            &Refusal::OF_SIZE,
+            &Refusal::UNCLEAR,
+        ]
+        .concat(),
+        _ => vec![Refusal::Guardrail],
+    };
+    // No client reads on after `[DONE]`.
+    let read = events.iter().filter(|it| !it.contains("[DONE]")).count();
+    let mut cuts = Vec::new();
+    for refusal in refusals {
+        for (fault, first) in [
+            (Fault::Refusal(refusal), 0),
+            (Fault::RefusalInChunk(refusal), 1),
+        ] {
+            cuts.extend((first..=read).map(|count| Cut {
+                form,
+                events,
+                place: Place::After(count),
+                fault,
+            }));
+        }
+    }
+    cuts
+}
+
 impl Cut<'_> {
+    fn refusal(&self) -> Option<Refusal> {
+        match self.fault {
+            Fault::Refusal(refusal) | Fault::RefusalInChunk(refusal) => Some(refusal),
+            _ => None,
+        }
+    }
+
     fn name(&self) -> String {
         format!(
             "{:?} | {} | {:?} | {:?}",
@@ -89,6 +130,11 @@ impl Cut<'_> {
             Place::After(count) | Place::Inside(count) => count,
         };
         Assembled::of(self.form.api, &self.events[..count].concat())
+    }
+
+    /// Whether the first word is in one chunk with an error, so that the node drops both.
+    fn loses_first_word(&self) -> bool {
+        self.fault == Fault::ErrorInChunk && self.sent().choices[&0].text == TEXT[0]
     }
 
     async fn ask(&self, model: &KnownText, node: &Daemon) -> Assembled {
@@ -112,6 +158,11 @@ impl Cut<'_> {
         }
         let mut got = Assembled::of(self.form.api, &stream);
         got.error = got.error.or(error);
+        if self.refusal().is_some() {
+            let id = response.headers()["x-request-id"].to_str().unwrap();
+            let list = node.get_json(&format!("/v1/mesh/requests?id={id}")).await;
+            got.recorded = list["requests"][0]["outcome"].clone();
+        }
         got
     }
 
@@ -133,7 +184,41 @@ impl Cut<'_> {
         if !(1..=max_runs).contains(&runs.len()) {
             return Err(format!("{} runs: {got:?}", runs.len()));
         }
+        if let Some(refusal) = self.refusal() {
+            let is_recorded = match got.error {
+                Some(_) => got.recorded == "refused" || got.recorded == "failed",
+                None => got.recorded == "success",
+            };
+            if !is_recorded {
+                return Err(format!("other record: {got:?}"));
+            }
+            if form.api == ModelApi::Responses && got.error.is_some() && !got.has_failed_response {
+                return Err(format!("no response.failed: {got:?}"));
+            }
+            if Refusal::OF_CONTENT.contains(&refusal) && (has_begun || !sent.thoughts.is_empty()) {
+                if !got
+                    .error
+                    .as_ref()
+                    .is_some_and(|it| it.contains(refusal.message()))
+                {
+                    return Err(format!("hidden refusal: {got:?}"));
+                }
+                if runs.len() > 1 || got.choices != sent.choices || !got.misplaced.is_empty() {
+                    return Err(format!("more than the refused run: {got:?}"));
+                }
+                return Ok("error: refused".to_owned());
+            }
+        }
+        if !got.signature.is_empty() && got.signature != got.thoughts && got.error.is_none() {
+            return Err(format!("joined signed thoughts: {got:?}"));
+        }
         if let Some(error) = &got.error {
+            if form.name == SIGNED
+                && !sent.thoughts.is_empty()
+                && (!has_begun || self.loses_first_word())
+            {
+                return Ok(format!("error: {SIGNED}"));
+            }
             let obstacle = form.obstacle.filter(|_| has_begun || may_have_acted);
             return match obstacle.or(has_call.then_some("a tool call has begun")) {
                 Some(obstacle) if !is_finished => Ok(format!("error: {obstacle}")),
@@ -241,7 +326,7 @@ async fn run_with_death(model: &Arc<KnownText>, cuts: &[Cut<'_>]) -> Vec<Assembl
     clippy::print_stdout,
     reason = "the lists of two versions can be compared"
 )]
-async fn sweep(kind: Kind) {
+async fn sweep(kind: Kind, cuts_of: for<'a> fn(&'a Form, &'a [String]) -> Vec<Cut<'a>>) {
     lab::seed_nodes();
     let (model, forms) = (KnownText::new(kind), forms::of_server(kind));
     let events = forms
@@ -307,30 +392,40 @@ async fn sweep(kind: Kind) {
 
 #[tokio::test(start_paused = true)]
 async fn each_cut_at_llama_cpp() {
-    Box::pin(sweep(Kind::LlamaCpp)).await;
+    Box::pin(sweep(Kind::LlamaCpp, failures_of)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_cut_at_ollama() {
-    Box::pin(sweep(Kind::Ollama)).await;
+    Box::pin(sweep(Kind::Ollama, failures_of)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_cut_at_an_imported_model_of_ollama() {
-    Box::pin(sweep(Kind::OllamaImported)).await;
+    Box::pin(sweep(Kind::OllamaImported, failures_of)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_cut_at_vllm() {
-    Box::pin(sweep(Kind::Vllm)).await;
+    Box::pin(sweep(Kind::Vllm, failures_of)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_cut_at_sglang() {
-    Box::pin(sweep(Kind::Sglang)).await;
+    Box::pin(sweep(Kind::Sglang, failures_of)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_cut_at_another_program() {
-    Box::pin(sweep(Kind::Other)).await;
+    Box::pin(sweep(Kind::Other, failures_of)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_refusal_at_llama_cpp() {
+    Box::pin(sweep(Kind::LlamaCpp, refusals_of)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_refusal_at_another_program() {
+    Box::pin(sweep(Kind::Other, refusals_of)).await;
 }

@@ -251,3 +251,22 @@ async fn llama_cpp_offers_only_the_models_that_it_has_downloaded() {
     assert_eq!(offered, ["loaded", "sleeping", "unloaded"]);
     assert_eq!(described["unloaded"], json!(["sleeping", "unloaded"]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn usage_that_the_client_has_not_asked_for_is_removed_after_any_field() {
+    let server = Mock::with(&["m"]).await;
+    let node = node(&[provider("a", &server)], &[]).await;
+    let word = json!({"choices": [{"delta": {"content": "One"}, "finish_reason": "stop"}]});
+    let usage = json!({"choices": [], "usage": {"total_tokens": 2}});
+    for field in ["", "id: 1\n", "event: message\n", ": alive\n"] {
+        for last in ["\n\ndata: [DONE]\n\n", ""] {
+            let events = format!("{field}data: {word}\n\n{field}data: {usage}{last}");
+            server.respond_with(vec![stream(), part(&events), end()]);
+            let got = read(ask(&node, &json!({})).await).await;
+            assert!(
+                got.all.contains("One") && !got.all.contains("usage"),
+                "{got:?}"
+            );
+        }
+    }
+}

@@ -3,15 +3,17 @@
 use super::complete_answers::{event, mesh_of, plain_provider};
 use super::{Got, ask, last, provider, read, rest, text};
 use crate::support::provider_node::node;
-use crate::support::{QUICK, TestNode, open, settle};
+use crate::support::{QUICK, TestNode, member, open, settle};
+use astromeshd::Daemon;
 use lab::servers::raw::{Mock, ReceivedRequest, Responder, Step, answer, end, part, stream};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::sleep;
 
 #[derive(Debug)]
-struct Runs {
+pub(super) struct Runs {
     /// The steps of each run, on whichever server it is. The last ones repeat.
     steps: Vec<Vec<Step>>,
     /// The server of each run so far.
@@ -19,11 +21,15 @@ struct Runs {
 }
 
 impl Runs {
-    fn new(steps: Vec<Vec<Step>>) -> Arc<Self> {
+    pub(super) fn new(steps: Vec<Vec<Step>>) -> Arc<Self> {
         Arc::new(Self {
             steps,
             hosts: Mutex::default(),
         })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.hosts.lock().unwrap().len()
     }
 }
 
@@ -38,7 +44,7 @@ impl Responder for Runs {
     }
 }
 
-fn broken(events: &[Step]) -> Vec<Step> {
+pub(super) fn broken(events: &[Step]) -> Vec<Step> {
     [
         &[stream()],
         events,
@@ -48,7 +54,7 @@ fn broken(events: &[Step]) -> Vec<Step> {
 }
 
 /// What a client gets from the only server, with a limit of one token.
-async fn ask_only_server(
+pub(super) async fn ask_only_server(
     path: &str,
     provider: fn(&str, &Mock) -> String,
     runs: Vec<Vec<Step>>,
@@ -275,4 +281,94 @@ async fn a_response_that_begins_again_ends_with_the_id_under_which_it_is_stored(
     let runs = vec![broken(&[response("response.created", "failed")]), second];
     let got = ask_only_server("/v1/responses", plain_provider, runs).await;
     assert!(got.all.contains(r#""id":"stored""#), "{got:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn thoughts_of_two_runs_never_get_one_signature() {
+    let chat = |detail| json!({"choices": [{"delta": {"reasoning": "Hm", "reasoning_details": [detail]}}]});
+    let delta = |delta| json!({"type": "content_block_delta", "index": 0, "delta": delta});
+    let item = |kind, secret| json!({"type": kind, "item": {"type": "reasoning", "encrypted_content": secret}});
+    for (path, thoughts, signature) in [
+        (
+            super::CHAT,
+            vec![chat(json!({"text": "Hm"}))],
+            chat(json!({"signature": "SEAL"})),
+        ),
+        (
+            "/v1/messages",
+            vec![
+                json!({"type": "content_block_start", "index": 0, "content_block": {"type": "thinking", "signature": ""}}),
+                delta(json!({"thinking": "Hm"})),
+            ],
+            delta(json!({"signature": "SEAL"})),
+        ),
+        (
+            "/v1/responses",
+            vec![
+                item("response.output_item.added", "gAAA"),
+                json!({"type": "response.reasoning_summary_text.delta", "delta": "Hm"}),
+            ],
+            item("response.output_item.done", "SEAL"),
+        ),
+    ] {
+        let thoughts: Vec<_> = thoughts.iter().map(event).collect();
+        let second = [&[stream()], &thoughts[..], &[event(&signature), end()]].concat();
+        for settings in [plain_provider, provider] {
+            let got =
+                ask_only_server(path, settings, vec![broken(&thoughts), second.clone()]).await;
+            assert!(
+                got.all.contains("broke off") && !got.all.contains("SEAL"),
+                "{got:?}"
+            );
+        }
+    }
+}
+
+async fn worker(provider: &str, gateway: &Daemon) -> Daemon {
+    TestNode::new("desk")
+        .mesh(QUICK)
+        .seed(gateway)
+        .services("inference: true")
+        .provider(provider)
+        .limits("stop_timeout: 8s")
+        .start()
+        .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn thoughts_outlast_an_orderly_restart_of_the_only_node_unless_they_are_paid() {
+    for continues in [false, true] {
+        let thought = super::event("a", &json!({"reasoning_content": "Hm"}));
+        let runs = Runs::new(vec![vec![stream(), thought, Step::Hang], rest()]);
+        let server = Mock::with(&["m"]).await;
+        server.respond_by(runs.clone());
+        let settings = if continues { provider } else { plain_provider };
+        let gateway = member("gateway", &[], "inference: false").await;
+        let desk = worker(&settings("p", &server), &gateway).await;
+        settle(&[&gateway, &desk]).await;
+        let answer = ask(&gateway, &json!({})).await;
+        let restart = async {
+            desk.stop().await;
+            sleep(Duration::from_secs(6)).await;
+            worker(&settings("p", &server), &gateway).await
+        };
+        let (got, _desk) = tokio::join!(read(answer), Box::pin(restart));
+        let expected = (continues, 1 + usize::from(continues));
+        assert_eq!((got.is_complete, runs.count()), expected, "{got:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_former_member_with_the_model_causes_no_request_to_a_paid_service() {
+    let silence = Step::Wait(Duration::from_secs(28));
+    let runs = Runs::new(vec![broken(&[silence]), rest()]);
+    let (paid, own) = (Mock::with(&["m"]).await, Mock::with(&["m"]).await);
+    paid.respond_by(runs.clone());
+    let nodes = mesh_of(&[&paid]).await;
+    let desk = worker(&provider("p", &own), &nodes[0]).await;
+    settle(&[&nodes[0], &nodes[1], &desk]).await;
+    desk.stop().await;
+    sleep(Duration::from_secs(5)).await;
+    let got = read(ask(&nodes[0], &json!({})).await).await;
+    assert_eq!((got.is_complete, runs.count()), (false, 1), "{got:?}");
 }

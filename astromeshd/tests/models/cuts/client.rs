@@ -21,9 +21,14 @@ pub(super) struct Choice {
 pub(super) struct Assembled {
     pub(super) choices: BTreeMap<u64, Choice>,
     pub(super) thoughts: String,
+    pub(super) signature: String,
     pub(super) output_tokens: Option<u64>,
     /// The error that its SDK raises.
     pub(super) error: Option<String>,
+    /// Whether the last event is `response.failed`.
+    pub(super) has_failed_response: bool,
+    /// The outcome in the record of the request, if the sweep has asked for it.
+    pub(super) recorded: Value,
     /// The events that break the rules of the API.
     pub(super) misplaced: Vec<String>,
     pub(super) ids: BTreeSet<String>,
@@ -47,10 +52,14 @@ impl Assembled {
                 line.strip_prefix("data: ")
             }
         });
+        let last = data.clone().next_back().unwrap_or_default();
+        this.has_failed_response = last.contains("\"response.failed\"");
         for (number, data) in data.take_while(|data| *data != "[DONE]").enumerate() {
             let event: Value = serde_json::from_str(data).unwrap_or_default();
-            if !event["error"].is_null() {
-                this.error = Some(event["error"].to_string());
+            if !event["error"].is_null()
+                || matches!(text(&event["type"]), "error" | "response.failed")
+            {
+                this.error = Some(event.to_string());
                 break;
             }
             if event.is_null() || event.get("sequence_number").is_some_and(|it| *it != number) {
@@ -115,6 +124,8 @@ impl Assembled {
         for part in event["choices"].as_array().into_iter().flatten() {
             let delta = &part["delta"];
             self.thoughts += text(&delta["reasoning_content"]);
+            self.thoughts += text(&delta["reasoning_details"][0]["text"]);
+            self.signature += text(&delta["reasoning_details"][0]["signature"]);
             let more = part.get("text").unwrap_or(&delta["content"]);
             let choice = self.add(&part["index"], more, &part["finish_reason"]);
             choice.role += text(&delta["role"]);

@@ -9,6 +9,7 @@ use lab::servers::known_text::{Kind, QUESTION, TEXT, THOUGHTS};
 use serde_json::{Value, json};
 
 pub(super) const ACTING_TOOLS: &str = "tools may have acted";
+pub(super) const SIGNED: &str = "signed thoughts";
 const STRUCTURED: Option<&str> = Some("structured output");
 const SEVERAL: Option<&str> = Some("several choices");
 const PROMPT: Option<&str> = Some("the form of the prompt");
@@ -57,7 +58,7 @@ pub(super) fn of_server(kind: Kind) -> Vec<Form> {
         for mut form in of_api(api) {
             if is_media && kind == Kind::Other {
                 form.obstacle = Some("audio, transcripts and images");
-            } else if served.contains(&api) && matches!(form.name, "plain" | "thoughts") {
+            } else if served.contains(&api) && matches!(form.name, "plain" | "thoughts" | SIGNED) {
                 form.obstacle = NO_SERVER;
             } else if !continued.contains(&api) {
                 continue;
@@ -186,6 +187,7 @@ fn of_api(api: ModelApi) -> Vec<Form> {
     }
     match api {
         ChatCompletions => {
+            add(SIGNED, json!({"think": true, "sign": true}), None);
             add("choices", json!({"n": 2}), SEVERAL);
             add(
                 "choices that only think",

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const JSON: &str = "application/json";
+const DEAD_GPU: &str = r#"{"error":{"code":500,"message":"Compute error.","type":"server_error"}}"#;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// What a server does with a chat.
@@ -21,6 +22,10 @@ enum Run {
     Error,
     /// A stream whose first event is an error.
     ErrorEvent,
+    /// The error of a llama.cpp whose GPU has failed. Its checks still pass.
+    DeadGpu,
+    /// The same as the first event of a stream.
+    DeadGpuEvent,
     /// From now on it answers chats with 500, and checks with this status or not at all.
     Breaks(Option<u16>),
 }
@@ -107,6 +112,10 @@ async fn server(owner: &'static str, script: Vec<Run>, runs: Arc<AtomicUsize>) -
                         "text/event-stream",
                         format!("data: {event}\n\ndata: [DONE]\n\n"),
                     )
+                }
+                Some(Run::DeadGpu) => reply(500, JSON, DEAD_GPU),
+                Some(Run::DeadGpuEvent) => {
+                    reply(200, "text/event-stream", format!("data: {DEAD_GPU}\n\n"))
                 }
                 Some(Run::Full) => reply(429, JSON, "{}"),
                 Some(Run::Error) => reply(500, JSON, r#"{"error":"cannot parse the tool call"}"#),
@@ -242,5 +251,31 @@ async fn an_error_event_after_a_crash_ends_no_request() {
         let text = String::from_utf8(scene.fleet.ask(&streamed).await.body).unwrap();
         assert!(text.contains("Lisbon") && !text.contains("error"), "{text}");
         scene.fleet.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prompt_ends_at_most_two_gpus_of_llama_cpp() {
+    let streamed = WHOLE.replacen('{', r#"{"stream":true,"#, 1);
+    for layout in LAYOUTS {
+        for (script, body, expected) in [
+            ([Run::Error; 2], WHOLE, (200, true, 3)),
+            ([Run::DeadGpu; 2], WHOLE, (500, false, 2)),
+            ([Run::DeadGpuEvent; 2], streamed.as_str(), (200, true, 2)),
+            (
+                [Run::DeadGpu, Run::DeadGpuEvent],
+                streamed.as_str(),
+                (200, true, 2),
+            ),
+            (
+                [Run::DeadGpuEvent, Run::DeadGpu],
+                streamed.as_str(),
+                (200, true, 2),
+            ),
+        ] {
+            let scene = Scene::start(layout, "llamacpp", &script).await;
+            assert_eq!(scene.ask(body).await, expected, "{layout:?}: {script:?}");
+            scene.fleet.stop().await;
+        }
     }
 }

@@ -2,8 +2,12 @@
 //! first run of a request at any place.
 //!
 //! The model thinks if the request has `think`, and calls a tool after its text if it has `tools`. With `tool_choice` it writes no text.
+//! With `sign`, a chat has signed thoughts as at OpenRouter. Their signature is their whole text.
 
 mod events;
+mod refusals;
+
+pub use refusals::Refusal;
 
 use super::raw::{Mock, ReceivedRequest, Responder, Step, answer, end, part, stream};
 use astromesh_core::model_api::ModelApi;
@@ -54,6 +58,10 @@ pub enum Fault {
     Error,
     /// An error event in one chunk with the event before it.
     ErrorInChunk,
+    /// An event that refuses the request or its answer.
+    Refusal(Refusal),
+    /// The same in one chunk with the event before it.
+    RefusalInChunk(Refusal),
     /// The server waits, so that the test can kill its node.
     NodeDies,
 }
@@ -73,6 +81,7 @@ struct Output {
     text: Vec<&'static str>,
     arguments: Vec<&'static str>,
     is_at_limit: bool,
+    is_signed: bool,
     choices: usize,
 }
 
@@ -154,6 +163,7 @@ impl KnownText {
             text: write(body["tool_choice"].is_null(), &TEXT[begun..]),
             arguments: write(body["tools"][0]["type"] == "function", &ARGUMENTS),
             is_at_limit: left == 0,
+            is_signed: body["sign"] == true,
             choices: prompts.map_or(1, Vec::len) * body["n"].as_u64().unwrap_or(1) as usize,
         };
         Some(output.events(api))
@@ -250,6 +260,10 @@ fn stream_steps(api: ModelApi, mut events: Vec<String>, cut: Option<(Place, Faul
                 Fault::Error | Fault::ErrorInChunk => {
                     answer(500, r#"{"error":{"message":"the engine is dead"}}"#)
                 }
+                Fault::Refusal(refusal) | Fault::RefusalInChunk(refusal) => answer(
+                    400,
+                    &json!({"error": {"message": refusal.message()}}).to_string(),
+                ),
                 Fault::NodeDies => Step::Hang,
             }];
         }
@@ -268,6 +282,11 @@ fn stream_steps(api: ModelApi, mut events: Vec<String>, cut: Option<(Place, Faul
             part(&(events.pop().unwrap_or_default() + &events::error(api))),
             end(),
         ],
+        Fault::Refusal(refusal) => vec![part(&refusal.event(api, events.len())), end()],
+        Fault::RefusalInChunk(refusal) => {
+            let error = refusal.event(api, events.len());
+            vec![part(&(events.pop().unwrap_or_default() + &error)), end()]
+        }
         Fault::NodeDies => vec![Step::Hang],
     };
     let mut steps = vec![if api.is_ollama() {

@@ -22,7 +22,7 @@ pub(super) fn error(api: ModelApi) -> String {
     }
 }
 
-fn write(api: ModelApi, event: &Value) -> String {
+pub(super) fn write(api: ModelApi, event: &Value) -> String {
     let data = json_line(event);
     match event["type"].as_str() {
         _ if api.is_ollama() => format!("{data}\n"),
@@ -62,16 +62,27 @@ impl Output {
         }
     }
 
+    fn thoughts_of_chat(&self) -> Vec<Value> {
+        let thoughts = self.thoughts.iter();
+        if !self.is_signed || self.thoughts.is_empty() {
+            return thoughts
+                .map(|it| json!({ "reasoning_content": it }))
+                .collect();
+        }
+        let details = |field: &str, value: &str| json!([{"type": "reasoning.text", "format": "anthropic-claude-v1", "index": 0, field: value}]);
+        let signature = json!({"reasoning_details": details("signature", &self.thoughts.concat())});
+        thoughts
+            .map(|it| json!({"reasoning": it, "reasoning_details": details("text", it)}))
+            .chain([signature])
+            .collect()
+    }
+
     fn completion(&self, api: ModelApi) -> Vec<Value> {
         let mut choices = Vec::new();
         let reason = self.reason(["stop", "length", "tool_calls"]);
         if api == ModelApi::ChatCompletions {
             let mut deltas = vec![json!({"role": "assistant", "content": ""})];
-            deltas.extend(
-                self.thoughts
-                    .iter()
-                    .map(|it| json!({ "reasoning_content": it })),
-            );
+            deltas.extend(self.thoughts_of_chat());
             deltas.extend(self.text.iter().map(|it| json!({ "content": it })));
             for (name, part) in [Some("clock"), None].iter().zip(&self.arguments) {
                 deltas.push(json!({"tool_calls": [{"index": 0, "function": {"name": name, "arguments": part}}]}));
