@@ -9,10 +9,12 @@ use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::row::Tokens;
 use astromesh_core::streams::event_splitter::Delimiter;
+use astromesh_core::streams::sse::Parser;
 use hyper::body::Bytes;
 use hyper::header::CONTENT_LENGTH;
 use memchr::memmem::Finder;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -125,7 +127,14 @@ fn without_usage(events: Bytes) -> Bytes {
 }
 
 fn fields_of(event: &[u8]) -> Option<Map<String, Value>> {
-    json_tree::parse(event.trim_ascii().strip_prefix(b"data:")?).ok()
+    parse_data(event)
+}
+
+fn parse_data<T: DeserializeOwned>(event: &[u8]) -> Option<T> {
+    // The last event of a stream may lack its empty line.
+    let event = [event.trim_ascii(), b"\n\n"].concat();
+    let event = Parser::default().take(&event).ok()?.pop()?;
+    json_tree::parse(event.data.as_bytes()).ok()
 }
 
 fn is_usage(event: &[u8]) -> bool {
@@ -134,8 +143,7 @@ fn is_usage(event: &[u8]) -> bool {
         choices: Vec<Value>,
         usage: Map<String, Value>,
     }
-    let data = event.trim_ascii().strip_prefix(b"data:");
-    let chunk = data.and_then(|data| json_tree::parse::<Chunk>(data).ok());
+    let chunk = parse_data::<Chunk>(event);
     chunk.is_some_and(|chunk| chunk.choices.is_empty() && !chunk.usage.is_empty())
 }
 
