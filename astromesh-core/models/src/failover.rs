@@ -8,6 +8,7 @@ mod sent_answer;
 use crate::answer::events::body_of;
 use crate::call::ModelCall;
 use crate::endpoint::error_words::error_message;
+use crate::health::crash::is_dead_gpu;
 use crate::names::NameMatch;
 use crate::request::token_limits::lowest_limit;
 use crate::{ApiFormat, ModelRequest, Models};
@@ -580,7 +581,8 @@ impl ContinuedAnswer {
         if tokens > 0 {
             // A server has read the prompt and begun to answer, so the request did not cause the earlier failures.
             self.runs = FailedRuns::default();
-        } else if matches!(outcome, AnswerOutcome::Failed(_)) {
+        } else if matches!(outcome, AnswerOutcome::Failed(_)) && !is_dead_gpu(&outcome.to_string())
+        {
             // An error event counts as a crash, but nobody has checked its server. That is too little to end the request.
             self.runs = self.runs.without_crashes();
         }

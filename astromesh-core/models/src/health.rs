@@ -4,7 +4,7 @@
 
 pub(crate) mod busy_watch;
 pub(crate) mod check;
-mod crash;
+pub(crate) mod crash;
 pub(crate) mod give_up;
 pub(crate) mod record;
 pub(crate) mod replicas;

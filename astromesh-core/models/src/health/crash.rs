@@ -1,6 +1,6 @@
 //! Whether a server has survived a request that it has failed.
 //!
-//! The words of an error do not say that: vLLM answers 500 for a dead engine, and for a tool call
+//! The words of an error rarely say that: vLLM answers 500 for a dead engine, and for a tool call
 //! that it cannot parse. So the server gets a health check at once. Ollama passes that after its
 //! runner has died, and loads the model again for the next request. So a prompt that
 //! crashes the runner counts as an error, and can cause a reload with each attempt. That is the
@@ -9,12 +9,19 @@
 use crate::catalog::model_list::ListError;
 use crate::endpoint::CHECK_TIMEOUT;
 use crate::endpoint::client::ProviderClient;
+use crate::endpoint::error_words::ErrorWords;
 use crate::endpoint::no_answer::NoAnswerKind;
 use crate::health::Health;
 use crate::request::Wanted;
 use astromesh_router::RunFailure;
 use std::sync::atomic::Ordering;
 use tokio::time::timeout;
+
+/// Whether this is the message of a llama.cpp whose GPU has failed, for example after Metal has run out of memory. That server fails
+/// each request until its restart, and still passes its checks. (ggml-org/llama.cpp, issue 27309)
+pub(crate) fn is_dead_gpu(message: &str) -> bool {
+    message == "Compute error."
+}
 
 impl Health {
     /// Whether the server is known to be down for such requests, so that a new one cannot be the cause.
@@ -37,8 +44,9 @@ impl Health {
             NoAnswerKind::Incomplete(_) => return Some(RunFailure::Crash),
             // The periodic check has just failed.
             NoAnswerKind::Unavailable => true,
-            NoAnswerKind::Error(_) => {
-                let is_down = self.fails_check(client).await;
+            NoAnswerKind::Error(reply) => {
+                let message = ErrorWords::read(&reply.body).message;
+                let is_down = is_dead_gpu(&message) || self.fails_check(client).await;
                 self.record.set_crashed(&wanted, is_down);
                 is_down
             }
