@@ -8,8 +8,10 @@ mod sent_answer;
 use crate::answer::events::body_of;
 use crate::call::ModelCall;
 use crate::endpoint::error_words::error_message;
+use crate::fit::ServerFit;
 use crate::health::crash::is_dead_gpu;
 use crate::names::NameMatch;
+use crate::request::Wanted;
 use crate::request::token_limits::lowest_limit;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::AttemptOutcome;
@@ -373,13 +375,27 @@ impl ModelCall {
             return false;
         }
         let (models, mut wanted) = (&self.models, request.wanted());
+        let others = models.router.inventory.others();
+        let is_listed = |name: NameMatch| name != NameMatch::Unlisted;
+        let is_present = |wanted: &Wanted| {
+            let own = models.providers_for(self.sender.is_local).fit(wanted);
+            let names = [
+                own.map(|fit| fit.best.name),
+                models.nodes.fits(&others, wanted).best_present_name,
+            ];
+            names.into_iter().flatten().any(is_listed)
+        };
+        let has_server = is_present(&wanted);
         wanted.continues = true;
-        let own = models.providers_for(self.sender.is_local).fit(&wanted);
-        let others = models
-            .nodes
-            .fits(&models.router.inventory.others(), &wanted);
-        let names = [own.map(|fit| fit.best.name), others.best_present_name];
-        let has_failover = names.iter().flatten().any(|it| *it != NameMatch::Unlisted);
+        let has_failover = if has_server {
+            is_present(&wanted)
+        } else {
+            // A node that has left may be restarting, and no paid service gets the request meanwhile.
+            let servers = others.removed().flat_map(|node| &node.models);
+            servers
+                .filter_map(|server| ServerFit::of(server, &wanted))
+                .any(|fit| is_listed(fit.name))
+        };
         !has_failover || request.continuation_obstacle.is_some()
     }
 
