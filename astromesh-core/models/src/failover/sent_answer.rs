@@ -20,6 +20,7 @@ use astromesh_core::model_api::row::{Completion, Stream};
 use astromesh_core::streams::event_splitter::SplitEvents;
 use astromesh_core::streams::failed_response::{self, RESPONSE_FAILED};
 use end::End;
+use follow::has_signature;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use items::Items;
@@ -93,6 +94,8 @@ struct Seam {
     /// How much larger the indices of blocks or items are for the client. `None` until the rest has one.
     shift: Option<u64>,
     has_thoughts: bool,
+    /// Whether the rest thinks anew after signed thoughts. A signature of its own would not match what the client has.
+    follows_signed_thoughts: bool,
     /// Spaces at the end of the text before, which the rest may repeat.
     spaces: String,
     /// Events that the client gets when it is certain that they do not repeat the answer.
@@ -175,6 +178,9 @@ impl SentAnswer {
             spaces,
             held,
             before: self.tokens,
+            follows_signed_thoughts: self.has_signed_thoughts
+                && !self.thoughts.is_empty()
+                && !has_text,
             in_prompt: if self.text.is_empty() { 0 } else { self.tokens },
             beginning: can_repeat.then(String::new),
             surplus: is_at_limit.then(String::new),
@@ -333,6 +339,14 @@ impl SentAnswer {
                 }
             }
             if self.follow(&mut event) {
+                if self
+                    .seam
+                    .as_ref()
+                    .is_some_and(|seam| seam.follows_signed_thoughts)
+                    && has_signature(&event)
+                {
+                    return Passed::Repetition;
+                }
                 self.end_at_limit(&mut event);
                 fitted += &self.framing.write(&event);
             }

@@ -15,6 +15,15 @@ pub(in crate::failover) fn has_value(value: &Value) -> bool {
     }
 }
 
+/// Whether an event of Chat Completions, Messages or Responses has the signature of thoughts, or their encrypted form.
+pub(super) fn has_signature(event: &Value) -> bool {
+    let details = event["choices"][0]["delta"]["reasoning_details"].as_array();
+    let mut details = details.into_iter().flatten();
+    details.any(|it| has_value(&it["signature"]) || has_value(&it["data"]))
+        || has_value(&event["delta"]["signature"])
+        || has_value(&event["item"]["encrypted_content"])
+}
+
 impl SentAnswer {
     /// Follows an event, and changes it as the client needs it. Returns whether the client gets it.
     pub(super) fn follow(&mut self, event: &mut Value) -> bool {
@@ -81,6 +90,8 @@ impl SentAnswer {
                 "role" | "name" => {}
                 "tool_calls" | "function_call" => self.has_call = true,
                 "content" => self.has_media |= !value.is_string(),
+                // OpenRouter sends the signature last, and the pieces before it do not say whether one will come.
+                "reasoning_details" => self.has_signed_thoughts = true,
                 thoughts if thoughts.starts_with("reasoning") || thoughts == "thinking" => {}
                 _ => self.has_media = true,
             }
