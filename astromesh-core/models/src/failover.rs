@@ -23,7 +23,7 @@ use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::{Body, BoxError, empty, read_bounded};
 use astromesh_core::json_object::JsonObject;
 use astromesh_core::model_api::SentText;
-use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_outcome::{AnswerOutcome, Objection};
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::text::excerpt;
@@ -119,7 +119,13 @@ pub(crate) async fn rest_of(text: SentText, call: &Arc<ModelCall>) -> Option<Res
     sent.limit = token_limit(&call.request);
     let mut exemption = BudgetExemption::default();
     let response = call
-        .ask_for_rest(&request, FailedRuns::default(), None, &mut exemption)
+        .ask_for_rest(
+            &request,
+            call.patience(&request),
+            FailedRuns::default(),
+            None,
+            &mut exemption,
+        )
         .await
         .ok()?;
     begin_rest(&mut sent, response.headers());
@@ -297,7 +303,7 @@ impl Search {
             | StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::TOO_MANY_REQUESTS => true,
             // A node that starts again has nothing at first, and may be back before the first look.
-            StatusCode::NOT_FOUND if !self.was_known => return elapsed < LISTING,
+            StatusCode::NOT_FOUND if !self.was_known => return elapsed < LISTING.min(self.timeout),
             StatusCode::NOT_FOUND => true,
             // The first time, the node may have died with its connections. If another one breaks, the request may be
             // the reason, and would break the next one as well.
@@ -348,11 +354,12 @@ impl ModelCall {
         &self,
         broken: &mut Body,
         request: &ModelRequest,
+        patience: Duration,
         runs: FailedRuns,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Response, String> {
-        let mut asking = pin!(self.ask_for_rest(request, runs, lost, exemption));
+        let mut asking = pin!(self.ask_for_rest(request, patience, runs, lost, exemption));
         // While the broken body is kept, its server counts as busy, so the request for the rest goes elsewhere first.
         let response = match timeout(BUSY_AFTER_BREAK, &mut asking).await {
             Ok(result) => result?,
@@ -399,20 +406,26 @@ impl ModelCall {
         !has_failover || request.continuation_obstacle.is_some()
     }
 
+    /// How long a server is looked for that takes `request` after a failure.
+    fn patience(&self, request: &ModelRequest) -> Duration {
+        if self.is_plain_retry(request) {
+            LISTING
+        } else {
+            PATIENCE
+        }
+    }
+
     /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer,
     /// and `runs` had failed before that began.
     async fn ask_for_rest(
         &self,
         request: &ModelRequest,
+        patience: Duration,
         runs: FailedRuns,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Response, String> {
-        let mut search = Search::new(if self.is_plain_retry(request) {
-            LISTING
-        } else {
-            PATIENCE
-        });
+        let mut search = Search::new(patience);
         // One server has broken off, and the request may be the reason. An answer with text shows
         // that it was not the reason for earlier failures.
         let runs = if request.continues.is_some() {
@@ -477,6 +490,9 @@ impl ContinuedAnswer {
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
         while !self.is_over {
             if let Some(ending) = self.ending.take() {
+                if self.is_refusal_final() {
+                    return self.lose(ending, "its server has refused it");
+                }
                 if self.sent.is_finished_with(&[]) {
                     return self.finish();
                 }
@@ -517,6 +533,10 @@ impl ContinuedAnswer {
                 Passed::Failure(events) => {
                     self.ending = Some(Ending::Failed(events));
                     continue;
+                }
+                Passed::Refusal { events, error } => {
+                    self.ending = Some(Ending::Failed(error));
+                    events
                 }
                 Passed::Stopped(events) => {
                     self.ending = Some(Ending::Broken);
@@ -565,9 +585,23 @@ impl ContinuedAnswer {
         frame.or_else(|| Some(Ok(Frame::data(self.sent.end_of_last_event()?))))
     }
 
-    /// Whether the present server has ended the answer only because its context is full.
+    /// Whether the present server objects to the content after its model has worked, which it may have done in silence. Another server
+    /// would hide that verdict. Before any work, the server may only lack an ability that another one has.
+    fn is_refusal_final(&mut self) -> bool {
+        self.sent.read();
+        let has_worked = self.sent.tokens > 0 || !self.sent.can_restart() || self.has_timed_out;
+        has_worked && self.of_server.outcome().objection() == Some(Objection::Content)
+    }
+
+    /// Whether the present server has ended the answer only because its context is full, although the prompt fits into it.
     fn has_overflowed(&self) -> bool {
-        self.failovers.overflows < MAX_OVERFLOWS && self.of_server.outcome().is_context_full()
+        let outcome = self.of_server.outcome();
+        // llama.cpp takes the blame with a 500. LM Studio has the same words, without a status, also for a prompt that is too long.
+        let is_own_fault = outcome
+            .reported_error()
+            .is_some_and(|(_, error)| error["code"] == 500);
+        let does_prompt_fit = is_own_fault || self.of_server.has_output();
+        self.failovers.overflows < MAX_OVERFLOWS && outcome.is_context_full() && does_prompt_fit
     }
 
     /// Asks another server for the rest, unless the answer cannot go on. An error says why there is none.
@@ -603,10 +637,17 @@ impl ContinuedAnswer {
             self.runs = self.runs.without_crashes();
         }
         self.sent.limit = token_limit(&call.request);
+        // The client can act on a refusal, so only a server that is ready now gets the request.
+        let patience = if outcome.objection().is_some() && !self.has_overflowed() {
+            Duration::ZERO
+        } else {
+            call.patience(&request)
+        };
         let lost = call.record_break(source, tokens, &outcome, &self.watch);
         call.replace(
             &mut self.body,
             &request,
+            patience,
             self.runs,
             lost,
             &mut self.exemption,

@@ -17,6 +17,9 @@ const ABORTED: [&str; 3] = ["abort", "error", "insufficient_system_resource"];
 /// The status of a response of vLLM that it has aborted.
 const CANCELLED: &str = "cancelled";
 
+/// Guardrails and moderations name themselves with one of these, in a code, a type or a message.
+const VERDICT_WORDS: [&str; 3] = ["guardrail", "policy", "content_filter"];
+
 /// Each failure contains one of these.
 static FAILURE_MARKERS: LazyLock<Markers> =
     LazyLock::new(|| Markers::new(&["error\"", "\"abort\"", "\"insufficient_", "\"cancelled\""]));
@@ -37,6 +40,15 @@ pub enum AnswerOutcome {
     /// Its client has left before the end.
     #[default]
     Abandoned,
+}
+
+/// What a server objects to, if its error clearly blames the request or the answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// The request is too large. Another server may have higher limits.
+    Size,
+    /// Anything else, such as the verdict of a guardrail or a moderation.
+    Content,
 }
 
 /// An event is parsed only if it contains one of these texts. Preparing a search takes longer than searching an event.
@@ -115,6 +127,24 @@ impl AnswerOutcome {
         Some((named_status(error).unwrap_or(usual), error))
     }
 
+    /// What the server objects to. `None` for a rate limit, a failure of the server, or an error of an unclear kind.
+    pub fn objection(&self) -> Option<Objection> {
+        let (status, error) = self.reported_error()?;
+        let text = error.to_string().to_lowercase();
+        let is_refusal = matches!(status.as_u16(), 400 | 403 | 422);
+        // A verdict may quote the answer or a score, with any words of size.
+        let is_verdict = is_refusal && VERDICT_WORDS.iter().any(|word| text.contains(word));
+        if matches!(self, Self::Refused(_))
+            && !is_verdict
+            && size_refusal::is_refused(status, &text)
+        {
+            return Some(Objection::Size);
+        }
+        // SGLang and older releases of vLLM give this type to any exception in a stream, also to that of a dead engine.
+        let is_unclear = error["type"] == "BadRequestError" && !is_verdict;
+        (is_refusal && !is_unclear).then_some(Objection::Content)
+    }
+
     /// Whether the server has ended the answer because its requests together [need more context](size_refusal::is_context_full) than it has.
     pub fn is_context_full(&self) -> bool {
         matches!(self, Self::Refused(error) if size_refusal::is_context_full(error.to_string().as_bytes()))
@@ -180,9 +210,25 @@ fn is_empty(error: &Value) -> bool {
 }
 
 fn named_status(error: &Value) -> Option<StatusCode> {
-    match error["code"].as_u64() {
-        Some(code @ 400..=599) => StatusCode::from_u16(code as u16).ok(),
-        _ if error["type"] == "invalid_request_error" => Some(StatusCode::BAD_REQUEST),
+    let code = &error["code"];
+    // LiteLLM writes the status as a text.
+    if let Some(status @ 400..=599) = code.as_u64().or_else(|| code.as_str()?.parse().ok()) {
+        return StatusCode::from_u16(status as u16).ok();
+    }
+    [code, &error["type"]]
+        .into_iter()
+        .find_map(|name| status_of_name(name.as_str()?))
+}
+
+/// The status for the code or the type of an error. The errors of Responses often have only a code, and those of Messages only a type.
+fn status_of_name(name: &str) -> Option<StatusCode> {
+    match name {
+        "rate_limit_exceeded" => Some(StatusCode::TOO_MANY_REQUESTS),
+        "permission_error" => Some(StatusCode::FORBIDDEN),
+        "invalid_request_error" | "invalid_prompt" | "image_generation_user_error" => {
+            Some(StatusCode::BAD_REQUEST)
+        }
+        _ if VERDICT_WORDS.iter().any(|word| name.contains(word)) => Some(StatusCode::BAD_REQUEST),
         _ => None,
     }
 }

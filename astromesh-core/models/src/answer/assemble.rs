@@ -77,8 +77,8 @@ impl WholeAnswer {
                     "\n\n".into()
                 }
             };
-            let outcome = status.outcome();
-            is_over |= outcome.is_failure();
+            // A complete answer is read on, because its usage or a refusal may follow.
+            is_over |= status.outcome().is_failure();
             for event in parser.take(&data).map_err(invalid)? {
                 has_events = true;
                 let data = event.data.trim();
@@ -95,8 +95,6 @@ impl WholeAnswer {
                 }
                 answer.check_overhead()?;
             }
-            // In the other APIs, the usage follows the end of the text.
-            is_over |= api == ModelApi::Responses && outcome == AnswerOutcome::Complete;
         }
         match status.outcome() {
             AnswerOutcome::Complete => Ok(answer.finish(api)),

@@ -59,14 +59,13 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
     })
 }
 
-/// Whether the server reports an error in the request, which another run would have too. OpenAI has a type of its own for that in
-/// streams of images, for example if its moderation rejects the prompt.
+/// Whether the server reports an error in the request, which another run would have too.
 fn is_refusal(outcome: &AnswerOutcome) -> bool {
-    outcome.reported_error().is_some_and(|(status, error)| {
+    outcome.reported_error().is_some_and(|(status, _)| {
         matches!(
             status,
             StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY
-        ) || error["type"] == "image_generation_user_error"
+        )
     })
 }
 
@@ -96,7 +95,14 @@ impl MediaStream {
         let lost = call.record_break(&self.source, 0, &self.of_server.outcome(), &self.watch);
         let mut exemption = BudgetExemption::default();
         match call
-            .replace(&mut self.body, &request, self.runs, lost, &mut exemption)
+            .replace(
+                &mut self.body,
+                &request,
+                call.patience(&request),
+                self.runs,
+                lost,
+                &mut exemption,
+            )
             .await
         {
             Ok(mut response) => {

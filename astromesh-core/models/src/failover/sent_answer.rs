@@ -14,7 +14,7 @@ pub(super) use follow::has_value;
 use crate::ApiFormat;
 use crate::answer::events::{Framing, has_done};
 use astromesh_core::model_api::ModelApi;
-use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_outcome::{AnswerOutcome, Objection};
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::row::{Completion, Stream};
 use astromesh_core::streams::event_splitter::SplitEvents;
@@ -111,6 +111,8 @@ pub(super) enum Passed {
     Events(Bytes),
     /// The server reports a failure with these events. The client gets them if no other one continues.
     Failure(Bytes),
+    /// The client gets the `events`, after which the server objects to the content with this `error`.
+    Refusal { events: Bytes, error: Bytes },
     /// The server has aborted the answer after these events, or has failed after its end.
     Stopped(Bytes),
     /// The server has begun the answer anew.
@@ -234,8 +236,11 @@ impl SentAnswer {
         if outcome.is_failure() {
             stop = self.framing.start_of_failure(&whole);
         }
+        let mut refusal = None;
         if let Some(stop) = stop {
-            if outcome.reported_error().is_some() && !self.is_finished_with(&whole[..stop]) {
+            if outcome.objection() == Some(Objection::Content) {
+                refusal = Some(whole.slice(stop..));
+            } else if outcome.reported_error().is_some() && !self.is_finished_with(&whole[..stop]) {
                 return Passed::Failure(SplitEvents { long, whole }.joined());
             }
             whole.truncate(stop);
@@ -255,8 +260,9 @@ impl SentAnswer {
             }
         }
         let events = SplitEvents { long, whole }.joined();
-        match stop {
-            Some(_) => Passed::Stopped(events),
+        match refusal {
+            Some(error) => Passed::Refusal { events, error },
+            None if stop.is_some() => Passed::Stopped(events),
             None => Passed::Events(events),
         }
     }
