@@ -20,7 +20,6 @@ use astromesh_core::model_api::row::{Completion, Stream};
 use astromesh_core::streams::event_splitter::SplitEvents;
 use astromesh_core::streams::failed_response::{self, RESPONSE_FAILED};
 use end::End;
-use follow::has_signature;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use items::Items;
@@ -456,6 +455,15 @@ impl SentAnswer {
         let mark = format!("\"astromesh\":{mark},");
         [before, mark.as_bytes(), after].concat().into()
     }
+}
+
+/// Whether an event of Chat Completions, Messages or Responses has the signature of thoughts, or their encrypted form.
+fn has_signature(event: &Value) -> bool {
+    let details = event["choices"][0]["delta"]["reasoning_details"].as_array();
+    let mut details = details.into_iter().flatten();
+    details.any(|it| has_value(&it["signature"]) || has_value(&it["data"]))
+        || has_value(&event["delta"]["signature"])
+        || has_value(&event["item"]["encrypted_content"])
 }
 
 #[cfg(test)]

@@ -15,15 +15,6 @@ pub(in crate::failover) fn has_value(value: &Value) -> bool {
     }
 }
 
-/// Whether an event of Chat Completions, Messages or Responses has the signature of thoughts, or their encrypted form.
-pub(super) fn has_signature(event: &Value) -> bool {
-    let details = event["choices"][0]["delta"]["reasoning_details"].as_array();
-    let mut details = details.into_iter().flatten();
-    details.any(|it| has_value(&it["signature"]) || has_value(&it["data"]))
-        || has_value(&event["delta"]["signature"])
-        || has_value(&event["item"]["encrypted_content"])
-}
-
 impl SentAnswer {
     /// Follows an event, and changes it as the client needs it. Returns whether the client gets it.
     pub(super) fn follow(&mut self, event: &mut Value) -> bool {
