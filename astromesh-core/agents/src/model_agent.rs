@@ -2,7 +2,7 @@
 
 mod chat_history;
 mod deadline;
-mod model_answer;
+pub(crate) mod model_answer;
 mod model_call;
 pub(crate) mod run_log;
 mod tool_loop;

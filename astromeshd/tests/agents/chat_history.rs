@@ -173,3 +173,16 @@ async fn the_context_of_a_run_is_no_history() {
         [expected]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_message_without_an_answer_stays_a_turn_of_its_own() {
+    let model = server(|_| text_response("yes")).await;
+    let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+    let mut messages = vec![message("user", "Close all."), message("user", "How many?")];
+    for _ in 0..2 {
+        let mut expected = messages.clone();
+        expected.insert(1, message("assistant", "[No answer was given.]"));
+        assert_eq!(chat(&node, &model, &messages).await, expected);
+        messages.extend([message("assistant", "yes"), message("user", "Why?")]);
+    }
+}

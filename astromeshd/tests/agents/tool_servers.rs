@@ -1,6 +1,7 @@
 //! MCP servers of agents: whose sessions they have, and what happens when they fail.
 
 mod affinity;
+mod buttons;
 mod cookies;
 mod health;
 mod sessions;

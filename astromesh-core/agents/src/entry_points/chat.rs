@@ -1,9 +1,11 @@
 //! Agents for chat programs, which know only models: `POST /v1/chat/completions` with the model `agent/NAME` runs an agent.
 //!
 //! The last message of the user is the query, and the messages before it are the context of the run. Both can contain pictures.
+//! If that message has an answer already, the query asks for the rest of the answer.
 
 mod completion;
 
+use crate::model_agent::model_answer::parse_text;
 use crate::run::outcome::with_run_headers;
 use crate::run::question::{self, is_text};
 use crate::run::run_request;
@@ -27,6 +29,10 @@ const RESPONSE_FORMAT: &str = "response_format";
 
 /// What is in the place of a picture for which a run has no room.
 const TOO_MANY: &str = "[a picture or file that is left out, because the conversation is too long]";
+
+/// The query of a chat that ends with an answer, as after the button Continue. With the user's
+/// message as its query, an agent would act on that message again.
+const CONTINUE: &str = "Continue your last answer from where it ends. Do not repeat what you have already said or done.";
 
 #[derive(Deserialize)]
 struct ChatRequest {
@@ -106,21 +112,7 @@ fn read(body: &[u8]) -> Result<Chat, String> {
     let request: ChatRequest =
         json_tree::parse_lossy(body).map_err(|error| format!("expected a chat: {error}"))?;
     let mut messages = request.messages;
-    let is_of_user = |message: &Value| message["role"] == "user";
-    let last = messages.iter().rposition(is_of_user);
-    let last = last.ok_or("messages: expected one of the role user")?;
-    let mut query = messages[last]["content"].take();
-    if let Value::Array(parts) = &mut query {
-        // Chat programs may add parts without content.
-        parts.retain(|part| is_text(part) || part["type"] != "text");
-        if parts.iter().all(is_text) {
-            query = question::text(parts).into();
-        }
-    }
-    if !query.is_array() && query.as_str().is_none_or(str::is_empty) {
-        return Err("messages: expected text in the last one of the user".to_owned());
-    }
-    messages.truncate(last);
+    let query = take_query(&mut messages)?;
     let is_stream = request.stream.unwrap_or_default();
     let mut run = value!({"query": query, "stream": is_stream});
     if let Some(form) = form(request.others)? {
@@ -135,6 +127,38 @@ fn read(body: &[u8]) -> Result<Chat, String> {
         has_usage: request.stream_options["include_usage"] == true,
         user: request.user.to_string(),
     })
+}
+
+/// Returns the query of a chat, and leaves its context in `messages`.
+fn take_query(messages: &mut Vec<Value>) -> Result<Value, String> {
+    let is_of_user = |message: &Value| message["role"] == "user";
+    let last = messages.iter().rposition(is_of_user);
+    let last = last.ok_or("messages: expected one of the role user")?;
+    if messages[last..].iter().any(is_answer) {
+        return Ok(CONTINUE.into());
+    }
+    let mut query = messages[last]["content"].take();
+    if let Value::Array(parts) = &mut query {
+        // Chat programs may add parts without content.
+        parts.retain(|part| is_text(part) || part["type"] != "text");
+        if parts.iter().all(is_text) {
+            query = question::text(parts).into();
+        }
+    }
+    if !query.is_array() && query.as_str().is_none_or(str::is_empty) {
+        return Err("messages: expected text in the last one of the user".to_owned());
+    }
+    for message in messages.split_off(last) {
+        if message["role"] == "system" || message["role"] == "developer" {
+            messages.push(message);
+        }
+    }
+    Ok(query)
+}
+
+/// Whether a message has text of the assistant. Chat programs may send an empty one for the answer to come.
+fn is_answer(message: &Value) -> bool {
+    message["role"] == "assistant" && !parse_text(message.get("content")).trim().is_empty()
 }
 
 /// The form of the answer that the client prescribes. Fails if agents do not support it, because the client could read no other form.

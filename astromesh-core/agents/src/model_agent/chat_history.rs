@@ -15,13 +15,26 @@ use std::mem::take;
 /// The message of the user before a greeting of the assistant.
 const OPENING: &str = "[The conversation begins.]";
 
+/// The message of the assistant after one of the user that got no answer. That may be an order
+/// which the user has stopped, so it must not become a part of the next question.
+const NO_ANSWER: &str = "[No answer was given.]";
+
+/// The messages of a chat since the end of its last turn.
+#[derive(Default)]
+struct OpenTurn {
+    /// The messages of the user before the latest one.
+    unanswered: String,
+    user: String,
+    assistant: String,
+}
+
 /// Takes the turns and the question out of the run of a chat. `None` without earlier messages.
 pub(super) fn take_chat(body: &mut RunBody) -> Option<(Vec<Turn>, Question)> {
     let context = body.request.context.as_deref()?;
     let mut context: Value = json_tree::parse(context.get().as_bytes()).ok()?;
     let attachments = question::replace_attachments(&mut context);
     let mut turns = Vec::new();
-    let (mut system, mut user, mut assistant) = (String::new(), String::new(), String::new());
+    let (mut system, mut open) = (String::new(), OpenTurn::default());
     for message in context["conversation"].as_array()? {
         let text = to_text(message);
         if text.is_empty() {
@@ -29,34 +42,50 @@ pub(super) fn take_chat(body: &mut RunBody) -> Option<(Vec<Turn>, Question)> {
         }
         match message["role"].as_str() {
             Some("system" | "developer") => add_paragraph(&mut system, &text),
-            Some("assistant" | "tool" | "function") => add_paragraph(&mut assistant, &text),
+            Some("assistant" | "tool" | "function") => add_paragraph(&mut open.assistant, &text),
             _ => {
-                turns.extend(take_turn(&mut user, &mut assistant));
-                add_paragraph(&mut user, &text);
+                turns.extend(open.end());
+                open.user = text;
             }
         }
     }
-    turns.extend(take_turn(&mut user, &mut assistant));
+    turns.extend(open.end());
     body.request.context = None;
     let mut question = Question::new(&body.request, take(&mut body.parts));
     question.set_earlier(attachments);
     question.instructions = system;
-    question.unanswered = user;
+    question.unanswered = open.unanswered;
     Some((turns, question))
 }
 
-/// Ends the turn, if the assistant has answered.
-fn take_turn(user: &mut String, assistant: &mut String) -> Option<Turn> {
-    if assistant.is_empty() {
-        return None;
+impl OpenTurn {
+    /// Prepares for the next message of the user. Returns the turn, if the assistant has answered.
+    fn end(&mut self) -> Option<Turn> {
+        let user = take(&mut self.user);
+        if self.assistant.is_empty() {
+            add_paragraph(&mut self.unanswered, &user);
+            return None;
+        }
+        let user = if user.is_empty() { OPENING } else { &user };
+        let mut turn = without_answer(&take(&mut self.unanswered));
+        turn.push(HistoryMessage::text("user", user));
+        turn.push(HistoryMessage::text(
+            "assistant",
+            &take(&mut self.assistant),
+        ));
+        Some(turn)
     }
-    if user.is_empty() {
-        user.push_str(OPENING);
+}
+
+/// The messages for a text of the user that got no answer. An empty text needs none.
+pub(super) fn without_answer(text: &str) -> Vec<HistoryMessage> {
+    if text.is_empty() {
+        return Vec::new();
     }
-    Some(vec![
-        HistoryMessage::text("user", &take(user)),
-        HistoryMessage::text("assistant", &take(assistant)),
-    ])
+    vec![
+        HistoryMessage::text("user", text),
+        HistoryMessage::text("assistant", NO_ANSWER),
+    ]
 }
 
 /// All that a message says, with its calls of the client's tools.

@@ -93,11 +93,9 @@ impl Question {
         }
         let missing = if self.lacks_earlier { MISSING } else { "" };
         let more = [&self.context, missing, end].concat();
-        let mut before = String::new();
-        for paragraph in [&self.inlined_instructions, &self.unanswered] {
-            if !paragraph.is_empty() {
-                before.extend([paragraph, "\n\n"]);
-            }
+        let mut before = self.inlined_instructions.clone();
+        if !before.is_empty() {
+            before.push_str("\n\n");
         }
         if !self.has_attachments() && self.earlier.is_empty() {
             return HistoryMessage::text("user", &(before + &text(&self.query) + &more));

@@ -1,7 +1,7 @@
 //! What the model gets of a run, and what is left out if its server rejects that.
 
 use super::{ToolLoop, ToolUse};
-use crate::model_agent::chat_history::add_paragraph;
+use crate::model_agent::chat_history::{add_paragraph, without_answer};
 use crate::model_agent::model_answer::{Completion, MAX_CALLS};
 use crate::run::error::{ModelRejection, RunError};
 use crate::run::event_stream::EventSender;
@@ -200,7 +200,8 @@ impl ToolLoop<'_> {
     fn asked(&self) -> Vec<HistoryMessage> {
         // Some models reject two messages of the user in a row, so question and prompt are one.
         let prompt = if self.makes_plan { PLAN_PROMPT } else { "" };
-        let mut asked = vec![self.question.message(prompt)];
+        let mut asked = without_answer(&self.question.unanswered);
+        asked.push(self.question.message(prompt));
         if let Some(plan) = &self.progress.plan {
             asked.push(match &self.progress.plan_message {
                 Some(message) => HistoryMessage::new(message),
