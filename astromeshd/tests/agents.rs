@@ -8,6 +8,7 @@ mod health_checks;
 mod https;
 mod key_order;
 mod llm;
+mod long_questions;
 mod mcp;
 mod mcp_keep_alive;
 mod message_order;

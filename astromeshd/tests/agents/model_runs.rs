@@ -102,7 +102,7 @@ async fn a_session_that_is_too_long_for_the_model_can_continue() {
         "the request must contain recent turns"
     );
     let (status, body) = node.run(json!({"query": "word ".repeat(500)})).await;
-    assert_eq!(status, 502, "{body}");
+    assert_eq!(status, 400, "{body}");
 }
 
 #[tokio::test(start_paused = true)]

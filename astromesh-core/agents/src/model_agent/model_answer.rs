@@ -2,7 +2,7 @@
 
 use crate::MAX_ANSWER_BYTES;
 use crate::run::body_start;
-use crate::run::error::RunError;
+use crate::run::error::{ModelRejection, RunError};
 use crate::run::event_stream::EventSender;
 use crate::run::history_message::remove_empty_fields;
 use astromesh_core::http::response::{Response, is_stream};
@@ -56,6 +56,18 @@ fn invalid(reason: impl std::fmt::Display) -> RunError {
 
 fn failed(reason: impl std::fmt::Display) -> RunError {
     RunError::bad_gateway(format!("the model failed: {reason}"))
+}
+
+/// Some servers send the status 200 before they measure the request. The client has no text yet,
+/// so a shorter request can follow.
+fn failed_before_text(outcome: &AnswerOutcome) -> RunError {
+    let mut error = failed(outcome);
+    if let Some((status, reported)) = outcome.reported_error()
+        && ModelRejection::is_for_length(status, &reported.to_string())
+    {
+        error.rejection = Some(ModelRejection::TooLong);
+    }
+    error
 }
 
 /// Reads a successful response by what it is, whatever its `Content-Type` says. `events` get its
@@ -132,7 +144,7 @@ async fn read_whole(mut response: Response) -> Result<Completion, RunError> {
     let body = body.map_err(|error| invalid(chain(&error)))?;
     let mut response: Value = json_tree::parse_lossy(&body).map_err(invalid)?;
     if let Some(failure) = AnswerOutcome::failure_in(&response) {
-        return Err(failed(failure));
+        return Err(failed_before_text(&failure));
     }
     if status.outcome().is_failure() {
         return Err(failed(status.outcome()));
@@ -239,7 +251,8 @@ async fn read_stream(
     beginning: String,
     events: &EventSender,
 ) -> Result<Completion, RunError> {
-    if !beginning.is_empty() {
+    let mut has_text = !beginning.is_empty();
+    if has_text {
         events.send(&value!({ "delta": beginning }));
     }
     let mut completion = Completion::default();
@@ -248,6 +261,7 @@ async fn read_stream(
         let delta = &chunk["choices"][0]["delta"];
         let text = parse_text(delta.get("content")) + &parse_text(delta.get("refusal"));
         if !text.is_empty() {
+            has_text = true;
             events.send(&value!({ "delta": text }));
         }
     };
@@ -259,6 +273,7 @@ async fn read_stream(
     );
     let mut answer = answer.await.map_err(|error| match error {
         StreamError::Unreadable(reason) => invalid(reason),
+        StreamError::Incomplete(outcome) if !has_text => failed_before_text(&outcome),
         error => failed(error),
     })?;
     // Some models need all fields of the message back, such as `reasoning_content`.

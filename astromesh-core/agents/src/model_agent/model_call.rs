@@ -77,13 +77,13 @@ fn rejection(status: StatusCode, message: &str) -> Option<ModelRejection> {
     match status {
         StatusCode::PAYLOAD_TOO_LARGE => Some(ModelRejection::TooLong),
         StatusCode::TOO_MANY_REQUESTS => None,
-        // Some servers report a request that is too long as their own failure.
-        _ if is_too_long(message) => Some(ModelRejection::TooLong),
+        _ if ModelRejection::is_for_length(status, message) => Some(ModelRejection::TooLong),
+        _ if is_too_long(message) => Some(ModelRejection::PerhapsTooLong),
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => match message.trim() {
             "" => Some(ModelRejection::Unexplained),
             _ => Some(ModelRejection::Other(message.to_owned())),
         },
-        // So does llama.cpp with pictures that its model cannot see.
+        // llama.cpp reports pictures that its model cannot see as its own failure.
         _ if is_about_attachment(message) => Some(ModelRejection::Other(message.to_owned())),
         _ => None,
     }

@@ -1,6 +1,7 @@
 //! Why a run failed, and the response that says so.
 
 use astromesh_core::http::response::{Response, forbid_retry, json};
+use astromesh_core::model_api::{is_too_long, size_refusal};
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, RETRY_AFTER};
 use serde::Serialize;
@@ -37,10 +38,23 @@ pub(crate) struct RunError {
 pub(crate) enum ModelRejection {
     /// It is too long.
     TooLong,
+    /// The words are about a length, but the cause can be other requests, a quota or a timeout.
+    PerhapsTooLong,
     /// The server does not say what.
     Unexplained,
     /// Something else, such as a field that the server does not know: its message.
     Other(String),
+}
+
+impl ModelRejection {
+    /// Whether an error of a model server blames nothing but the length of this request.
+    pub(crate) fn is_for_length(status: StatusCode, message: &str) -> bool {
+        // Some servers report a request that is too long as their own failure.
+        matches!(status.as_u16(), 400 | 413 | 422 | 500)
+            && is_too_long(message)
+            && size_refusal::is_refused(status, &message.to_lowercase())
+            && !size_refusal::is_context_full(message.as_bytes())
+    }
 }
 
 impl RunError {

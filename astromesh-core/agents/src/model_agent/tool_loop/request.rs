@@ -23,6 +23,9 @@ const LONG_BYTES: usize = 16 * 1_024;
 /// Results of tools are not cut to less than half of this.
 const SHORT_RESULT_BYTES: usize = 1_024;
 
+/// If not even a question of this length fits, the agent's own prompt, tools or `max_tokens` are the cause.
+const SHORT_QUESTION_BYTES: usize = 1_024;
+
 /// Takes the place of the messages of a chat that got no answer.
 const LEFT_OUT: &str = "[An earlier message is left out, because it is too long.]";
 
@@ -237,7 +240,9 @@ impl ToolLoop<'_> {
             return true;
         }
         match rejection {
-            ModelRejection::TooLong => self.halve(0, &error.detail),
+            ModelRejection::TooLong | ModelRejection::PerhapsTooLong => {
+                self.halve(0, &error.detail)
+            }
             ModelRejection::Unexplained => self.halve(LONG_BYTES, &error.detail),
             ModelRejection::Other(_) => false,
         }
@@ -269,6 +274,13 @@ impl ToolLoop<'_> {
         true
     }
 
+    /// Whether the client's text is to blame for a request that is too long even without a history.
+    fn is_question_to_blame(&self) -> bool {
+        let has_called_tools = !self.answers.is_empty() || self.log.begins_again;
+        let bytes = text_bytes([&self.question.message("")]) + self.question.instructions.len();
+        !has_called_tools && bytes > SHORT_QUESTION_BYTES
+    }
+
     /// Adds to an error what the user can do.
     fn advise(&self, error: RunError, has_form: bool) -> RunError {
         let turns = self.history.len();
@@ -278,6 +290,10 @@ impl ToolLoop<'_> {
                 StatusCode::BAD_REQUEST,
                 "the question has pictures, sounds or files, which the model may not take"
                     .to_owned(),
+            ),
+            Some(ModelRejection::TooLong) if self.is_question_to_blame() => (
+                StatusCode::BAD_REQUEST,
+                "shorten the question, its context or its system message".to_owned(),
             ),
             Some(ModelRejection::Other(_)) if has_form => (
                 StatusCode::BAD_REQUEST,
