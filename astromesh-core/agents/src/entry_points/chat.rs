@@ -42,6 +42,8 @@ struct ChatRequest {
     stream_options: Value,
     #[serde(default)]
     user: Value,
+    #[serde(default)]
+    safety_identifier: Value,
     #[serde(flatten)]
     others: Map<String, Value>,
 }
@@ -56,6 +58,8 @@ struct Chat {
     has_usage: bool,
     /// The field `user` as JSON.
     user: String,
+    /// The field that replaces `user` in OpenAI's API, as JSON.
+    safety_identifier: String,
 }
 
 impl Agents {
@@ -79,6 +83,7 @@ impl Agents {
             is_stream,
             has_usage,
             user,
+            safety_identifier,
         } = match read(body) {
             Ok(chat) => chat,
             Err(reason) => return error(StatusCode::BAD_REQUEST, &reason),
@@ -88,7 +93,7 @@ impl Agents {
             return completion.nothing();
         }
         let mut request = run_request::for_agent(head, &agent, into_body(run));
-        chat_user::write(request.headers_mut(), &user);
+        chat_user::write(request.headers_mut(), &user, &safety_identifier);
         let (reader, response) = self.begin_run(client, &agent, request).await;
         let headers = response.headers().clone();
         with_run_headers(completion.translate(reader, response).await, headers)
@@ -126,6 +131,7 @@ fn read(body: &[u8]) -> Result<Chat, String> {
         is_stream,
         has_usage: request.stream_options["include_usage"] == true,
         user: request.user.to_string(),
+        safety_identifier: request.safety_identifier.to_string(),
     })
 }
 

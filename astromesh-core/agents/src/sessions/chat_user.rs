@@ -4,14 +4,27 @@ use crate::run::CHAT_USER;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::hmac_digits;
 use hyper::HeaderMap;
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderName, HeaderValue};
 
 /// The values of the field `user`, as JSON, that name nobody.
 const NOBODY: [&str; 2] = ["null", r#""""#];
 
-/// Marks the run of a chat. `user` is the field of the request, as JSON.
-pub(crate) fn write(headers: &mut HeaderMap, user: &str) {
-    let digits = hash(&ClientName::of_request(headers), user);
+/// The account in Open WebUI. Unlike the name of its user, it is unique.
+const WEBUI_ACCOUNT: HeaderName = HeaderName::from_static("x-openwebui-user-id");
+
+/// Marks the run of a chat. `user` and `safety_identifier` are the fields of the request, as JSON.
+///
+/// All names of the person count together, because a program may send one of them for everybody.
+/// They need no scope: they only divide the chats of one client.
+pub(crate) fn write(headers: &mut HeaderMap, user: &str, safety_identifier: &str) {
+    let mut person = user.to_owned();
+    if !NOBODY.contains(&safety_identifier) {
+        person.extend(["\n", safety_identifier]);
+    }
+    if let Some(account) = headers.get(WEBUI_ACCOUNT).filter(|id| !id.is_empty()) {
+        person.extend(["\naccount ", &String::from_utf8_lossy(account.as_bytes())]);
+    }
+    let digits = hash(&ClientName::of_request(headers), &person);
     let value = HeaderValue::from_str(&digits).expect("digits are visible ASCII");
     headers.insert(CHAT_USER, value);
 }

@@ -88,6 +88,8 @@ pub(super) static HEADERS: &[Header] = &[
         .request("Names a conversation with a model, for session affinity. `X-Session-Id`, `X-Claude-Code-Session-Id` and `Session-Id` do the same."),
     header("X-OpenWebUI-User-Name")
         .request("The end user for whom a client with the scope `users` sends the request, percent-encoded."),
+    header("X-OpenWebUI-User-Id")
+        .request("The account of the end user in a chat with an agent. Each account has its own MCP sessions."),
     header("X-Astromesh-Depth")
         .request("How many runs of agents led to this request. The server of an agent gets it with each run, and sends it back with its own requests to the mesh. From 5 on, a run is rejected with 508.")
         .of("integer"),
@@ -142,7 +144,7 @@ pub(super) static HEADERS: &[Header] = &[
     internal("X-Astromesh-Session-Owner")
         .request("The client or the channel that owns the session of a run."),
     internal("X-Astromesh-Chat-User")
-        .request("Marks the run of a chat, which stores no session. It is a hash of the client and the `user`, who own its MCP sessions."),
+        .request("Marks the run of a chat, which stores no session. It is a hash of the client and the end user, who own its MCP sessions."),
     internal("X-Astromesh-Run")
         .request("The id of a run, under which its log is replicated."),
     internal("X-Astromesh-Resumed")

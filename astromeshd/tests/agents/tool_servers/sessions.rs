@@ -134,6 +134,38 @@ async fn the_session_of_a_chat_belongs_to_its_client_and_its_user() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn people_who_differ_in_any_of_their_names_share_no_session() {
+    let model = model().await;
+    let shop = Shop::start(404).await;
+    let keys = Keys::from(Key::generate());
+    let variables = [("ASTROMESH_KEY", &*keys.expose())];
+    let node = node(&model, &[("ana", &agent(&shop.server, ""))], &variables).await;
+    let token = keys.sign_token("webui", [Scope::Run, Scope::Models, Scope::Users]);
+    let token = token.unwrap();
+    let names = [None, Some("1"), Some("2")];
+    for cart in ["x", "xx"] {
+        for number in 0..3 * 3 * 3 {
+            let (user, identifier, account) =
+                (names[number % 3], names[number / 3 % 3], names[number / 9]);
+            let mut headers = HeaderMap::new();
+            headers.insert("x-api-key", token.parse().unwrap());
+            headers.insert("x-openwebui-user-name", "Alex".parse().unwrap());
+            if let Some(account) = account {
+                headers.insert("x-openwebui-user-id", account.parse().unwrap());
+            }
+            let body = json!({
+                "model": "agent/ana", "user": user, "safety_identifier": identifier,
+                "messages": [{"role": "user", "content": "x"}],
+            });
+            let answer = post_with(&node.url(), CHAT, &body.to_string(), headers).await;
+            let answer: Value = answer.json().unwrap();
+            let found = &answer["choices"][0]["message"]["content"];
+            assert_eq!(found, cart, "account {account:?}: {body}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn idle_sessions_are_closed_first_those_that_were_never_continued() {
     let model = model().await;
     let shop = Shop::start(404).await;
