@@ -500,18 +500,14 @@ impl LeasedServer {
         context: &ToolCallContext,
     ) -> Result<String, String> {
         let server = &self.entry.server;
-        let own = self.lease.as_ref().map(|lease| &*lease.session);
         let call = self.entry.list.begin_call();
-        let mut result = server.call(own, tool, arguments, context).await;
-        if matches!(result, Err(CallError::NoSession(_)))
-            && let Some(pool) = &self.entry.sessions
-            && pool.make_room().await
-        {
-            result = server.call(own, tool, arguments, context).await;
-        }
+        let result = match &self.lease {
+            Some(lease) => lease.call(tool, arguments, context).await,
+            None => server.call(None, tool, arguments, context).await,
+        };
         call.end(matches!(result, Ok(_) | Err(CallError::Tool(_))));
         let result = result.map_err(|error| match error {
-            CallError::Tool(text) | CallError::Server(text) | CallError::NoSession(text) => text,
+            CallError::Tool(text) | CallError::Server(text) | CallError::NoSession(_, text) => text,
         });
         server.endpoint.for_model(result)
     }

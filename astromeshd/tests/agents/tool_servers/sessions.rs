@@ -26,6 +26,15 @@ impl Shop {
 
     /// With `limit` open sessions, it rejects a further one with the message `refusal`.
     async fn with_limit(unknown: u16, limit: usize, refusal: &'static str) -> Self {
+        Self::refusing(unknown, refusal, move |open| (open >= limit).then_some(400)).await
+    }
+
+    /// `status` gets the number of open sessions, and says whether and how to reject a further one.
+    async fn refusing(
+        unknown: u16,
+        refusal: &'static str,
+        status: impl Fn(usize) -> Option<u16> + Send + Sync + 'static,
+    ) -> Self {
         let carts = Arc::new(Mutex::new(BTreeMap::new()));
         let state = Arc::clone(&carts);
         let server = MockServer::new(move |request, before| {
@@ -34,8 +43,8 @@ impl Shop {
                 if request.json()["method"] != "initialize" {
                     return reply(400, "text/plain", "no session");
                 }
-                if carts.len() >= limit {
-                    return reply_json(400, &json!({"error": {"message": refusal}}));
+                if let Some(status) = status(carts.len()) {
+                    return reply_json(status, &json!({"error": {"message": refusal}}));
                 }
                 carts.insert(before, String::new());
                 let mut response = result(request, "")?;
@@ -289,16 +298,53 @@ async fn abandoned_conversations_keep_few_sessions() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_filled_a_server_leaves_room_for_others() {
+    three_nodes_share_a_full_server(400).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_may_say_with_429_that_it_is_full() {
+    three_nodes_share_a_full_server(429).await;
+}
+
+async fn three_nodes_share_a_full_server(status: u16) {
     let model = model().await;
-    let shop = Shop::with_limit(404, 60, "Too many open sessions").await;
+    let if_full = move |open: usize| (open >= 60).then_some(status);
+    let shop = Shop::refusing(404, "Too many open sessions", if_full).await;
     let mut nodes = Vec::new();
     for count in 1..=3 {
         let node = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
-        for person in 0..70 {
+        for person in 0..70 - (count - 1) * 17 {
             assert_eq!(ask(&node, &person.to_string(), "1").await, "1");
         }
         let has_room = || shop.carts.lock().unwrap().len() == count * 17;
         eventually("each node keeps 16 and the one for its list", has_room).await;
         nodes.push(node);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_of_a_rate_limit_or_a_proxy_costs_at_most_one_session() {
+    let model = model().await;
+    let refusals = Arc::new(Mutex::new(Vec::new()));
+    let next = Arc::clone(&refusals);
+    let shop = Shop::refusing(404, "Try later", move |_| next.lock().unwrap().pop()).await;
+    let node = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
+    let mut people = (0..).map(|person: u32| person.to_string());
+    for person in people.by_ref().take(25) {
+        ask(&node, &person, "1").await;
+    }
+    for status in [429, 502, 504] {
+        for count in 1..=4 {
+            let before = shop.carts.lock().unwrap().clone();
+            *refusals.lock().unwrap() = vec![status; count];
+            for person in people.by_ref().take(3) {
+                ask(&node, &person, "1").await;
+            }
+            sleep(Duration::from_secs(1)).await;
+            assert!(refusals.lock().unwrap().is_empty());
+            let after = shop.carts.lock().unwrap().clone();
+            let lost = before.keys().filter(|id| !after.contains_key(id)).count();
+            assert!(lost <= count, "{count} of {status} cost {lost} sessions");
+        }
     }
 }

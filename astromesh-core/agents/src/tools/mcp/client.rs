@@ -13,6 +13,7 @@ use crate::tools::call_context::ToolCallContext;
 use crate::tools::endpoint::ToolEndpoint;
 use astromesh_core::text::excerpt;
 use cookies::CookieJar;
+use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde_json::{Map, Value, json as value};
@@ -79,8 +80,8 @@ pub(crate) enum CallError {
     Tool(String),
     /// The server has sent no result.
     Server(String),
-    /// The server has refused a session, so the tool has not run.
-    NoSession(String),
+    /// The server has refused a session with this status, so the tool has not run.
+    NoSession(StatusCode, String),
 }
 
 /// A tool of a server.
@@ -141,11 +142,11 @@ impl McpSession {
 /// Why there is no result.
 enum McpError {
     /// The server rejected the request. It may speak only earlier revisions.
-    Rejected(String),
+    Rejected(StatusCode, String),
     /// The server rejected the request, probably because it does not know the session any more.
     SessionEnded(String),
     /// The server refused to open a session for a conversation.
-    NoSession(String),
+    NoSession(StatusCode, String),
     Failed(String),
 }
 
@@ -153,10 +154,10 @@ impl fmt::Display for McpError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const ADVICE: &str = "if it limits its sessions, lower idle_sessions or set shared_session in the agent file";
         match self {
-            Self::Rejected(reason) | Self::SessionEnded(reason) => {
+            Self::Rejected(_, reason) | Self::SessionEnded(reason) => {
                 write!(f, "rejected the request: {reason}")
             }
-            Self::NoSession(reason) => write!(f, "opened no session: {reason}; {ADVICE}"),
+            Self::NoSession(_, reason) => write!(f, "opened no session: {reason}; {ADVICE}"),
             Self::Failed(reason) => f.write_str(reason),
         }
     }
@@ -189,7 +190,7 @@ impl McpServer {
         let params = value!({"name": tool.name, "arguments": arguments});
         let call = Some((tool, context));
         let failed = |error: McpError| match error {
-            McpError::NoSession(_) => CallError::NoSession(self.describe(error)),
+            McpError::NoSession(status, _) => CallError::NoSession(status, self.describe(error)),
             _ => CallError::Server(self.describe(error)),
         };
         let mut session = self.session().await;
@@ -199,7 +200,7 @@ impl McpServer {
             match self.open_own(wanted, None).await {
                 Ok(opened) => session = opened,
                 // Any other refusal may pass, and must not show one client the state of another.
-                Err(McpError::NoSession(reason)) if reason.contains(ONLY_ONE_SESSION) => {
+                Err(McpError::NoSession(_, reason)) if reason.contains(ONLY_ONE_SESSION) => {
                     self.record_one_session();
                     own = None;
                 }
@@ -218,7 +219,9 @@ impl McpServer {
                     .send(&*new.map_err(failed)?, "tools/call", &params, call)
                     .await;
             }
-            (Err(McpError::Rejected(_)), Some(own)) => self.replace_if_unknown(own, &session).await,
+            (Err(McpError::Rejected(..)), Some(own)) => {
+                self.replace_if_unknown(own, &session).await
+            }
             _ => {}
         }
         let (_, result) = result.map_err(failed)?;
@@ -245,7 +248,9 @@ impl McpServer {
             return Ok(Arc::clone(session));
         }
         let session = match self.initialize().await {
-            Err(McpError::Rejected(reason)) => return Err(McpError::NoSession(reason)),
+            Err(McpError::Rejected(status, reason)) => {
+                return Err(McpError::NoSession(status, reason));
+            }
             session => Arc::new(session?),
         };
         own.openings.fetch_add(1, Ordering::Relaxed);
@@ -259,7 +264,7 @@ impl McpServer {
     /// error of a tool that has run, so only the next call gets the new session.
     async fn replace_if_unknown(&self, own: &OwnSession, session: &Arc<McpSession>) {
         let list = self.send(session, "tools/list", &value!({}), None).await;
-        if matches!(list, Err(McpError::Rejected(_))) {
+        if matches!(list, Err(McpError::Rejected(..))) {
             drop(self.open_own(own, Some(session)).await);
         }
     }
@@ -295,7 +300,10 @@ impl McpServer {
     async fn connect(&self) -> Result<Listing, McpError> {
         let known = self.session().await;
         let list = self.list_tools(&known).await;
-        if !matches!(list, Err(McpError::Rejected(_) | McpError::SessionEnded(_))) {
+        if !matches!(
+            list,
+            Err(McpError::Rejected(..) | McpError::SessionEnded(_))
+        ) {
             return list;
         }
         if !known.is_latest() {

@@ -5,10 +5,12 @@
 //! session in use is never closed.
 
 use crate::run::session_key::SessionKey;
-use crate::tools::mcp::client::{McpServer, OwnSession};
+use crate::tools::call_context::ToolCallContext;
+use crate::tools::mcp::client::{CallError, McpServer, McpTool, OwnSession};
 use astromesh_core::identity::client_name::ClientName;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use serde_json::{Map, Value};
 use std::collections::HashMap;
 use std::mem::take;
 use std::sync::Arc;
@@ -50,6 +52,8 @@ pub(crate) struct SessionPool {
     max_idle: Option<usize>,
     /// Whether the server was full while this pool had more than [`FEW_IDLE`] idle sessions.
     is_server_limited: AtomicBool,
+    /// Whether the server opened the latest session only after another one was closed.
+    has_needed_room: AtomicBool,
     entries: Mutex<HashMap<Conversation, PoolEntry>>,
 }
 
@@ -68,7 +72,7 @@ struct PoolEntry {
 pub(crate) struct SessionLease {
     pool: Arc<SessionPool>,
     conversation: Conversation,
-    pub(crate) session: Arc<OwnSession>,
+    session: Arc<OwnSession>,
     /// How often the session had been opened when the run began.
     openings: u64,
     has_calls_elsewhere: AtomicBool,
@@ -80,6 +84,7 @@ impl SessionPool {
             server,
             max_idle,
             is_server_limited: AtomicBool::new(false),
+            has_needed_room: AtomicBool::new(false),
             entries: Mutex::default(),
         }
     }
@@ -123,13 +128,12 @@ impl SessionPool {
         .await;
     }
 
-    /// Closes at least one idle session at a full server. Returns whether it has.
-    pub(crate) async fn make_room(&self) -> bool {
+    /// Closes one idle session at a server that may be full. Returns whether it has.
+    async fn make_room(&self) -> bool {
         let Some((owner, entry)) = self.remove_one_idle() else {
             return false;
         };
         if self.server.try_close_own(&entry.session).await {
-            self.lower_default().await;
             return true;
         }
         // A server that refuses every request is not full, and may still have the state.
@@ -138,10 +142,10 @@ impl SessionPool {
     }
 
     /// Other nodes and programs cannot close the sessions of this pool, so it must not keep a
-    /// server full.
-    async fn lower_default(&self) {
+    /// server full. Returns the tasks that close sessions, which also run if nothing waits for them.
+    fn lower_default(&self) -> Vec<JoinHandle<()>> {
         if self.max_idle.is_some() {
-            return;
+            return Vec::new();
         }
         let excess = remove_excess(&mut self.entries.lock(), FEW_IDLE, None, |_| true);
         if !excess.is_empty() && !self.is_server_limited.swap(true, Ordering::Relaxed) {
@@ -150,13 +154,21 @@ impl SessionPool {
             );
             log::warn!("{}", self.server.describe(warning));
         }
-        // The tasks go on if the call that waits for them is dropped.
-        join_all(
-            excess
-                .into_iter()
-                .filter_map(|session| self.close_later(session)),
-        )
-        .await;
+        excess
+            .into_iter()
+            .filter_map(|session| self.close_later(session))
+            .collect()
+    }
+
+    /// Records a new session. If two in a row have needed room, the server is full, whatever its status.
+    fn record_opening(&self, has_needed_room: bool) {
+        if self
+            .has_needed_room
+            .swap(has_needed_room, Ordering::Relaxed)
+            && has_needed_room
+        {
+            self.lower_default();
+        }
     }
 
     /// How many idle sessions stay open: in all, and of conversations without a name.
@@ -249,6 +261,33 @@ impl PoolEntry {
 }
 
 impl SessionLease {
+    /// Calls a tool in the session of the conversation. At a full server, that takes the place of an idle session.
+    pub(crate) async fn call(
+        &self,
+        tool: &McpTool,
+        arguments: &Map<String, Value>,
+        context: &ToolCallContext,
+    ) -> Result<String, CallError> {
+        let (pool, own) = (&self.pool, &*self.session);
+        let openings = own.openings();
+        let mut has_needed_room = false;
+        let mut result = pool.server.call(Some(own), tool, arguments, context).await;
+        if let Err(CallError::NoSession(status, _)) = result
+            && pool.make_room().await
+        {
+            has_needed_room = true;
+            // A rate limit or a proxy also refuses sessions for which the server has room.
+            if !matches!(status.as_u16(), 429 | 502 | 504) {
+                join_all(pool.lower_default()).await;
+            }
+            result = pool.server.call(Some(own), tool, arguments, context).await;
+        }
+        if own.openings() > openings {
+            pool.record_opening(has_needed_room);
+        }
+        result
+    }
+
     /// Records that this run has called the server from a node that is gone.
     pub(crate) fn record_call_elsewhere(&self) {
         self.has_calls_elsewhere.store(true, Ordering::Relaxed);

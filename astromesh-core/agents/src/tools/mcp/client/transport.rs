@@ -142,7 +142,7 @@ impl McpServer {
         let is_unknown = is_unknown_session(status);
         Err(match is_unknown && session.id().is_some() {
             true => McpError::SessionEnded(reason),
-            false => McpError::Rejected(reason),
+            false => McpError::Rejected(status, reason),
         })
     }
 
