@@ -4,7 +4,7 @@
 //! tokens come.
 
 use crate::RunRequest;
-use crate::event_log::EventLog;
+use crate::event_log::{EventLog, NoResponse};
 use crate::throttle::Throttle;
 use astromesh_core::api::{PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::{Response, is_event_stream};
@@ -19,10 +19,10 @@ use astromesh_models::{StreamError, WholeAnswer};
 use astromesh_router::{FailedRuns, RunFailure};
 use hyper::body::Bytes;
 use hyper::header::RETRY_AFTER;
-use hyper::{HeaderMap, Request};
+use hyper::{HeaderMap, Request, StatusCode};
 use serde::Deserialize;
-use serde_json::json;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -207,14 +207,21 @@ impl Attempts<'_> {
         let (head, body) = response.into_parts();
         let (status, start) = (head.status.as_u16(), Instant::now());
         let judge = |status| Verdict::of_model(status, &head.headers, failure);
+        let reported = |status: StatusCode, error: &Value| -> (Verdict, Outcome) {
+            let status = status.as_u16();
+            (judge(status), Ok((status, raw(&json!({ "error": error })))))
+        };
         let is_stream = head.status.is_success() && is_event_stream(&head.headers);
         let body = match (self.api().filter(|_| is_stream), self.log) {
             (Some(_), Some(log)) => {
                 let answer = log
                     .read(Response::from_parts(head.clone(), body), MAX_ANSWER_BYTES)
                     .await;
-                let answer = answer.as_ref().map(raw);
-                answer.ok_or_else(|| "the answer has broken off".to_owned())
+                match answer {
+                    Ok(answer) => Ok(raw(&answer)),
+                    Err(NoResponse::Refused(status, error)) => return reported(status, &error),
+                    Err(NoResponse::BrokenOff) => Err("the answer has broken off".to_owned()),
+                }
             }
             (Some(api), None) => match WholeAnswer::read(
                 api,
@@ -231,8 +238,7 @@ impl Attempts<'_> {
                 }
                 Err(StreamError::Incomplete(outcome)) => {
                     if let Some((status, error)) = outcome.reported_error() {
-                        let status = status.as_u16();
-                        return (judge(status), Ok((status, raw(&json!({ "error": error })))));
+                        return reported(status, error);
                     }
                     Err(outcome.to_string())
                 }

@@ -6,8 +6,10 @@ use crate::support::{
     write_agent,
 };
 use astromesh_core::http::{Client, full};
+use astromesh_core::model_api::ModelApi;
 use astromeshd::Daemon;
 use hyper::{Method, Request};
+use lab::servers::known_text::Refusal;
 use lab::servers::scripted::{MockServer, call_response, reply, reply_json};
 use maia::tokio::Tls;
 use serde_json::{Value, json};
@@ -254,4 +256,65 @@ async fn a_run_that_may_have_acted_does_not_begin_again() {
         attempts.len() == 1 && detail.contains("outcome is unknown"),
         "{state}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_stream_fails_after_one_run_also_behind_its_last_event() {
+    let events = [
+        json!({"type": "response.created", "response": {"status": "in_progress"}}),
+        json!({"type": "response.output_text.delta", "delta": "One"}),
+        json!({"type": "response.completed", "response": {"status": "completed"}}),
+    ];
+    let events = events.map(|event| format!("data: {event}\n\n"));
+    // The input of a request is the stream that answers it.
+    let model = MockServer::new(|request, _| {
+        reply(
+            200,
+            "text/event-stream",
+            request.json()["input"].as_str()?.to_owned(),
+        )
+    });
+    let (mesh, home) = (Mesh::new(model.await), TempDir::new().unwrap());
+    let node = mesh.start("desk", &home, &[]).await;
+    let mut scenes = vec![(Refusal::VllmException, 3, "completed")];
+    for refusal in Refusal::OF_CONTENT {
+        scenes.extend([(refusal, 3, "failed"), (refusal, 2, "failed")]);
+    }
+    for (earlier, (refusal, count, expected)) in scenes.into_iter().enumerate() {
+        let input = events[..count].concat() + &refusal.event(ModelApi::Responses, count);
+        let body = json!({"model": "m", "input": input, "background": true, "stream": true});
+        let answer = post_with(
+            &node.url(),
+            "/v1/responses",
+            &body.to_string(),
+            mesh.headers("ana"),
+        )
+        .await;
+        let text = String::from_utf8(answer.body).unwrap();
+        let scene = format!("{refusal:?} after {count} events: {text}");
+        for end in ["completed", "failed"] {
+            let found = text.matches(&format!("event: response.{end}")).count();
+            assert_eq!(found, usize::from(end == expected), "{scene}");
+        }
+        assert_eq!(
+            text.contains(refusal.message()),
+            expected == "failed",
+            "{scene}"
+        );
+        let first = text.lines().find_map(|line| line.strip_prefix("data: "));
+        let first: Value = serde_json::from_str(first.unwrap()).unwrap();
+        let path = format!(
+            "/v1/responses/{}",
+            first["response"]["id"].as_str().unwrap()
+        );
+        assert_eq!(
+            mesh.end_of(&node, &path).await["status"],
+            expected,
+            "{scene}"
+        );
+        let requests = mesh.model.requests();
+        let runs = requests.iter().filter(|it| it.path == "/v1/responses");
+        assert_eq!(runs.count(), earlier + 1, "{scene}");
+    }
+    node.kill().await;
 }
