@@ -65,9 +65,9 @@ class Installation:
             stop(member.node)
         first, *others = self.members
         first.start_node()
-        # While it is alone, no other node can take the chat that it would send to the paid service.
-        first.wait_for("astromeshctl models", rf"^{MODEL} .*{first.name}/ollama")
-        expect(OWN_ANSWER, first.run(chat()))
+        # While it is alone, no other node can take the chat that it would send to the paid service. The chat arrives as soon
+        # as the port is open: curl fails only without a response.
+        expect(OWN_ANSWER, first.run(f"until {chat()}; do :; done"))
         for member in others:
             member.start_node()
 

@@ -74,13 +74,28 @@ impl Models {
                 let providers = found.clone().filter_map(|(_, provider)| provider.clone());
                 let providers = providers.collect();
                 self.providers.replace(|sources| sources.found = providers);
-                self.providers_here().request_found_lists();
+                let lists = self.providers_here().request_found_lists();
+                drop(timeout(TIMEOUT, lists).await);
                 let found = found.map(|(server, _)| server.clone());
                 self.found.send_replace(Some(found.collect()));
                 self.router.inventory.notify();
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    /// Whether the node has just started, and does not know yet which servers its machine has.
+    pub(crate) fn is_before_first_look(&self) -> bool {
+        self.context.settings.find_servers && self.found.borrow().is_none()
+    }
+
+    /// Returns the servers that the node has found on its machine. Waits for the first look, and for the lists of its servers.
+    pub async fn found_servers(&self) -> Vec<FoundServer> {
+        if self.is_before_first_look() {
+            let mut found = self.found.subscribe();
+            drop(timeout(3 * TIMEOUT, found.wait_for(Option::is_some)).await);
+        }
+        self.found.borrow().clone().unwrap_or_default()
     }
 
     /// Returns whether another server is there than before.

@@ -43,6 +43,10 @@ impl ModelCall {
     /// Has the best node run `request`, which has failed these `runs` before. It is the request of the call, or asks for the rest of the
     /// answer.
     pub(crate) async fn route(&self, request: &ModelRequest, runs: FailedRuns) -> Routed {
+        if self.models.is_before_first_look() {
+            // A paid service would get the request, although a server of this machine has the model.
+            Box::pin(self.models.found_servers()).await;
+        }
         let mut routed = self.route_once(request, runs).await;
         if self.may_use_fallback(runs, routed.failed_runs) {
             // Few requests get here, and the others need no memory for this.

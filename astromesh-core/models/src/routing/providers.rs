@@ -32,7 +32,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
 /// How long `GET /v1/models` waits for providers that have never listed their models.
@@ -417,10 +417,10 @@ impl Providers {
     }
 
     /// Requests the first lists of found servers. Until these arrive, a paid service gets the requests for their models.
-    pub(crate) fn request_found_lists(&self) {
+    pub(crate) fn request_found_lists(&self) -> JoinHandle<()> {
         let mut found = self.providers.clone();
         found.retain(|it| it.endpoint.settings.found_on_port.is_some() && it.catalog.is_new());
-        tokio::spawn(refresh(found, self.client.clone(), TTL, false));
+        tokio::spawn(refresh(found, self.client.clone(), TTL, true))
     }
 
     /// The base URL of each provider, and the names on its last list.

@@ -37,9 +37,6 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many nodes a new one is told. It finds the others by itself.
 const MAX_SEEDS: usize = 16;
 
-/// How long the first look for model servers may take.
-const FIRST_LOOK: Duration = Duration::from_secs(2);
-
 /// What a node says about its mesh in one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MeshOverview {
@@ -193,15 +190,7 @@ impl Daemon {
 
     /// Returns the model servers that the node has found on its machine. Waits for the first look.
     pub async fn found_servers(&self) -> Vec<FoundServer> {
-        let mut found = self.app.models.found.subscribe();
-        if !self.app.settings.find_servers {
-            return Vec::new();
-        }
-        let looked = timeout(FIRST_LOOK, found.wait_for(Option::is_some)).await;
-        looked
-            .ok()
-            .and_then(|found| found.ok()?.clone())
-            .unwrap_or_default()
+        self.app.models.found_servers().await
     }
 
     /// Returns the names of the other machines that are alive, as this node sees them, by their addresses.
