@@ -21,7 +21,7 @@ pub(crate) enum Exit {
     Usage = 2,
     /// The daemon cannot be reached, or did not answer in time.
     Unreachable = 3,
-    /// `--check`, `--expect` or `doctor` found a problem, `--wait` timed out, or `key revoke` has not reached each node.
+    /// `--check`, `--expect` or `doctor` found a problem, `--wait` timed out, or `key revoke` or `mesh remove` has not reached each node.
     NotAlive = 4,
     /// The mesh is off on this node.
     MeshOff = 5,

@@ -389,3 +389,36 @@ fn a_failed_write_to_stdout_exits_with_1() {
     let output = CliOutput::from(status.output().expect("runs"));
     assert_failed(&output, 1, &["cannot write the answer"], "a full disk");
 }
+
+#[test]
+fn a_removal_exits_with_4_only_if_a_machine_has_not_confirmed_it() {
+    for (fields, absent, code, words) in [
+        ("", "", 0, "All tokens of clients have ended: "),
+        ("", r#""pi""#, 0, "mesh invite): pi"),
+        (r#","trouble":"off""#, "", 0, "mesh invite): server"),
+        (
+            r#","unconfirmed":"no space""#,
+            "",
+            4,
+            "! server may still accept the old key and its tokens: no space",
+        ),
+    ] {
+        let removal = format!(
+            r#"{{"name":"laptop","removed":true,"absent":[{absent}],"machines":[{{"name":"server","known_seconds":0{fields}}}]}}"#
+        );
+        let daemon = FakeDaemon::with_response(200, removal);
+        let output = daemon.run_cli("mesh remove laptop");
+        assert!(
+            output.code == code && output.stdout.contains(words),
+            "{output:?}"
+        );
+        assert_eq!(
+            output.stdout.contains("All tokens"),
+            words.contains("All tokens")
+        );
+        assert_eq!(output.stderr.contains("run the command again"), code == 4);
+        assert_eq!(daemon.run_cli("mesh remove laptop --json").code, code);
+    }
+    let rollback = FakeDaemon::with_response(409, r#"{"detail":"the key stays as it is"}"#);
+    assert_eq!(rollback.run_cli("mesh remove laptop").code, 1);
+}

@@ -42,6 +42,9 @@ pub struct RemainingMachine {
     /// Why it cannot take the new key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    /// Why it has not confirmed the revocation of the old key. It has the new key, but may still accept the old one and its tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed: Option<String>,
 }
 
 /// `POST /v1/mesh/key`, between members: a node gets other keys. Without any, it only says whether it can take them.

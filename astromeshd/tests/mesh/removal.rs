@@ -1,5 +1,7 @@
 //! A lost machine is removed from the mesh.
 
+mod faults;
+
 use crate::program;
 use crate::support::{PATIENCE, eventually};
 use astromesh_core::api::{JoinCode, JoinCodeRequest, Removal, RemovalRequest, SystemStatus};

@@ -63,6 +63,11 @@ impl<'a> KeyStore<'a> {
 
     /// Accepts these keys and no others from now on.
     pub(crate) fn replace(&self, keys: &Keys) -> Result<(), String> {
+        let _guard = self.app.key_change.lock();
+        self.replace_locked(keys)
+    }
+
+    fn replace_locked(&self, keys: &Keys) -> Result<(), String> {
         self.folder.write_keys(keys).map_err(not_written)?;
         // A removed machine may have a code.
         self.app.codes.end_all();
@@ -77,6 +82,7 @@ impl<'a> KeyStore<'a> {
 
     /// Has nodes with one of these keys learn that it is revoked for ever. This node uses them no more, if it has others.
     pub(crate) fn revoke(&self, revoked: &Keys) -> Result<(), String> {
+        let _guard = self.app.key_change.lock();
         let all = self.folder.revoke(revoked).map_err(not_written)?;
         self.tls.set_revoked(&all);
         log::info!(target: LOG, "revoked: {}", revoked.id_list());
@@ -85,7 +91,7 @@ impl<'a> KeyStore<'a> {
         let valid: Vec<Key> = keys.iter().filter(is_valid).cloned().collect();
         match Keys::new(valid) {
             Some(valid) if valid.ids().eq(keys.ids()) => Ok(()),
-            Some(valid) => self.replace(&valid),
+            Some(valid) => self.replace_locked(&valid),
             None => {
                 log::warn!(target: LOG, "the key of this node is revoked: it is in no mesh any more");
                 self.app.has_lost_mesh.store(true, Ordering::Relaxed);
@@ -106,18 +112,29 @@ pub(crate) async fn watch(app: Arc<App>) {
     let Some(tls) = &app.context.node.tls else {
         return;
     };
+    let mut has_warned = false;
     while !app.has_lost_mesh.load(Ordering::Relaxed) {
         sleep(INTERVAL).await;
         let Some(found) = tls.found_revoked() else {
             continue;
         };
-        if let Err(reason) = KeyStore::of(&app).and_then(|store| store.revoke(&found)) {
+        let store = KeyStore::of(&app);
+        let can_stay = store.is_ok() && tls.keys().ids().any(|id| found.ids().all(|it| it != id));
+        let Err(reason) = store.and_then(|store| store.revoke(&found)) else {
+            has_warned = false;
+            continue;
+        };
+        if !can_stay {
             log::error!(
                 target: LOG,
                 "the key of this node is revoked, because a machine was removed from the mesh: replace it and restart the node ({reason})"
             );
             leave_and_join::leave(&app, Instant::now() + DRAIN_TIMEOUT).await;
             return;
+        }
+        if !has_warned {
+            log::error!(target: LOG, "this node still accepts a revoked key: {reason}; repair its disk, or stop the node");
+            has_warned = true;
         }
     }
 }

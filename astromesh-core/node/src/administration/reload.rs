@@ -210,6 +210,10 @@ impl KeyFile {
 }
 
 fn replace_key(app: &App, tls: &Tls, keys: &Keys) -> Result<(), String> {
+    // The file may have been read between the two calls of a removal.
+    if let Some(id) = keys.ids().find(|id| tls.is_revoked(*id)) {
+        return Err(format!("the key {id} is revoked; remove it from the file"));
+    }
     let ids = keys.id_list();
     if let Some(mesh) = &app.mesh
         && app.settings.requires_key()

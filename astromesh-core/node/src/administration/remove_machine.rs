@@ -80,8 +80,22 @@ async fn remove(app: &App, mesh: &Membership, wanted: &RemovalRequest) -> Result
         .filter(|(_, machine)| machine.trouble.is_none())
         .map(|(member, _)| *member)
         .collect();
-    replace_key(&store, tls, &able).await?;
-    mesh.machines.forget(&lost.machines);
+    let (old, new) = (tls.keys(), Keys::from(Key::generate()));
+    add_key(app, &store, &able, &old, &new).await?;
+    // A machine may learn of the revocation from another one first, and then refuses a call with the old key.
+    let answers = send_all(&Tls::new(&new), &able, &change(&new, Some(&old))).await;
+    let answers = [store.revoke(&old)].into_iter().chain(answers);
+    let with_key = removal
+        .machines
+        .iter_mut()
+        .filter(|it| it.trouble.is_none());
+    for (machine, answer) in with_key.zip(answers) {
+        machine.unconfirmed = answer.err();
+    }
+    // Otherwise the operator repeats the removal, which must still find the machine.
+    if removal.machines.iter().all(|it| it.unconfirmed.is_none()) {
+        mesh.machines.forget(&lost.machines);
+    }
     log::warn!(
         target: LOG,
         "{} was removed from the mesh, which has another key now",
@@ -91,33 +105,45 @@ async fn remove(app: &App, mesh: &Membership, wanted: &RemovalRequest) -> Result
     Ok(removal)
 }
 
-/// Gives `others` and this node a new key, and then revokes the old one.
-async fn replace_key(store: &KeyStore<'_>, tls: &Tls, others: &[&Member]) -> Result<(), String> {
-    let (old, new) = (tls.keys(), Keys::from(Key::generate()));
-    // New connections have the first key that both sides know.
-    let both = Keys::new(new.iter().chain(old.iter()).cloned());
+/// Gives `others` and this node the new key beside the old one. If a machine fails, all go back to the old key.
+async fn add_key(
+    app: &App,
+    store: &KeyStore<'_>,
+    others: &[&Member],
+    old: &Keys,
+    new: &Keys,
+) -> Result<(), String> {
+    // A node tries its keys in this order. So a machine that misses the revocation learns of it with its next connection.
+    let both = Keys::new(old.iter().chain(new.iter()).cloned());
     let both = both.expect("there are at least two");
-    let change = |keys: &Keys, revoked: Option<&Keys>| KeyChange {
+    let tls = Tls::new(old);
+    let answers = send_all(&tls, others, &change(&both, None)).await;
+    let mut failed = Vec::new();
+    for (member, answer) in others.iter().zip(answers) {
+        if let Err(reason) = answer {
+            failed.push(format!("{}: {reason}", member.name()));
+        }
+    }
+    if failed.is_empty() {
+        let Err(reason) = store.replace(&both) else {
+            return Ok(());
+        };
+        failed.push(format!("{}: {reason}", app.name()));
+        // The file is replaced if only its last sync has failed.
+        drop(store.replace(old));
+    }
+    send_all(&tls, others, &change(old, None)).await;
+    Err(format!(
+        "the key stays as it is, because not all machines took another: {}. Solve that, for example by making room on a full disk, or stop that node. Then run the command again",
+        failed.join("; ")
+    ))
+}
+
+fn change(keys: &Keys, revoked: Option<&Keys>) -> KeyChange {
+    KeyChange {
         keys: Some(keys.expose()),
         revoked: revoked.map(Keys::expose),
-    };
-    let answers = send_all(tls, others, &change(&both, None)).await;
-    let failed = others.iter().zip(answers);
-    let failed = failed.filter_map(|(member, answer)| Some((member, answer.err()?)));
-    let failed: Vec<String> = failed
-        .map(|(member, reason)| format!("{}: {reason}", member.name()))
-        .collect();
-    if !failed.is_empty() {
-        send_all(tls, others, &change(&old, None)).await;
-        let failed = failed.join("; ");
-        return Err(format!(
-            "the key stays as it is, because not all machines took another: {failed}"
-        ));
     }
-    store.replace(&both)?;
-    // A machine that does not get this learns it from the others.
-    send_all(tls, others, &change(&new, Some(&old))).await;
-    store.revoke(&old)
 }
 
 /// Sends the same to several machines. Another machine at the address of one gets nothing.
@@ -203,6 +229,7 @@ fn describe(
         name: app.name().to_owned(),
         known_seconds: u64::MAX,
         trouble: None,
+        unconfirmed: None,
     };
     let others = others.iter().zip(answers).map(|(member, answer)| {
         let id = machine_of(member).map(|machine| machine.to_string());
@@ -211,6 +238,7 @@ fn describe(
             name: member.name().to_string(),
             known_seconds: machine.map_or(0, |machine| machine.known_for().as_secs()),
             trouble: answer.err(),
+            unconfirmed: None,
         }
     });
     [own].into_iter().chain(others).collect()

@@ -1,8 +1,8 @@
 //! The command `mesh remove`: shuts a lost machine out of the mesh.
 
 use crate::context::Context;
-use crate::output::{CommandOutput, CommandResult};
-use crate::terminal::text::{confirm, list};
+use crate::output::{CommandOutput, CommandResult, Exit};
+use crate::terminal::text::{WARNING, confirm, list, styled};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
@@ -26,6 +26,7 @@ const NEW_SECONDS: u64 = 24 * 60 * 60;
     example = "astromeshctl mesh remove laptop",
     note = "All other machines get a new key. The old key and all tokens of clients become invalid.",
     note = "On a terminal, the command lists the machines that get the new key, and asks for confirmation.",
+    note = "The command exits with 4 if the key is replaced, but a machine has not confirmed that it refuses the old key.",
     note = "The default of --timeout is 20 s."
 )]
 pub(crate) struct Options {
@@ -47,10 +48,19 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         }
     }
     let removal = send(options, true, &daemon.with_new_deadline()).await?;
-    Ok(CommandOutput::done(match context.json {
+    let output = CommandOutput::done(match context.json {
         true => serde_json::json!(removal).to_string(),
         false => render(&removal),
-    }))
+    });
+    if !is_complete(&removal) {
+        let why = "not all machines have confirmed the end of the old key: repair or stop their nodes, and run the command again";
+        return Ok(output.but(Exit::NotAlive, why));
+    }
+    Ok(output)
+}
+
+fn is_complete(removal: &Removal) -> bool {
+    removal.machines.iter().all(|it| it.unconfirmed.is_none())
 }
 
 async fn send(
@@ -94,8 +104,13 @@ fn names(removal: &Removal, is_wanted: impl Fn(&RemainingMachine) -> bool) -> St
 
 fn render(removal: &Removal) -> String {
     let name = one_line(&removal.name);
+    let state = if is_complete(removal) {
+        "removed"
+    } else {
+        "not yet removed everywhere"
+    };
     let mut text = format!(
-        "{name} is removed. These machines have a new key: {}",
+        "{name} is {state}. These machines have a new key: {}",
         names(removal, |it| it.trouble.is_none())
     );
     let shut_out = removal.machines.iter().filter(|it| it.trouble.is_some());
@@ -107,7 +122,19 @@ fn render(removal: &Removal) -> String {
             list(&without, ", ")
         );
     }
+    for machine in &removal.machines {
+        if let Some(reason) = &machine.unconfirmed {
+            let (name, reason) = (one_line(&machine.name), one_line(reason));
+            let line = format!("! {name} may still accept the old key and its tokens: {reason}");
+            text += &format!("\n{}", styled(WARNING, &line));
+        }
+    }
+    let tokens = if without.is_empty() && is_complete(removal) {
+        "All tokens of clients have ended"
+    } else {
+        "On the other machines, all tokens of clients have ended"
+    };
     text + &format!(
-        "\nAll tokens of clients have ended: astromeshctl key client makes new ones\n{name} still has what it had: replace the keys of model services that are in its settings"
+        "\n{tokens}: astromeshctl key client makes new ones\n{name} still has what it had: replace the keys of model services that are in its settings"
     )
 }
