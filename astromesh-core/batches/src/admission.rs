@@ -117,7 +117,7 @@ impl Batches {
             own.store.tell(input(id, terms.clone()));
             // The client may have been forgotten while the list was written.
             if own.head(id).is_some_and(|head| own.is_forgotten(&head)) {
-                return own.end_list(id, &terms, End::Deleted);
+                return own.forget_list(id, &terms);
             }
             Ok(())
         });

@@ -47,6 +47,12 @@ impl Catalog {
         live.map(|(id, list)| (*id, list))
     }
 
+    /// All lists that name their client, also deleted ones.
+    pub(crate) fn owned(&self) -> impl Iterator<Item = (ListId, &List)> {
+        let all = self.lists.iter().map(|(id, list)| (*id, list));
+        all.filter(|(_, list)| !list.is_deleted || !list.head.owner.as_str().is_empty())
+    }
+
     /// The files and batches that are not deleted.
     pub(crate) fn listed(&self) -> impl Iterator<Item = (ListId, &List)> {
         (self.listed.iter()).filter_map(|id| Some((*id, self.get(*id)?)))

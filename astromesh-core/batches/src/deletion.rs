@@ -75,6 +75,19 @@ impl Batches {
         }
     }
 
+    /// Deletes a list, and the name of its client. An ordinary deletion keeps the name, because the client may repeat the request, or ask
+    /// for the page after that list. The caller has the write lock of the list.
+    pub(crate) fn forget_list(&self, id: ListId, terms: &Terms) -> io::Result<()> {
+        self.end_list(id, terms, End::Deleted)?;
+        let head = Head::of_deleted(terms.clone());
+        self.folder.replace_head(id, &head)?;
+        // After an error, the next attempt finds the list by the name in memory.
+        self.catalog
+            .lock()
+            .update(id, |list| list.head = Arc::new(head));
+        Ok(())
+    }
+
     /// Deletes all lists of a client on this node, and returns how many there were.
     ///
     /// # Errors
@@ -124,14 +137,22 @@ impl Batches {
     ) -> io::Result<usize> {
         let is_open = self.check_open();
         is_open.map_err(|(_, reason)| io::Error::other(reason))?;
-        let lists: Vec<_> = {
-            let catalog = self.catalog.lock();
-            let lists = catalog.live().filter(|(_, list)| is_wanted(&list.head));
-            (lists.map(|(id, list)| (id, list.head.terms.clone()))).collect()
-        };
-        let mut deleted = Ok(lists.len());
-        for (id, terms) in lists {
-            if let Err(error) = self.end(id, terms, End::Deleted).await {
+        let (mut live, mut earlier) = (Vec::new(), Vec::new());
+        for (id, list) in self.catalog.lock().owned() {
+            if is_wanted(&list.head) {
+                let lists = if list.is_deleted {
+                    &mut earlier
+                } else {
+                    &mut live
+                };
+                lists.push((id, list.head.terms.clone()));
+            }
+        }
+        let mut deleted = Ok(live.len());
+        for (id, terms) in live.into_iter().chain(earlier) {
+            let own = Arc::clone(self);
+            let forgotten = self.store.write(id, move || own.forget_list(id, &terms));
+            if let Err(error) = forgotten.await {
                 deleted = Err(error);
             }
         }

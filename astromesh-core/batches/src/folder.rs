@@ -248,6 +248,12 @@ impl Folder {
         self.with_reserve(|| self.disk.replace(&path, &erased))
     }
 
+    /// Replaces the head of a deleted list.
+    pub(crate) fn replace_head(&self, id: ListId, head: &Head) -> io::Result<()> {
+        let (path, bytes) = (self.path_of(id, HEAD), serde_json::to_vec(head)?);
+        if_exists(self.with_reserve(|| self.disk.replace(&path, &bytes))).map(drop)
+    }
+
     /// Removes the texts of a deleted list.
     pub(crate) fn purge(&self, id: ListId) -> io::Result<()> {
         let names = if_exists(self.disk.list(&self.folder_of(id)))?.unwrap_or_default();

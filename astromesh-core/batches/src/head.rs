@@ -123,7 +123,7 @@ impl Head {
         }
     }
 
-    /// The head of a deleted list that this machine has never had.
+    /// The head of a deleted list that this machine has never had, or whose client is forgotten.
     pub(crate) fn of_deleted(terms: Terms) -> Self {
         Self {
             terms,

@@ -99,6 +99,12 @@ impl Tombstones {
         self.0.get(data).copied().unwrap_or_default()
     }
 
+    /// Whether a tombstone deletes the requests that were counted under `name`, which may be that of a client's batches.
+    pub fn deletes_requests_of(&self, name: &ClientName) -> bool {
+        let has = |client: &ClientName| self.number(&DataId::of_client(client)) > 0;
+        has(name) || name.batch_owner().as_ref().is_some_and(has)
+    }
+
     /// Whether a tombstone deletes an object that belongs to `data`. The object was made at `created`, in Unix seconds, on a node whose
     /// [`last_number`](Self::last_number) was `known`; earlier releases do not store that. An object remains if its node knew the
     /// tombstone, or if it was made later while that node was away.

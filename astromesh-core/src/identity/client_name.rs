@@ -109,6 +109,11 @@ impl ClientName {
         self.0.ends_with(BATCH)
     }
 
+    /// The client whose batches run under this name, if it is such a name.
+    pub fn batch_owner(&self) -> Option<Self> {
+        self.0.strip_suffix(BATCH).map(Self::from)
+    }
+
     /// The name that the first node has written into these headers. Nodes of earlier releases write none, so their clients are one.
     pub fn of_request(headers: &HeaderMap) -> Self {
         let name = headers.get(NAME).and_then(|name| name.to_str().ok());

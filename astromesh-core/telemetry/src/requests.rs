@@ -8,7 +8,7 @@ mod tokens;
 pub use recorder::{AttemptChoice, AttemptRecorder, Recorder, WaitGuard};
 
 use astromesh_core::api::{RequestFilter, RequestOutcome, RequestRecord};
-use astromesh_core::deletion::tombstones::{DataId, Tombstones};
+use astromesh_core::deletion::tombstones::Tombstones;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -88,9 +88,8 @@ impl RequestRecords {
         if new.is_empty() {
             return;
         }
-        let stays = |request: &RequestRecord| {
-            new.number(&DataId::of_client(&request.client.as_str().into())) == 0
-        };
+        let stays =
+            |request: &RequestRecord| !new.deletes_requests_of(&request.client.as_str().into());
         records.open.retain(|_, recorder| recorder.is(stays));
         records.recent.retain(|(_, request)| stays(request));
         records.notable.retain(|(_, request)| stays(request));

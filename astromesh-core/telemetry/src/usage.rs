@@ -9,7 +9,7 @@ use self::periods::{Key, OTHERS, Periods, Row};
 use astromesh_core::api::{NodeUsage, UsageRow};
 use astromesh_core::clock;
 use astromesh_core::deletion::spare_space;
-use astromesh_core::deletion::tombstones::{DataId, Tombstones};
+use astromesh_core::deletion::tombstones::Tombstones;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::text::text_file;
 use jiff::civil::Date;
@@ -192,7 +192,7 @@ impl UsageTable {
         if new.is_empty() {
             return 0;
         }
-        let is_deleted = |client: &ClientName| new.number(&DataId::of_client(client)) > 0;
+        let is_deleted = |client: &ClientName| new.deletes_requests_of(client);
         rows.days.delete(is_deleted) + rows.months.delete(is_deleted)
     }
 
@@ -405,6 +405,7 @@ impl Drop for ModelUse {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use astromesh_core::deletion::tombstones::DataId;
 
     fn table(file: Option<&Path>) -> Arc<UsageTable> {
         Arc::new(UsageTable::open(file))

@@ -3,6 +3,7 @@
 mod background;
 mod faults;
 mod files;
+mod forget;
 mod machines;
 mod servers;
 mod shutdown;

@@ -231,12 +231,13 @@ async fn delete_here(app: &App, wanted: DeletionRequest) -> NodeDeletion {
     let is_for_session = matches!(wanted.data, Some(DataToDelete::Session { .. }));
     let mut deletion = app.agents.delete(wanted).await;
     let tombstones = app.agents.tombstones().of_clients();
+    // Batches come first, because a running one adds to the usage.
+    let batches = delete_batches(app, client.as_ref(), tombstones.clone()).await;
     app.requests.delete(tombstones.clone());
-    let requests = app.models.usage.delete(tombstones.clone());
+    let requests = app.models.usage.delete(tombstones);
     let usage = Arc::clone(&app.models.usage);
     let saved = spawn_blocking(move || usage.save_deletions()).await;
     let saved = saved.expect("writing a file does not panic");
-    let batches = delete_batches(app, client.as_ref(), tombstones).await;
     if !is_for_session {
         let troubles = [
             ("usage file", saved.as_ref().err()),
