@@ -139,9 +139,8 @@ impl GracefulServer {
         };
         let leave = async {
             mesh.drain().await;
-            let left_behind = mesh.0.jobs.hand_over().await;
             mesh.leave().await;
-            left_behind
+            mesh.0.jobs.hand_over().await
         };
         let too_late = async {
             mesh.until_left().await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use wait::{drop_after, eventually};
 
 async fn two_members(folders: &Folders, log: &Log) -> (Member, Member) {
     let ana = Member::start("ana", folders, None, log).await;
@@ -38,6 +39,28 @@ async fn each_job_that_a_leaving_member_accepts_runs() {
     ana.kill().await;
     for id in std::iter::from_fn(|| ids.try_recv().ok()).chain([first]) {
         assert_eq!(bob.result(&id).await, "1 done");
+    }
+}
+
+#[tokio::test]
+async fn a_member_leaves_although_the_call_is_cancelled() {
+    for is_checked in [false, true] {
+        for awaits in 0.. {
+            let folders = Folders::new(&format!("cancelled-{is_checked}-{awaits}"));
+            let (ana, bob) = two_members(&folders, &Log::default()).await;
+            let id = ana.add("1 0 bob").await;
+            let has_ended = if is_checked {
+                drop_after(awaits, ana.mesh.try_leave()).await
+            } else {
+                drop_after(awaits, ana.mesh.leave()).await
+            };
+            eventually("ana has left", || ana.mesh.node().view().left).await;
+            ana.kill().await;
+            assert_eq!(bob.result(&id).await, "1 done");
+            if has_ended {
+                break;
+            }
+        }
     }
 }
 

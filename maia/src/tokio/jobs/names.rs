@@ -39,7 +39,8 @@ impl JobsByName {
         Ok(Reservation(self.clone(), name.clone()))
     }
 
-    /// Hands the jobs of all names over to other members. Returns how many no other member has taken.
+    /// Hands the jobs of all names over to other members. Returns how many no other member has taken. A further call only returns
+    /// that result again.
     pub(crate) async fn hand_over(&self) -> LeftBehind {
         let mut handovers = JoinSet::new();
         for keeper in self.queues().values().flatten() {
