@@ -162,7 +162,7 @@ part_vllm() {
 }
 
 test_tools() {
-    apt_tools chromium curl fish ip:iproute2 iptables nginx:nginx-light promtool:prometheus redis-server unshare:util-linux zsh \
+    apt_tools chromium curl fish ip:iproute2 iptables nginx:nginx-light promtool:prometheus redis-server strace unshare:util-linux zsh \
         || echo 'some tools cannot be installed; the summary names the tests that need them'
     # For tests/monitoring/run, which reports it if the module is missing.
     python3 -c 'import yaml' 2>/dev/null || pip_tool PyYAML==6.0.3 || true

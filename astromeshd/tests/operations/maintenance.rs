@@ -177,3 +177,45 @@ async fn the_choice_of_a_node_is_explained_on_request() {
         daemon.kill().await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs root and strace"]
+async fn the_end_of_a_stored_drain_is_synced() {
+    let home = tempfile::TempDir::new().unwrap();
+    let mut command = crate::program();
+    command.env("HOME", home.path());
+    // Each thread gets its own file, so the sync of another file cannot pass for this one.
+    let output = format!("--output={}/trace", home.path().display());
+    let command = lab::wrap(
+        &[
+            "strace",
+            "-D",
+            "-ff",
+            "-y",
+            "--trace=/unlink|fsync",
+            &output,
+        ],
+        &command,
+    );
+    let address = lab::free_address();
+    let api = format!("host: 127.0.0.1, port: {}", address.port());
+    let spec = lab::spec("desk", &api, "", "", &[]);
+    let node =
+        lab::DaemonProcess::start(command, "desk", &format!("http://{address}"), &spec).await;
+    for body in [
+        r#"{"node_id": "self", "drain": true, "persist": true}"#,
+        r#"{"node_id": "self", "drain": false}"#,
+    ] {
+        let answer = node.post("/v1/mesh/drain", body).await;
+        assert_eq!(answer.status, 200, "{}", answer.detail());
+    }
+    let files = std::fs::read_dir(home.path()).unwrap().flatten();
+    let mut traces = files.flat_map(|file| std::fs::read_to_string(file.path()));
+    let trace = traces.find(|it| it.contains("drain.json")).unwrap();
+    let mut calls = trace.lines().skip_while(|it| !it.contains("drain.json"));
+    let next = calls.nth(1).unwrap_or_default();
+    assert!(
+        next.starts_with("fsync(") && next.contains("node-desk>"),
+        "{trace}"
+    );
+}

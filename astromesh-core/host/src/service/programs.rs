@@ -2,6 +2,7 @@
 
 use super::error::{ServiceError, failed};
 use astromesh_core::text::text_file;
+use maia::store::Disk;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -18,19 +19,24 @@ pub(super) fn write_program(file: &Path, text: &str) -> Result<(), ServiceError>
 
 pub(super) fn copy_program(from: &Path, to: &Path) -> Result<(), ServiceError> {
     let is_same = fs::canonicalize(from).ok() == fs::canonicalize(to).ok() && to.exists();
-    match is_same {
-        true => Ok(()),
-        false => copy_file(from, to),
+    if is_same {
+        return Ok(());
     }
+    make_folder_of(to)?;
+    let copied = copy_file(&Disk::default(), from, to);
+    copied.map_err(|error| failed(&format!("copy {} to", from.display()), to, &error))
 }
 
-fn copy_file(from: &Path, to: &Path) -> Result<(), ServiceError> {
-    make_folder_of(to)?;
+/// After a power failure, `to` is a whole program: the earlier one, or the new one if this has succeeded.
+fn copy_file(disk: &Disk, from: &Path, to: &Path) -> io::Result<()> {
+    let mut original = disk.open(from)?;
     // A program may be running.
-    let next = to.with_extension("next");
-    let rename = |from: &Path, to: &Path| fs::rename(from, to);
-    let copied = fs::copy(from, &next).and_then(|_| replace(&next, to, rename));
-    copied.map_err(|error| failed(&format!("copy {} to", from.display()), to, &error))
+    let mut next = disk.stage_private(to.with_extension("next"))?;
+    io::copy(&mut original, &mut next)?;
+    fs::set_permissions(next.path(), original.metadata()?.permissions())?;
+    next.sync()?;
+    replace(next.path(), to, |from, to| fs::rename(from, to))?;
+    disk.sync_folder_of(to)
 }
 
 /// Puts `next` in the place of `file`. Windows cannot replace or delete a program that runs, but can give it another name. The next call
@@ -65,6 +71,30 @@ fn make_folder_of(file: &Path) -> Result<(), ServiceError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use maia::store::Operation;
+
+    #[test]
+    fn a_program_is_synced_before_it_gets_its_name_and_its_folder_afterwards() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [from, to] = ["download", "node"].map(|name| folder.path().join(name));
+        write_program(&from, "new").expect("it can be written");
+        fs::write(&to, "old").expect("it can be written");
+        for (failing, text) in [
+            (to.with_extension("next"), "old"),
+            (folder.path().to_owned(), "new"),
+        ] {
+            let disk = Disk::with_hook(move |operation, path| {
+                if operation == Operation::Sync && path == failing {
+                    return Err(io::Error::other("the power has failed"));
+                }
+                Ok(())
+            });
+            copy_file(&disk, &from, &to).expect_err("it needs this sync");
+            assert_eq!(fs::read_to_string(&to).expect("it exists"), text);
+        }
+        let permissions = |file: &Path| fs::metadata(file).expect("it exists").permissions();
+        assert_eq!(permissions(&to), permissions(&from));
+    }
 
     #[test]
     fn a_program_that_runs_is_replaced_as_windows_permits_it() {

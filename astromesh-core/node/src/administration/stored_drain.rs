@@ -4,9 +4,8 @@ use astromesh_core::config::settings::Settings;
 use astromesh_core::text::text_file;
 use astromesh_mesh::events::unix_seconds;
 use astromesh_mesh::{NodeContext, OwnFolder, Phase};
+use maia::store::Disk;
 use serde::{Deserialize, Serialize};
-use std::fs;
-use std::io::ErrorKind;
 
 const FILE: &str = "drain.json";
 
@@ -69,11 +68,8 @@ impl StoredDrain {
         let Some(file) = OwnFolder::node_file(settings, FILE).filter(|file| file.exists()) else {
             return Ok(());
         };
-        match fs::remove_file(&file) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(format!("cannot remove {}: {error}", file.display()))
-            }
-            _ => Ok(()),
-        }
+        let disk = Disk::default();
+        let removed = disk.remove(&file).and_then(|_| disk.sync_folder_of(&file));
+        removed.map_err(|error| format!("cannot remove {}: {error}", file.display()))
     }
 }
