@@ -213,8 +213,13 @@ async fn no_request_failed(load: RequestLoad, mut found: Findings) -> CaseResult
     let report = load.end().await;
     let failed = report.failed();
     found.say("requests", "", report.requests.len() as f64);
-    found.never("failed requests", failed.len());
-    if let Some(first) = failed.first() {
+    // A gateway that lacks processor time refuses requests without any restart. These have not run.
+    let (refused, lost): (Vec<_>, Vec<_>) = failed
+        .into_iter()
+        .partition(|one| matches!(one.status, Some(429 | 503)) && one.retry_after.is_some());
+    found.never("refused requests", refused.len());
+    found.never("lost requests", lost.len());
+    for first in [refused.first(), lost.first()].into_iter().flatten() {
         found.remark(format!("{first:?}"));
     }
     Ok(found)
