@@ -1,5 +1,6 @@
 //! The command `batch`, with a real daemon and a model server that repeats each prompt.
 
+use crate::stage::daemons::run_cli_at;
 use crate::stage::{CliOutput, program};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromeshd::Daemon;
@@ -7,6 +8,8 @@ use lab::servers::scripted::{MockServer, reply_json, text_response};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
@@ -21,21 +24,39 @@ struct Scene {
     folder: TempDir,
 }
 
+/// The paths at which the node in `home` stores the results of its batches.
+fn result_files(home: &Path) -> Vec<PathBuf> {
+    let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
+    let lists = entries(home.to_owned()).flat_map(|node| entries(node.path().join("batches")));
+    let is_batch = |list: &PathBuf| {
+        fs::read_to_string(list.join("head.json")).is_ok_and(|head| head.contains("input_file"))
+    };
+    let batches = lists.map(|list| list.path()).filter(is_batch);
+    batches.map(|batch| batch.join("results")).collect()
+}
+
 impl Scene {
     async fn new() -> Self {
         let is_repaired = Arc::new(AtomicBool::new(false));
         let repaired = Arc::clone(&is_repaired);
+        let folder = TempDir::new().expect("a folder");
+        let home = folder.path().to_owned();
         let model = MockServer::new(move |request, _| {
             let body = request.json();
             let prompt = body["messages"][0]["content"].as_str().unwrap_or_default();
             match (prompt, repaired.load(Ordering::SeqCst)) {
                 ("bad", false) => reply_json(400, &json!({"error": {"message": "not now"}})),
                 ("slow", false) => None,
+                ("break the disk", false) => {
+                    for file in result_files(&home) {
+                        drop(fs::create_dir(file));
+                    }
+                    text_response(prompt)
+                }
                 _ => text_response(prompt),
             }
         })
         .await;
-        let folder = TempDir::new().expect("a folder");
         let (file, url) = (folder.path().join("runtime.yaml"), model.url("/v1"));
         let spec = format!("{{providers: [{{name: p, base_url: '{url}', models: [m]}}]}}");
         let text = format!("apiVersion: astromesh/v1\nkind: RuntimeConfig\nspec: {spec}\n");
@@ -191,4 +212,40 @@ async fn a_file_that_would_make_wrong_prompts_is_refused_before_anything_is_sent
         );
     }
     assert_eq!(scene.batches().await, json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_waiting_command_says_that_the_node_cannot_store_the_results() {
+    let scene = Scene::new().await;
+    scene.write("a.txt", "break the disk\n");
+    let (home, url) = (scene.folder.path(), scene.node.url());
+    let log = home.join("stderr");
+    let mut command = program();
+    command.env("ASTROMESH_URL", url.as_str()).current_dir(home);
+    command
+        .args(["batch", "--model", "m", "a.txt"])
+        .stdout(Stdio::null());
+    command.stderr(fs::File::create(&log).expect("created"));
+    let waiting = spawn_blocking(move || command.status());
+    let line = format!("cannot store batches in {}", home.display());
+    let mentions = || {
+        fs::read_to_string(&log)
+            .expect("text")
+            .matches(&line)
+            .count()
+    };
+    lab::eventually("the command names the folder", || mentions() > 0).await;
+    let doctor = run_cli_at(&url, "doctor").await;
+    assert!(
+        doctor.code == 4 && doctor.stdout.contains(&line),
+        "{doctor:?}"
+    );
+
+    scene.is_repaired.store(true, Ordering::SeqCst);
+    for file in result_files(home) {
+        fs::remove_dir(file).expect("removed");
+    }
+    assert!(waiting.await.expect("ends").expect("runs").success());
+    assert_eq!(mentions(), 1);
+    assert!(!run_cli_at(&url, "doctor").await.stdout.contains(&line));
 }

@@ -4,11 +4,17 @@
 use crate::Batches;
 use crate::catalog::FOLDER_BYTES;
 use crate::rejection::{Rejection, reject};
+use astromesh_core::text::text_file::write_warning;
 use hyper::StatusCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What new files leave free on the volume, for results, sessions and the node's other files.
 const SPARE_BYTES: u64 = 16 * 1_024 * 1_024;
+
+/// Whether a volume with so much free space takes a new list.
+pub(crate) fn is_enough(free_bytes: u64) -> bool {
+    free_bytes >= SPARE_BYTES + FOLDER_BYTES
+}
 
 /// Disk space for a file that is being written. It is released when this is dropped.
 #[derive(Debug)]
@@ -60,6 +66,41 @@ impl Batches {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Says why this node cannot store batches or their results, for as long as that lasts. The text has no changing figure, because the
+    /// other nodes fetch each change.
+    pub fn write_warning(&self) -> Option<String> {
+        let folder = self.folder.path();
+        if let Some(error) = self.write_errors.lock().values().next() {
+            return Some(write_warning("batches", folder, error));
+        }
+        if self.is_volume_full() {
+            let cause = format!(
+                "the volume is full, and {} MiB must stay free",
+                SPARE_BYTES >> 20
+            );
+            return Some(write_warning("batches", folder, cause));
+        }
+        if self.used_bytes() >= self.disk_limit() && self.store.jobs().open_lists().next().is_some()
+        {
+            return Some(format!(
+                "this node runs no batches, because {} has reached spec.limits.batch_disk_bytes: delete some, or raise the limit",
+                folder.display()
+            ));
+        }
+        None
+    }
+
+    /// A node without batches may have a small volume on purpose. There, only a volume that has filled up completely counts.
+    fn is_volume_full(&self) -> bool {
+        let Some(free) = self.context.settings.free_disk_bytes() else {
+            return false;
+        };
+        if self.had_room && free < FOLDER_BYTES {
+            return true;
+        }
+        !is_enough(free) && self.catalog.lock().live().next().is_some()
     }
 
     /// Whether results and replicas of other nodes have filled the space. Logs when that begins.

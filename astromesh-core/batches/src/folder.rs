@@ -18,7 +18,7 @@ use maia::store::{Disk, StagedFile, if_exists};
 use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, ErrorKind, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 use uuid::Uuid;
 
@@ -75,6 +75,10 @@ impl Folder {
             lock: Mutex::default(),
             has_reserve: Mutex::default(),
         }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     fn folder_of(&self, id: ListId) -> PathBuf {

@@ -158,7 +158,14 @@ impl Batches {
                     // The client may read the results at another node.
                     () => BatchState::Finalizing,
                 };
-                batch_object(&head, id, &status, (good, failed), last_at)
+                let mut object = batch_object(&head, id, &status, (good, failed), last_at);
+                // The client that waits may lack the scope to read the status of the node.
+                if status.is_running()
+                    && let Some(warning) = self.write_warning()
+                {
+                    object["warning"] = format!("{}: {warning}", self.context.node.name).into();
+                }
+                object
             }
             // Lists do not show it.
             Kind::Response { .. } | Kind::Run { .. } => Value::Null,

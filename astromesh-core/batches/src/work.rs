@@ -183,14 +183,23 @@ impl Backend for Worker {
         results: &[StoredResult],
     ) -> io::Result<Vec<(u32, ResultId)>> {
         let Batches {
-            catalog, folder, ..
+            catalog,
+            folder,
+            write_errors,
+            ..
         } = &*self.batches;
         let length = (catalog.lock().get(id))
             .and_then(|list| (!list.is_deleted).then_some(list.index.length));
         let Some(length) = length else {
+            write_errors.lock().remove(&id);
             return Ok(Vec::new());
         };
-        let lengths = folder.add_results(id, length, results)?;
+        let lengths = folder
+            .add_results(id, length, results)
+            .inspect_err(|error| {
+                write_errors.lock().insert(id, error.to_string());
+            })?;
+        write_errors.lock().remove(&id);
         catalog.lock().update(id, |list| {
             for (result, length) in results.iter().zip(lengths) {
                 list.index.add(result, length);

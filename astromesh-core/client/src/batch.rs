@@ -54,6 +54,9 @@ pub struct Batch {
     pub errors: Option<BatchErrors>,
     /// The progress.
     pub request_counts: Counts,
+    /// Why the responding node cannot store batches now. It is not escaped.
+    #[serde(default)]
+    pub warning: Option<String>,
     #[serde(default)]
     metadata: Option<BTreeMap<String, String>>,
 }

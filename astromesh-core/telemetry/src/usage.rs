@@ -51,6 +51,8 @@ pub struct UsageTable {
     file: Option<PathBuf>,
     /// The tombstones in the file. It is locked while the file is written.
     stored: Mutex<Tombstones>,
+    /// Why the last write of rows has failed.
+    warning: Mutex<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -120,6 +122,7 @@ impl UsageTable {
             }),
             file: file.map(Path::to_owned),
             stored: Mutex::default(),
+            warning: Mutex::default(),
         };
         if let Some(file) = file.filter(|file| file.exists())
             && let Err(reason) = table.load(file)
@@ -252,6 +255,11 @@ impl UsageTable {
         drop(self.write(&mut self.stored.lock()));
     }
 
+    /// Says why the usage cannot be stored, until a write succeeds. A table without rows has nothing to lose.
+    pub fn write_warning(&self) -> Option<String> {
+        self.warning.lock().clone()
+    }
+
     /// Removes the rows of deleted clients from the file, also on a full disk.
     ///
     /// # Errors
@@ -287,8 +295,17 @@ impl UsageTable {
             file.write_all(text.as_bytes())?;
             spare_space::append(file)
         });
+        let warning = match &replaced {
+            Err(error) if !saved.usage.rows.is_empty() => {
+                Some(text_file::write_warning("usage", file, error))
+            }
+            _ => None,
+        };
+        let earlier = std::mem::replace(&mut *self.warning.lock(), warning);
         if let Err(error) = replaced {
-            log::warn!("cannot keep the usage in {}: {error}", file.display());
+            if earlier.is_none() {
+                log::warn!("cannot keep the usage in {}: {error}", file.display());
+            }
             if *stored != saved.deleted && file.exists() {
                 spare_space::overwrite(file, text.as_bytes())?;
             }

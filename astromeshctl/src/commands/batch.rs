@@ -260,7 +260,19 @@ async fn wait_with_progress(daemon: &DaemonClient, batch: Batch) -> Result<Batch
             show(&format!("\r{text}\x1b[K"));
         }
     };
-    let batch = batch::wait(daemon, batch, |batch| replace_line(&progress(batch))).await?;
+    let mut shown_warning = None;
+    let on_progress = |batch: &Batch| {
+        if batch.warning != shown_warning {
+            replace_line("");
+            match &batch.warning {
+                Some(warning) => show(&format!("! {}\n", one_line(warning))),
+                None => show("the responding node can store batches now\n"),
+            }
+            shown_warning.clone_from(&batch.warning);
+        }
+        replace_line(&progress(batch));
+    };
+    let batch = batch::wait(daemon, batch, on_progress).await?;
     replace_line("");
     Ok(batch)
 }

@@ -3,8 +3,12 @@
 use super::mesh::Mesh;
 use super::{FAILS, PASSES, assert_named, assert_well};
 use crate::stage::{FakeDaemon, mesh_off};
+use lab::servers::scripted::{MockServer, text_response};
+use serde_json::json;
 use std::fs;
+use std::time::Duration;
 use tempfile::{NamedTempFile, TempDir};
+use tokio::time::sleep;
 
 #[tokio::test(start_paused = true)]
 async fn an_expired_certificate_is_named_until_it_is_renewed() {
@@ -47,6 +51,46 @@ async fn a_reload_adds_its_warnings_to_those_of_the_system_and_the_folder() {
     assert_named(&mesh, &lines, PASSES).await;
     let doctor = spare.cli("doctor").await.stdout;
     assert_eq!(doctor.matches("!   settings").count(), 4, "{doctor}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_that_cannot_be_written_is_named_until_the_disk_works() {
+    let (mesh, home) = (Mesh::start().await, TempDir::new().expect("a folder"));
+    let folder = home.path().join("node-spare");
+    // Not even root can write a file whose temporary name is a folder.
+    let obstacle = |data: &str| folder.join(data).with_extension("next");
+    for data in ["sessions", "usage"] {
+        fs::create_dir_all(obstacle(data)).expect("it can be made");
+    }
+    let agent = "apiVersion: astromesh/v1\nkind: Agent\nmetadata: {name: ana}\nspec: {model: {primary: {model: m}}}";
+    let model = MockServer::new(|_, _| text_response("yes")).await;
+    let provider = format!(
+        "providers: [{{name: p, base_url: '{}', models: [m]}}]",
+        model.url("/v1")
+    );
+    let spare = mesh.start_spare(&provider, |settings| {
+        let file = home.path().join("runtime.yaml");
+        settings.environment = settings.environment.clone().with_own_file(file);
+        settings.usage_file = Some(folder.join("usage.json"));
+        let agents = settings.agents_dir.as_ref().expect("a folder");
+        fs::write(agents.join("ana.agent.yaml"), agent).expect("it can be written");
+    });
+    let spare = spare.await;
+    // The node has nothing to store yet.
+    assert_well(&mesh).await;
+    let run = json!({"query": "hi", "session_id": "s"});
+    assert_eq!(spare.post("/v1/agents/ana/run", &run).await, 200);
+    // The usage is written once a minute.
+    sleep(Duration::from_secs(60)).await;
+    for data in ["sessions", "usage"] {
+        let line = format!(
+            "spare: this node cannot store {data} in {}",
+            folder.display()
+        );
+        assert_named(&mesh, &[&line, "os error"], PASSES).await;
+        fs::remove_dir(obstacle(data)).expect("it exists");
+    }
+    assert_well(&mesh).await;
 }
 
 #[tokio::test(start_paused = true)]

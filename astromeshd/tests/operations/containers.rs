@@ -83,6 +83,40 @@ async fn a_full_volume_rejects_files_with_the_reason() {
 }
 
 #[tokio::test]
+#[ignore = "needs root and unshare"]
+async fn an_idle_node_names_a_full_volume_but_not_a_small_one() {
+    for (megabytes, has_file, filler_megabytes, is_named) in [
+        (17, false, 17, true),
+        (17, true, 2, true),
+        (17, false, 2, false),
+        (1, false, 1, false),
+    ] {
+        let home = TempDir::new().unwrap();
+        let mut command = program();
+        command.env("HOME", home.path());
+        let mount = format!(r#"mount -t tmpfs -o size={megabytes}m volume "$HOME" && exec "$@""#);
+        let command = wrap(&["unshare", "--mount", "sh", "-c", &mount, "sh"], &command);
+        let node = start(command, "").await;
+        if has_file {
+            assert_eq!(upload(&node, 10).await.0, 200);
+        }
+        let home = home.path().to_str().unwrap();
+        let names_folder = async || node.status().await.node.warnings.concat().contains(home);
+        let filler = format!("/proc/{}/root{home}/filler", node.pid());
+        let written = std::fs::write(&filler, vec![0; filler_megabytes << 20]);
+        assert_eq!(written.is_ok(), filler_megabytes < megabytes);
+        assert_eq!(
+            names_folder().await,
+            is_named,
+            "{filler_megabytes} of {megabytes}"
+        );
+        assert_eq!(node.get("/readyz").await.status, 200);
+        std::fs::remove_file(filler).unwrap();
+        assert!(!names_folder().await);
+    }
+}
+
+#[tokio::test]
 async fn a_node_with_a_configured_key_is_not_told_to_use_a_code() {
     let mut command = program();
     command.env("ASTROMESH_KEY", Key::generate().expose());

@@ -38,6 +38,8 @@ pub(crate) struct SessionFile {
     sessions: Arc<ReplicatedStore>,
     name: Name,
     state: Mutex<State>,
+    /// It has its own lock, because `state` is locked while the disk works.
+    warning: Mutex<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -56,7 +58,8 @@ struct OpenFile {
     written: Option<(u64, u64)>,
     /// The hash of the tombstones in the file.
     tombstones: String,
-    has_failed: bool,
+    /// Why the last write has failed.
+    failure: Option<String>,
     /// Another node with the same name cannot use the file while this is open.
     _lock: File,
 }
@@ -84,6 +87,7 @@ impl SessionFile {
             sessions: Arc::clone(sessions),
             name: settings.node_name.clone(),
             state: Mutex::new(state),
+            warning: Mutex::default(),
         };
         let opened = file.try_to_open(&mut file.state.lock());
         if let (Err(error), Some(folder)) = (opened, folder.map(Path::display)) {
@@ -125,11 +129,24 @@ impl SessionFile {
         saved.await.expect("writing a file does not panic")
     }
 
+    /// Says why the sessions cannot be stored, if there are any.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.warning.lock().clone()
+    }
+
     fn save_now(&self) -> io::Result<u64> {
         let mut state = self.state.lock();
         let opened = self.try_to_open(&mut state);
         match (&mut *state, opened) {
-            (State::Open(file), _) => file.save(&self.sessions),
+            (State::Open(file), _) => {
+                let saved = file.save(&self.sessions);
+                let warning = file
+                    .failure
+                    .clone()
+                    .filter(|_| !self.sessions.all().is_empty());
+                *self.warning.lock() = warning;
+                saved
+            }
             // A node that has the lock deletes from its file itself.
             (State::Waiting(folder), Err(error)) if error.kind() != io::ErrorKind::WouldBlock => {
                 let own = node_folder(folder, &self.name);
@@ -162,7 +179,7 @@ impl OpenFile {
             path: own.join(FILE_NAME),
             written: None,
             tombstones: String::new(),
-            has_failed: false,
+            failure: None,
             _lock: lock,
         })
     }
@@ -203,9 +220,10 @@ impl OpenFile {
         let hash = tombstones.hash();
         let write = |file: &mut _| write(file, sessions, &tombstones);
         match text_file::replace_with(&self.path, write) {
-            Ok(()) => (self.written, self.has_failed) = (revision, false),
+            Ok(()) => (self.written, self.failure) = (revision, None),
             Err(error) => {
-                if !mem::replace(&mut self.has_failed, true) {
+                let warning = text_file::write_warning("sessions", &self.path, &error);
+                if self.failure.replace(warning).is_none() {
                     log::warn!(
                         "cannot store the sessions in {}: {error}; if all nodes stop, they are lost",
                         self.path.display()

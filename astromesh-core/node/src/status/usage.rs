@@ -21,6 +21,9 @@ use tokio::time::sleep;
 /// How often the file is replaced.
 const INTERVAL: Duration = Duration::from_secs(60);
 
+/// The same after a failed write, so that the warning ends soon after its cause.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
 /// How long people wait for other nodes.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -115,7 +118,8 @@ fn own(app: &App, days: u32) -> NodeUsage {
 /// Keeps the file up to date. Runs until it is dropped.
 pub(crate) async fn keep(app: Arc<App>) {
     loop {
-        sleep(INTERVAL).await;
+        let has_failed = app.models.usage.write_warning().is_some();
+        sleep(if has_failed { RETRY_INTERVAL } else { INTERVAL }).await;
         save(&app).await;
     }
 }

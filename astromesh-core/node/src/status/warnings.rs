@@ -5,16 +5,30 @@ use crate::app::App;
 /// Returns the present warnings. It reads no file, because the node publishes them each second.
 pub(crate) fn all(app: &App) -> Vec<String> {
     let mut all = app.settings.system_warnings.clone();
-    all.extend(match &app.batches {
-        Some(batches) => batches.problem(),
-        None => app.folder_problem.clone(),
-    });
+    all.extend(storage(app));
     all.extend(app.sleep_warning.load().as_deref().cloned());
     all.extend(app.revocation_file.warning());
     all.extend(https_advice(app));
     all.extend(app.warnings.load().iter().cloned());
     all.extend(app.agents.hosted.registry().warnings());
     all
+}
+
+/// Says which data the node cannot store. A folder that it could not open at all has one warning for all data.
+fn storage(app: &App) -> Vec<String> {
+    let unopened = match &app.batches {
+        Some(batches) => batches.problem(),
+        None => app.folder_problem.clone(),
+    };
+    if let Some(problem) = unopened {
+        return vec![problem];
+    }
+    let warnings = [
+        app.batches.as_ref().and_then(|it| it.write_warning()),
+        app.agents.write_warning(),
+        app.models.usage.write_warning(),
+    ];
+    warnings.into_iter().flatten().collect()
 }
 
 /// Names the variable that may explain why a provider cannot be reached by HTTPS. Many machines have a proxy for other programs, so
