@@ -220,7 +220,7 @@ impl McpServer {
                     .await;
             }
             (Err(McpError::Rejected(..)), Some(own)) => {
-                self.replace_if_unknown(own, &session).await
+                self.replace_if_unknown(own, &session).await;
             }
             _ => {}
         }
