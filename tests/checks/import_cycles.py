@@ -6,6 +6,7 @@ checks the files inside them. Tests, `mod` declarations and re-exports do not co
 depends on the file that defines it, and also on the module through which it imports the item, unless it is a part of that module.
 
 In the packages of LAYERED, the top-level modules with all their files must not import each other in a circle either.
+The items that a `lib.rs` defines count only in the packages of ROOT_COUNTS.
 
     tests/checks/import_cycles.py
 """
@@ -16,6 +17,7 @@ import sys
 from pathlib import Path
 
 LAYERED = [Path(f"astromesh-core/{package}/src") for package in ("agents", "mesh", "models", "router")]
+ROOT_COUNTS = [Path("astromesh-core/router/src")]
 
 TEST_MODULE = re.compile(r"#\[cfg\(test\)\]\s*(?:pub(?:\([^)]*\))? )?mod \w+ \{.*?^\}", re.S | re.M)
 COMMENT = re.compile(r"//.*")
@@ -27,6 +29,10 @@ PATH = re.compile(r"\b(?:crate|super|self)(?:::\w+)+")
 def module_of(source: Path, file: Path) -> tuple[str, ...]:
     parts = file.relative_to(source).with_suffix("").parts
     return parts[:-1] if parts[-1] in ("lib", "main", "mod") else parts
+
+
+def name_of(module: tuple[str, ...]) -> str:
+    return "::".join(module) or "lib.rs"
 
 
 def expand(tree: str) -> list[str]:
@@ -86,7 +92,9 @@ def imports(source: Path) -> dict[tuple[str, ...], set[tuple[str, ...]]]:
         paths = [path for path in (absolute(module, path) for path in used) if path]
         named = {named_in(path) for path in paths}
         targets = {defined_in(path) for path in paths} | {other for other in named if other and module[:len(other)] != other}
-        edges[module] = targets - {None, module, ()}
+        edges[module] = targets - {None, module}
+        if source not in ROOT_COUNTS:
+            edges[module].discard(())
     return edges
 
 
@@ -127,8 +135,8 @@ def main() -> int:
                 count += 1
                 print(f"{source}: these {parts} import each other in a circle:", file=sys.stderr)
                 for module in circle:
-                    targets = ", ".join("::".join(target) for target in sorted(graph[module] & set(circle)))
-                    print(f"  {'::'.join(module)} uses {targets}", file=sys.stderr)
+                    targets = ", ".join(name_of(target) for target in sorted(graph[module] & set(circle)))
+                    print(f"  {name_of(module)} uses {targets}", file=sys.stderr)
     print(f"{count} circles")
     return min(count, 1)
 

@@ -212,7 +212,11 @@ impl Agents {
         // A run is resumed only once.
         let exemption = &mut BudgetExemption::default();
         if run.find_resuming_nodes().await == 0
-            || !self.router.may_retry(lost.as_ref(), exemption).await
+            || !self
+                .router
+                .retries
+                .may_retry(lost.as_ref(), exemption)
+                .await
         {
             return None;
         }

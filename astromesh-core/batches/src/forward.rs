@@ -53,7 +53,7 @@ impl Batches {
             let mut request = Request::from_parts(head.clone(), full(body.clone()));
             strip_hop_by_hop(request.headers_mut());
             request.headers_mut().remove(CONTENT_LENGTH);
-            let response = self.nodes.router.send(&member, request);
+            let response = self.nodes.router.network.send(&member, request);
             // A new batch waits for the copy of its file, and must not be made twice.
             let response = if body.is_empty() {
                 timeout(TIMEOUT, response).await.ok().and_then(Result::ok)

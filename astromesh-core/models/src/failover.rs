@@ -440,7 +440,13 @@ impl ModelCall {
         }
         loop {
             let mut is_at_limit = false;
-            let response = match self.models.router.may_retry(lost.as_ref(), exemption).await {
+            let response = match self
+                .models
+                .router
+                .retries
+                .may_retry(lost.as_ref(), exemption)
+                .await
+            {
                 true => {
                     let routed = self.route(request, runs).await;
                     is_at_limit = routed.failed_runs.end().is_some();

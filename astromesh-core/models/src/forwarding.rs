@@ -151,6 +151,7 @@ impl ModelCall {
             .fits(&models.router.inventory.others(), &wanted);
         let has_other = models
             .router
+            .network
             .nodes_with(Service::Inference)
             .iter()
             .any(|node| {
@@ -275,7 +276,7 @@ impl Models {
         let is_remembered = fits
             .best_name
             .is_some_and(|name| name != NameMatch::Unlisted);
-        self.router.request_servers(if is_remembered {
+        self.router.queries.request_servers(if is_remembered {
             Need::Routing
         } else {
             Need::Missing

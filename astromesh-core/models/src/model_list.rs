@@ -78,7 +78,7 @@ impl Models {
             return (nodes, is_complete);
         }
         if self.context.mesh.is_none() && origin.is_node() {
-            let lists = self.router.servers_of_peers(origin.hops()).await;
+            let lists = self.router.queries.servers_of_peers(origin.hops()).await;
             is_complete = lists.iter().all(Option::is_some);
             nodes.extend(lists.into_iter().flatten().map(Arc::new));
         } else {
@@ -86,7 +86,7 @@ impl Models {
                 Some(_) => need,
                 None => Need::Missing,
             };
-            self.router.request_servers(need);
+            self.router.queries.request_servers(need);
             self.router.inventory.wait(LIST_TIMEOUT).await;
             let others = self.router.inventory.others();
             is_complete = others.is_complete();

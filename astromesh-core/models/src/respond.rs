@@ -141,7 +141,7 @@ impl ModelCall {
         let Some(machine) = self.sleeper() else {
             return routed;
         };
-        if let Err(reason) = models.router.wake(&machine).await {
+        if let Err(reason) = models.router.wake_ups.wake(&machine).await {
             let format = ApiFormat::of(request.api);
             let mut response = format.error(StatusCode::SERVICE_UNAVAILABLE, &reason);
             forbid_retry(&mut response);

@@ -81,12 +81,18 @@ pub(crate) fn start(app: &Arc<App>, agents_folder: Option<Folder>) -> Tasks {
             Arc::clone(&app.models).find_servers(usual_places()),
         );
     }
-    tasks.spawn("health of nodes", Arc::clone(&app.router).check_health());
+    tasks.spawn(
+        "health of nodes",
+        Arc::clone(&app.router.health).check_health(),
+    );
     tasks.spawn(
         "servers of other nodes",
-        Arc::clone(&app.router).follow_servers(app.has(Service::Api)),
+        Arc::clone(&app.router.queries).follow_servers(app.has(Service::Api)),
     );
-    tasks.spawn("load reports", Arc::clone(&app.router).report_load());
+    tasks.spawn(
+        "load reports",
+        Arc::clone(&app.router.load_report).report_load(),
+    );
     if let (Some(mesh), Some(settings)) = (&app.mesh, &app.settings.mesh) {
         tasks.watch_membership(mesh.node.clone());
         tasks.spawn("former members", Arc::clone(mesh).keep_former_members());

@@ -8,3 +8,4 @@ pub(crate) mod ejection_log;
 pub(crate) mod health_check;
 pub(crate) mod load_report;
 pub(crate) mod machine_load;
+pub(crate) mod overload;

@@ -3,6 +3,5 @@
 pub(crate) mod affinity;
 pub(crate) mod inventory;
 pub(crate) mod quotes;
-pub(crate) mod static_peers;
 pub(crate) mod unavailable;
 pub(crate) mod wake;

@@ -46,7 +46,7 @@ impl Agents {
             // Few runs get here, and the others need no memory for this.
             Box::pin(self.ask_about(node, session, question))
         };
-        let mut session = self.router.session(key, name, nodes, &ask).await;
+        let mut session = self.router.affinity.session(key, name, nodes, &ask).await;
         // A replica keeps its sessions through an outage of tools, but a new one has nothing to lose.
         let run = AgentRun::new(self, agent, RunAttempt::Only);
         let has_outage = |server: &AgentServer| {
@@ -84,7 +84,10 @@ impl Agents {
             SessionQuestion::HasHistory => (TIMEOUT, true),
         };
         let request = json_post(SESSION_PATH, &query);
-        let answer = self.router.ask(&node, request, MAX_ANSWER_BYTES, timeout);
+        let answer = self
+            .router
+            .network
+            .ask(&node, request, MAX_ANSWER_BYTES, timeout);
         answer.await.unwrap_or(default)
     }
 }

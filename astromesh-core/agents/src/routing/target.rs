@@ -130,7 +130,7 @@ impl<'a> AgentRun<'a> {
             routed.response = retry_advice::replace_status(routed.response).await;
         }
         if let (Some(session), Some(node)) = (&session, routed.answered_by()) {
-            router.remember_session(session, node.clone());
+            router.affinity.remember_session(session, node.clone());
         }
         routed
     }
@@ -169,7 +169,7 @@ impl<'a> AgentRun<'a> {
     /// The same as [`resuming_nodes`](Self::resuming_nodes), after a look at the lists that say it.
     pub(crate) async fn find_resuming_nodes(&self) -> usize {
         let router = &self.agents.router;
-        router.request_servers(Need::Routing);
+        router.queries.request_servers(Need::Routing);
         router.inventory.wait(LIST_TIMEOUT).await;
         self.resuming_nodes()
     }

@@ -53,6 +53,7 @@ impl Agents {
     /// The other nodes that have the agent, or had it, and why each cannot run it now.
     pub(crate) fn unavailable_nodes(&self, agent: &Label) -> Vec<String> {
         self.router
+            .absences
             .unavailable_nodes(FormerMembers::Expected, |member, list| {
                 // A node does not advertise what it cannot run.
                 if member.is_some_and(|member| member.agents().contains(agent)) {
@@ -125,7 +126,7 @@ impl Agents {
             Some(_) => need,
             None => Need::Missing,
         };
-        router.request_servers(need);
+        router.queries.request_servers(need);
         router.inventory.wait(LIST_TIMEOUT).await;
         self.by_name()
     }
@@ -137,7 +138,7 @@ impl Agents {
         let Some(mesh) = &self.context.mesh else {
             let mut agents = self.own();
             for (id, node, _) in others.lists() {
-                if let Some((name, url)) = router.peer(id) {
+                if let Some((name, url)) = router.network.peer(id) {
                     add_all(&mut agents, &node.agents, &name, &url);
                 }
             }

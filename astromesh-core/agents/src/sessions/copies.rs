@@ -157,6 +157,7 @@ impl SessionCopies {
     fn take_distant(&self, nodes: &mut Vec<Member>, count: usize) -> Vec<Member> {
         let mut are_distant = self
             .router
+            .network
             .are_distant(nodes.iter().take(count))
             .into_iter();
         nodes
@@ -203,7 +204,7 @@ impl SessionCopies {
         let limits = nodes
             .iter()
             .take(count)
-            .map(|node| self.router.link(node).extend(limit));
+            .map(|node| self.router.network.link(node).extend(limit));
         let deadline = Instant::now() + limits.max().unwrap_or(limit);
         let mut nodes = nodes.into_iter();
         let (mut answers, mut waiting) = (Vec::new(), BTreeSet::new());
@@ -260,7 +261,7 @@ impl SessionCopies {
                 && member.takes_requests()
                 && member.services().contains(&agents)
                 && !is_silent(member.id())
-                && !self.router.is_silent_in_drain(member.id())
+                && !self.router.drain.is_silent_in_drain(member.id())
         };
         view.members.iter().filter(is_available).collect()
     }
@@ -292,6 +293,7 @@ impl SessionCopies {
         };
         let update = timed_post(SESSION_PATH, &update);
         self.router
+            .network
             .ask(member, update, self.max_bytes, CALL_TIMEOUT)
             .await
     }

@@ -57,6 +57,8 @@ impl ModelCall {
         );
         self.models
             .router
+            .retries
+            .log()
             .log_retry(&self.head.headers, &target, cause, false);
 
         let mut request = request.clone();
@@ -77,7 +79,7 @@ impl ModelCall {
     /// The name of the fallback provider that fits the request best, on any reachable node.
     async fn best_fallback(&self, request: &ModelRequest) -> Option<String> {
         let target = self.target(request).await.ok()?;
-        let nodes = self.models.router.nodes_with(Service::Inference);
+        let nodes = self.models.router.network.nodes_with(Service::Inference);
         let is_reachable = |id| {
             nodes
                 .iter()

@@ -50,6 +50,7 @@ impl Models {
     /// The other nodes that list the model or did so, each with the reason why it cannot run it now.
     pub(crate) fn unavailable_nodes(&self, wanted: &Wanted) -> Vec<String> {
         self.router
+            .absences
             .unavailable_nodes(FormerMembers::Remembered, |_, list| {
                 Some(listing_server(list, wanted)?.trouble.clone())
             })

@@ -47,7 +47,7 @@ impl ModelTarget<'_> {
         job: &Job<'_>,
         headers: &HeaderMap,
     ) -> Option<LowestCost> {
-        let candidates = self.models.router.candidates(job);
+        let candidates = self.models.router.network.candidates(job);
         let nodes = candidates.suitable(|node| self.suits(node));
         // Nodes of earlier releases name no slots, and give no quotes.
         if nodes.len() < 2
@@ -140,6 +140,7 @@ impl ModelTarget<'_> {
         let quotes = self
             .models
             .router
+            .quoter
             .quotes(nodes, headers, question, is_enough)
             .await;
         if quotes.is_empty() && !is_here {

@@ -196,7 +196,10 @@ async fn ask(
     wanted: &DeletionRequest,
 ) -> Vec<(String, Result<DeletionReceipt, &'static str>)> {
     let request = json_post(PATH, wanted);
-    let answers = app.router.ask_nodes(nodes, &request, MAX_BYTES, TIMEOUT);
+    let answers = app
+        .router
+        .queries
+        .ask_nodes(nodes, &request, MAX_BYTES, TIMEOUT);
     answers.await
 }
 

@@ -79,7 +79,7 @@ pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
     let mesh = app.mesh.as_ref().ok_or_else(mesh_off)?;
     let ForgetRequest { node_id } = call.read_from_administrator().await?;
     // A node remembers the agents and models of a member for longer than it lists that member.
-    for list in app.router.forget_lists(&node_id) {
+    for list in app.router.queries.forget_lists(&node_id) {
         mesh.forget_address(&list.url);
         mesh.add_forgotten(&list.node_id, &list.servers.node);
     }
@@ -120,7 +120,7 @@ pub(crate) async fn remove_member(call: Call<'_>) -> HandlerResult {
         return Err(not_dead(&member));
     }
     mesh.forget_departed(id);
-    app.router.forget_lists(&node_id);
+    app.router.queries.forget_lists(&node_id);
     let name = member.name().to_string();
     mesh.add_forgotten(&node_id, &name);
     log::info!(target: LOG, "{name} ({id}) was removed from the member list on request");

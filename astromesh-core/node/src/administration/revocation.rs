@@ -226,6 +226,7 @@ async fn ask(
         ..RevocationReceipt::default()
     };
     app.router
+        .queries
         .ask_nodes(nodes, &json_post(PATH, &own), MAX_BYTES, TIMEOUT)
         .await
 }

@@ -64,6 +64,7 @@ async fn refuse_model_for_former_agent(app: &App, name: &str) -> Result<(), Resp
     }
     let reasons = app
         .router
+        .absences
         .unavailable_nodes(FormerMembers::Remembered, |_, list| {
             list.agents
                 .iter()

@@ -22,7 +22,7 @@ pub(crate) async fn reserve(call: Call<'_>) -> HandlerResult {
             format!("{NODE_ID_HEADER}: expected the id of the sender"),
         )
     })?;
-    match app.router.reserve(&gateway, &reservation, queues).await {
+    match app.router.gateway_queue.reserve(&gateway, &reservation, queues).await {
         Some(grant) => Ok(json(StatusCode::OK, &grant)),
         None => Err(conflict(
             "this node takes no such reservation now: it is draining, its queue is full, or none of its servers is ready".to_owned(),
@@ -34,7 +34,9 @@ pub(crate) async fn reserve(call: Call<'_>) -> HandlerResult {
 pub(crate) async fn release(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let grant: SlotGrant = parse(&call.read_from_member().await?)?;
-    grant.slots().for_each(|slot| app.router.release(slot));
+    grant
+        .slots()
+        .for_each(|slot| app.router.slots.release(slot));
     Ok(json(StatusCode::OK, &grant))
 }
 

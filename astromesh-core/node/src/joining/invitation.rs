@@ -212,7 +212,7 @@ impl Daemon {
     async fn wait_for_lists(&self) {
         let (router, begun) = (&self.app.router, Instant::now());
         while begun.elapsed() < LIST_TIMEOUT {
-            router.request_servers(Need::Routing);
+            router.queries.request_servers(Need::Routing);
             let (view, lists) = (self.view().unwrap_or_default(), router.inventory.others());
             let mut others = view.members.iter().filter(|member| is_alive(member));
             if others.all(|member| lists.get(member.id()).is_some()) {

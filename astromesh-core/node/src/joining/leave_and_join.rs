@@ -54,7 +54,7 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
         lifecycle.enter(Phase::Draining);
         mesh.node.tell(Command::Drain);
         // The questions go out while the work ends, so that the two waits do not add up.
-        let confirmations = app.router.ask_for_drain_confirmations(QUIET);
+        let confirmations = app.router.drain.ask_for_drain_confirmations(QUIET);
         finish_work(app, deadline).await;
         // A member that never confirms must not take the time that the handover of batches and sessions needs.
         let limit = mesh.config.failure_timeout.min(time_until(deadline) / 2);
@@ -95,7 +95,10 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
 pub(crate) async fn confirm_drain(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let question = parse(&call.read_from_member().await?)?;
-    Ok(json(StatusCode::OK, &app.router.confirm_drain(&question)))
+    Ok(json(
+        StatusCode::OK,
+        &app.router.drain.confirm_drain(&question),
+    ))
 }
 
 /// Hands the batches over, and then waits for the requests in flight.
@@ -130,7 +133,10 @@ async fn close_connections(app: &App, limit: Duration) {
     }
     app.server.close_open_connections().await;
     let limit = limit.max(2 * QUIET);
-    app.router.wait_until_idle(QUIET, limit, || true).await;
+    app.router
+        .drain
+        .wait_until_idle(QUIET, limit, || true)
+        .await;
 }
 
 /// Stops accepting requests for this reason, or accepts them again if there is none. The node stays a member.
@@ -183,7 +189,11 @@ pub(crate) async fn finish_requests(app: &App, quiet: Duration, limit: Duration)
         true => format!("the load balancer to notice, for {delay:?} in all (limits.stop_delay)"),
         false => requests_in_flight(app),
     };
-    logged(app.router.wait_until_idle(quiet, limit, is_idle), awaited).await;
+    logged(
+        app.router.drain.wait_until_idle(quiet, limit, is_idle),
+        awaited,
+    )
+    .await;
 }
 
 /// Joins the mesh again. `asked` has the node answer the request to do so.

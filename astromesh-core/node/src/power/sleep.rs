@@ -88,7 +88,11 @@ pub(crate) async fn wake(call: Call<'_>) -> HandlerResult {
             );
             return Err(error_response(StatusCode::NOT_FOUND, detail));
         };
-        app.router.wake(&machine).await.map_err(impossible)?;
+        app.router
+            .wake_ups
+            .wake(&machine)
+            .await
+            .map_err(impossible)?;
     }
     let asleep = false;
     Ok(json(StatusCode::OK, &SleepAnswer { name, asleep }))
@@ -139,7 +143,10 @@ async fn try_to_sleep(app: &App, mesh: &Membership, wake_after: u32) -> Result<(
                 .to_owned(),
         );
     }
-    app.router.send_wake_packets(&cards, Some(wake_after)).await;
+    app.router
+        .wake_ups
+        .send_wake_packets(&cards, Some(wake_after))
+        .await;
     suspend().await
 }
 

@@ -209,7 +209,7 @@ pub(crate) async fn status(call: Call<'_>) -> HandlerResult {
     let nodes = if has_load {
         servers::all(app, &providers, LIST_TIMEOUT).await
     } else {
-        app.router.request_servers(Need::Health);
+        app.router.queries.request_servers(Need::Health);
         app.router.inventory.wait(LIST_TIMEOUT).await;
         servers::known(app, &providers)
     };

@@ -137,7 +137,7 @@ fn requests(metrics: &mut Reading<'_>, app: &App) {
             ("models", app.models.queued() as f64),
         ],
     );
-    let ejected = app.router.ejected().into_iter();
+    let ejected = app.router.ejections.ejected().into_iter();
     // Alerts need a value also if there is none.
     let this = (app.name().to_owned(), 0.0);
     metrics.gauges(

@@ -63,6 +63,7 @@ pub(crate) async fn all(app: &App, filter: &RequestFilter, limit: Duration) -> R
     };
     for (node, answer) in app
         .router
+        .queries
         .ask_nodes::<RequestList>(AskedNodes::All, &request, MAX_BYTES, limit)
         .await
     {

@@ -57,7 +57,7 @@ pub(crate) async fn pass_on(call: Call<'_>) -> HandlerResult {
 /// The servers of all nodes, with their requests in flight. Waits for the lists of other nodes, but at most for `limit`. `providers`
 /// are those of this node that the client may use.
 pub(crate) async fn all(app: &App, providers: &Providers, limit: Duration) -> Vec<NodeServers> {
-    app.router.request_servers(Need::Load);
+    app.router.queries.request_servers(Need::Load);
     app.router.inventory.wait(limit).await;
     let mut nodes = others(app);
     nodes.push(own_with_load(app, providers));
@@ -109,7 +109,7 @@ pub(crate) fn own(app: &App, providers: &Providers) -> NodeServers {
 fn own_with_load(app: &App, providers: &Providers) -> NodeServers {
     let mut servers = own(app, providers);
     app.recent_load.add_to_servers(&mut servers);
-    servers.queued = app.router.queues();
+    servers.queued = app.router.gateway_queue.queues();
     servers.queued.extend(app.agents.hosted.registry().queues());
     servers.queued.extend(model_queues(app, &servers.models));
     servers
@@ -145,7 +145,7 @@ fn others(app: &App) -> Vec<NodeServers> {
                     set_trouble(&mut list, "its node is dead");
                 }
             }
-            None => (list.node_id, list.node) = (String::new(), app.router.peer(id)?.0),
+            None => (list.node_id, list.node) = (String::new(), app.router.network.peer(id)?.0),
         }
         Some(list)
     });

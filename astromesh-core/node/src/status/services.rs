@@ -23,7 +23,10 @@ pub(crate) async fn list(call: Call<'_>) -> HandlerResult {
 pub(crate) fn members(app: &App, mesh: &Membership) -> MeshStatus {
     let is_draining = app.context.lifecycle.phase() == Phase::Draining;
     mesh.status(is_draining, |id| {
-        (app.router.routing_status(id), servers::troubles(app, id))
+        (
+            app.router.ejections.routing_status(id),
+            servers::troubles(app, id),
+        )
     })
 }
 

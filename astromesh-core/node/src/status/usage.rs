@@ -54,9 +54,12 @@ pub(crate) async fn all(app: &App, days: u32, limit: Duration) -> UsageList {
     let path = format!("/v1/mesh/usage?days={days}");
     let request = Request::get(path).body(Bytes::new());
     let request = request.expect("a path and a number");
-    let others =
-        app.router
-            .ask_nodes::<UsageList>(AskedNodes::WithModels, &request, MAX_BYTES, limit);
+    let others = app.router.queries.ask_nodes::<UsageList>(
+        AskedNodes::WithModels,
+        &request,
+        MAX_BYTES,
+        limit,
+    );
     let others = others.await.into_iter().map(|(node, answer)| {
         let usage = answer.map(|list| list.nodes.into_iter().next().unwrap_or_default());
         let usage = usage.unwrap_or_else(|reason| NodeUsage {

@@ -1,7 +1,8 @@
 //! Records the [`Outcome`] of each attempt exactly once: for the health of its replica, in the record of its request, in its span, and in the
 //! metrics.
 
-use crate::Router;
+use crate::health::overload::LagMonitor;
+use crate::network::Network;
 use crate::queueing::send_ahead::WindowSlot;
 use crate::request::headers;
 use crate::request::outcome::Outcome;
@@ -13,7 +14,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError, ConnectError, chain};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_status::AnswerStatus;
-use astromesh_mesh::Phase;
+use astromesh_mesh::{NodeContext, Phase};
 use astromesh_telemetry::replica_log::{ReplicaRun, RunEnding};
 use astromesh_telemetry::requests::AttemptRecorder;
 use astromesh_telemetry::traces::Span;
@@ -29,9 +30,31 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// What an [`AttemptRecord`] needs to judge and count its outcome, which may come long after the routing.
+#[derive(Debug)]
+pub(crate) struct OutcomeRecorder {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    lag: Arc<LagMonitor>,
+}
+
+impl OutcomeRecorder {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        network: &Arc<Network>,
+        lag: &Arc<LagMonitor>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            lag: Arc::clone(lag),
+        }
+    }
+}
+
 /// An attempt in progress. If it is dropped without an outcome, its client has left.
 pub(crate) struct AttemptRecord {
-    router: Arc<Router>,
+    outcomes: Arc<OutcomeRecorder>,
     pub(crate) node: NodeId,
     /// `None` if the node was not chosen among others, or the outcome says nothing about its health.
     replica: Option<ReplicaRequest>,
@@ -55,13 +78,13 @@ pub(crate) struct AttemptRecord {
 
 impl AttemptRecord {
     pub(crate) fn new(
-        router: &Arc<Router>,
+        outcomes: &Arc<OutcomeRecorder>,
         node: &NodeId,
         replica: Option<ReplicaRequest>,
         headers: &HeaderMap,
     ) -> Self {
         Self {
-            router: Arc::clone(router),
+            outcomes: Arc::clone(outcomes),
             node: node.clone(),
             replica,
             run: None,
@@ -70,7 +93,7 @@ impl AttemptRecord {
             window_slot: None,
             latency: None,
             since: Instant::now(),
-            lag_before: router.lag.total(),
+            lag_before: outcomes.lag.total(),
             has_ended: false,
             request_id: headers.get(REQUEST_ID_HEADER).cloned(),
         }
@@ -133,11 +156,11 @@ impl AttemptRecord {
         self.update_health(outcome);
         self.update_span(outcome);
         self.end_run(outcome, || outcome.to_string());
-        self.router.context.metrics.count_attempt(outcome.name());
+        self.outcomes.context.metrics.count_attempt(outcome.name());
     }
 
     fn is_local(&self) -> bool {
-        self.node == self.router.context.node.id
+        self.node == self.outcomes.context.node.id
     }
 
     fn update_health(&mut self, outcome: &Outcome) {
@@ -148,14 +171,17 @@ impl AttemptRecord {
             log::debug!(
                 "request {} may eject {}: {outcome}",
                 id_text(self.request_id.as_ref()),
-                self.router.name_of(&self.node).unwrap_or_default()
+                self.outcomes
+                    .network
+                    .name_of(&self.node)
+                    .unwrap_or_default()
             );
         }
         match outcome {
             // An answer that the client does not read to its end was in order until then.
             Outcome::Success | Outcome::Abandoned => {
                 let elapsed = self.since.elapsed();
-                let own_lag = self.router.lag.total().saturating_sub(self.lag_before);
+                let own_lag = self.outcomes.lag.total().saturating_sub(self.lag_before);
                 match self.latency {
                     Some(latency) => replica.completed(latency, elapsed + own_lag),
                     // Clients leave an overloaded node, whichever replica has their requests.
@@ -174,7 +200,7 @@ impl AttemptRecord {
                 replica.answered(selector::Outcome::Ignored);
             }
             Outcome::ConnectionLost => {
-                let load = self.router.context.loads.member(&self.node);
+                let load = self.outcomes.context.loads.member(&self.node);
                 load.failed(&outcome.to_string());
                 load.connection_failed();
                 replica.cancel();
@@ -268,7 +294,7 @@ impl RecordedBody {
 
     fn broke_off(&mut self, reason: &str, error: Option<&BoxError>) -> Outcome {
         // A node ends its answers itself when its machine sleeps or is needed. That is no fault of the replica.
-        if self.record.router.context.lifecycle.phase() != Phase::Running {
+        if self.record.outcomes.context.lifecycle.phase() != Phase::Running {
             self.record.run = None;
         }
         Outcome::BrokeOff(match error {

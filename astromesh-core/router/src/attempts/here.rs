@@ -26,8 +26,8 @@ impl<T: Target> Attempts<'_, T> {
         slot: SlotRequest,
         replica: Option<ReplicaRequest>,
     ) -> AttemptEnd {
-        let (router, target) = (self.router, self.target);
-        let node = &router.context.node;
+        let (dispatcher, target) = (self.dispatcher, self.target);
+        let node = &dispatcher.context.node;
         let mut request = match self.start() {
             Ok(body) => Request::from_parts(self.request.head.clone(), body),
             Err(end) => {
@@ -43,10 +43,10 @@ impl<T: Target> Attempts<'_, T> {
         request.headers_mut().remove(headers::RECIPIENT);
         SlotRequest::Queue.write(request.headers_mut());
         let mut held = match slot {
-            SlotRequest::Reserved(slot) => router.held_slots.take(slot).unwrap_or_default(),
+            SlotRequest::Reserved(slot) => dispatcher.slots.take(slot).unwrap_or_default(),
             SlotRequest::Queue | SlotRequest::IfFree => HeldSlot::default(),
         };
-        let mut in_flight = InFlight::new(router, &router.context.local_load);
+        let mut in_flight = InFlight::new(&dispatcher.forwarder, &dispatcher.context.local_load);
         let request = match target.receive(request).await {
             Ok(request) => request,
             Err(response) => return self.end_unreceived(&mut record, response),
@@ -88,7 +88,7 @@ impl<T: Target> Attempts<'_, T> {
         held: &mut HeldSlot,
         record: &mut AttemptRecord,
     ) -> Result<([Option<Permit>; 2], Duration), AttemptEnd> {
-        let (context, client) = (&self.router.context, self.client());
+        let (context, client) = (&self.dispatcher.context, self.client());
         let name = &context.node.name;
         held.transfer(&client);
         let mut permits = [None, None];
@@ -141,7 +141,7 @@ impl<T: Target> Attempts<'_, T> {
             StatusCode::PAYLOAD_TOO_LARGE => Outcome::RequestTooLong,
             _ => Outcome::RequestBrokeOff,
         };
-        self.end(record, &self.router.context.node.name, outcome);
+        self.end(record, &self.dispatcher.context.node.name, outcome);
         AttemptEnd::Responded(match response.status() {
             // Another node may get the whole body.
             StatusCode::REQUEST_TIMEOUT => Routed::rejected(response, RouteOutcome::Local),
@@ -150,7 +150,7 @@ impl<T: Target> Attempts<'_, T> {
     }
 
     fn ran_here(&self, response: Response) -> Routed {
-        let node = &self.router.context.node;
+        let node = &self.dispatcher.context.node;
         Routed {
             node: Some(node.id.clone()),
             ran_by: Some(node.name_value.clone()),

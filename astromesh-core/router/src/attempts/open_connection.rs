@@ -4,11 +4,10 @@
 //! connection that opens gets the request. The others continue to open, and go to the pool. If no other node is left, the request waits
 //! until its node is dead, or has another address.
 
-use crate::Router;
 use crate::attempts::attempt_record::{AttemptRecord, record_connect_error};
-use crate::forwarding::forward::InFlight;
+use crate::forwarding::forward::{Forwarder, InFlight};
 use crate::health::health_check::DEAD_AFTER;
-use crate::queueing::overload::LagMonitor;
+use crate::health::overload::LagMonitor;
 use crate::request::admission::SlotRequest;
 use crate::request::outcome::Outcome;
 use astromesh_core::http::{ConnectError, PooledConnection};
@@ -75,10 +74,10 @@ impl Openings {
     }
 
     fn connect(&mut self, attempt: Attempt, start: Instant) {
-        let router = Arc::clone(&attempt.in_flight.router);
+        let forwarder = Arc::clone(&attempt.in_flight.forwarder);
         let is_needed = self.is_needed.get_or_insert_default().subscribe();
         self.connecting.spawn(connect(
-            router,
+            forwarder,
             attempt.candidates.clone(),
             attempt.id.clone(),
             Instant::now(),
@@ -156,14 +155,14 @@ impl Drop for Openings {
 /// Opens a connection to a node, and records what that says about its health. `None` if its request has gone elsewhere, and an earlier
 /// connection finds that out already.
 async fn connect(
-    router: Arc<Router>,
+    forwarder: Arc<Forwarder>,
     candidates: Candidates,
     id: NodeId,
     start: Instant,
     mut is_needed: watch::Receiver<()>,
 ) -> Option<Opened> {
     let node = find(&candidates, &id);
-    let pool = router.connections(node.url());
+    let pool = forwarder.connections(node.url());
     let mut connecting = pin!(pool.open_connection(node.url()));
     // This task may begin late, and the node must count as delayed by the time its request moves on.
     let deadline = start + pool.link(node.url()).extend(PATIENCE);
@@ -184,7 +183,7 @@ async fn connect(
     };
     let is_inconclusive = is_late && connected.as_ref().is_err_and(ConnectError::may_be_timeout);
     if is_inconclusive {
-        router.suspects.lock().insert(id.clone());
+        forwarder.suspect(&id);
     } else if let Err(cause) = &connected {
         record_connect_error(node.load, cause);
     }

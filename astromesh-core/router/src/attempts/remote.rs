@@ -5,6 +5,7 @@ use crate::attempts::attempt_record::{AttemptRecord, record_connect_error};
 use crate::attempts::open_connection::{Attempt, PATIENCE, SESSION_PATIENCE, find};
 use crate::attempts::{Attempts, RemoteChoice};
 use crate::forwarding::forward::{Forwarded, InFlight, forward};
+use crate::forwarding::give_up::has_other_node;
 use crate::request::admission::{SlotRequest, is_declined};
 use crate::request::headers::{self, NodeReport};
 use crate::request::outcome::Outcome;
@@ -49,7 +50,7 @@ impl<T: Target> Attempts<'_, T> {
         let mut record = self.begin_record(&id, Some(replica));
         record.span = self.span(node.url());
         record.window_slot = window_slot;
-        let traces = self.router.context.traces.as_ref();
+        let traces = self.dispatcher.context.traces.as_ref();
         let attempt = Attempt {
             candidates: candidates.clone(),
             id: id.clone(),
@@ -57,10 +58,11 @@ impl<T: Target> Attempts<'_, T> {
             // The next attempt replaces them in the request.
             trace_headers: traces
                 .map(|traces| TraceHeaders::of(&self.request.head.headers, Some(traces))),
-            in_flight: InFlight::new(self.router, node.load).with_member(&id, node.url()),
+            in_flight: InFlight::new(&self.dispatcher.forwarder, node.load)
+                .with_member(&id, node.url()),
             slot,
         };
-        let connections = self.router.connections(node.url());
+        let connections = self.dispatcher.network.connections(node.url());
         if let Some(connection) = connections.idle_connection(node.url()) {
             return self.send(connection, attempt, body).await;
         }
@@ -76,7 +78,7 @@ impl<T: Target> Attempts<'_, T> {
 
     /// Sends the request to the node whose connection opens first, if that happens within `patience`.
     pub(super) async fn run_at_first(&mut self, patience: Duration) -> AttemptEnd {
-        match self.openings.first(patience, &self.router.lag).await {
+        match self.openings.first(patience, &self.dispatcher.lag).await {
             Some((attempt, Ok(connection))) => self.send_again(connection, attempt).await,
             Some((mut attempt, Err(cause))) => {
                 let node = find(&attempt.candidates, &attempt.id);
@@ -133,7 +135,7 @@ impl<T: Target> Attempts<'_, T> {
         if let Some(trace_headers) = trace_headers {
             trace_headers.write(headers);
         }
-        if self.router.context.mesh.is_some() {
+        if self.dispatcher.context.mesh.is_some() {
             let id = HeaderValue::from_str(id.as_str()).expect("an id is visible ASCII");
             headers.insert(headers::RECIPIENT, id);
         }
@@ -142,14 +144,16 @@ impl<T: Target> Attempts<'_, T> {
         let (request, may_repeat) = (&self.request, self.may_run_twice());
         let again = || (is_only && may_repeat).then(|| request.start())?;
         in_flight.set_connection(&connection, may_repeat);
-        let (router, job, target, ended) = (self.router, self.job, self.target, &self.ended);
+        let (dispatcher, job, target, ended) =
+            (self.dispatcher, self.job, self.target, &self.ended);
         let is_last_run = self.is_last_run(&id);
         let try_move = || {
             !is_last_run
                 && request.can_start()
-                && router
-                    .has_other_node(job, target, |other| *other != id && !ended.contains(other))
-                && router.retry_budget.try_retry()
+                && has_other_node(&dispatcher.network, job, target, |other| {
+                    *other != id && !ended.contains(other)
+                })
+                && dispatcher.retries.try_retry()
         };
         let forwarded = forward(
             node.url(),
@@ -198,12 +202,17 @@ impl<T: Target> Attempts<'_, T> {
 
     async fn is_down(&self, node: &NodeId) -> bool {
         // Few requests get here, and the others need no memory for this.
-        Box::pin(self.router.is_down(&LostNode::Closed(node.clone()))).await
+        Box::pin(
+            self.dispatcher
+                .retries
+                .is_down(&LostNode::Closed(node.clone())),
+        )
+        .await
     }
 
     /// Whether a node that has closed a connection has died. It may also have closed a stale one, or have stopped gracefully.
     async fn has_died(&self, node: &NodeId) -> bool {
-        let member = self.router.member(node);
+        let member = self.dispatcher.network.member(node);
         let has_stopped = member.is_some_and(|it| it.status == Status::Left || it.is_draining());
         !has_stopped && self.is_down(node).await
     }
@@ -228,7 +237,7 @@ impl<T: Target> Attempts<'_, T> {
         UnreachableNode {
             id: node.id().clone(),
             reason: format!("{}: {cause}", node.name()),
-            has_moved: self.router.has_moved(node),
+            has_moved: self.dispatcher.network.has_moved(node),
         }
     }
 
@@ -258,9 +267,9 @@ impl<T: Target> Attempts<'_, T> {
         {
             self.failed_runs = runs;
         }
-        let has_moved = self.router.has_moved(node);
+        let has_moved = self.dispatcher.network.has_moved(node);
         if !self.may_run_twice() {
-            self.router.ask_peers().await;
+            self.dispatcher.queries.ask_peers().await;
         }
         AttemptEnd::Lost {
             node: node.id().clone(),
@@ -279,7 +288,7 @@ impl<T: Target> Attempts<'_, T> {
     ) -> AttemptEnd {
         record.span.set_status(response.status());
         let report = NodeReport::take(&mut response);
-        if self.router.context.mesh.is_some() {
+        if self.dispatcher.context.mesh.is_some() {
             report.record(node.load);
         }
         if let (Some(slot), Some(active)) = (&record.window_slot, report.active) {
@@ -319,7 +328,7 @@ impl<T: Target> Attempts<'_, T> {
             headers,
             ..
         } = &mut self.request.head;
-        let traces = self.router.context.traces.as_ref();
+        let traces = self.dispatcher.context.traces.as_ref();
         let name = || method.as_str().to_owned();
         let mut span = Span::start(traces, SpanKind::Client, headers, name);
         if span.is_recording() {

@@ -1,29 +1,59 @@
 //! Chooses where the next attempt of a request goes. After a node has declined it, the request waits here for a slot.
 
-use crate::Router;
 use crate::attempts::attempt_end::{AttemptEnd, UnreachableNode};
 use crate::attempts::failures::Failures;
 use crate::attempts::{Attempts, Choice, RemoteChoice};
 use crate::choosing::explanation::Wait;
-use crate::choosing::waiting::Waited;
+use crate::choosing::waiting::{WaitPolicy, Waited};
+use crate::health::health_check::HealthChecks;
+use crate::network::Network;
 use crate::nodes::affinity::continues;
-use crate::queueing::late_binding::{Grant, ReservedSlot};
+use crate::queueing::late_binding::{GatewayQueue, Grant, ReservedSlot};
+use crate::queueing::send_ahead::Windows;
 use crate::request::admission::SlotRequest;
 use crate::request::outcome::Outcome;
 use crate::request::routed::Routed;
 use crate::request::target::{Job, Target};
-use astromesh_mesh::QUEUES_CLOSED;
+use astromesh_mesh::{NodeContext, QUEUES_CLOSED};
 use hyper::StatusCode;
-use maia::NodeId;
 use maia::selector::{Candidate, Candidates, RequestInfo, Selection, Selector};
 use maia::view::Status;
+use maia::{NodeId, Rng};
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// What the [`Chooser`] of each request consults.
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    health: Arc<HealthChecks>,
+    windows: Arc<Windows>,
+    waiting: WaitPolicy,
+}
+
+impl Scheduler {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        network: &Arc<Network>,
+        health: &Arc<HealthChecks>,
+        gateway_queue: &Arc<GatewayQueue>,
+        windows: &Arc<Windows>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            health: Arc::clone(health),
+            windows: Arc::clone(windows),
+            waiting: WaitPolicy::new(context, network, gateway_queue, windows),
+        }
+    }
+}
+
 /// The choices for one request.
 pub(crate) struct Chooser<'a, S> {
-    router: &'a Arc<Router>,
+    scheduler: &'a Scheduler,
     selection: Selection<S>,
     next: Next,
     /// Those of the last choice.
@@ -57,10 +87,10 @@ enum Next {
 }
 
 impl<'a, S: Selector> Chooser<'a, S> {
-    pub(crate) fn new(router: &'a Arc<Router>, selector: S) -> Self {
+    pub(crate) fn new(scheduler: &'a Scheduler, selector: S, rng: Rng) -> Self {
         Self {
-            router,
-            selection: Selection::new(selector, router.rng()).expecting_members(),
+            scheduler,
+            selection: Selection::new(selector, rng).expecting_members(),
             next: Next::AnyNode,
             candidates: None,
             preferred: None,
@@ -80,7 +110,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
         attempts: &mut Attempts<'_, T>,
         failures: &mut Failures,
     ) -> Option<Choice> {
-        let (router, job, target) = (self.router, attempts.job, attempts.target);
+        let (scheduler, job, target) = (self.scheduler, attempts.job, attempts.target);
         let request = request_info(job);
         let suits = |node: &mut Candidate<'_>| {
             let is_other = job
@@ -96,7 +126,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
             Next::Slot(node) if self.has_room => {
                 let room_timeout = self.room_timeout.take();
                 // Few requests wait, and the others need no memory for this.
-                let waiting = router.wait_for_slot(
+                let waiting = scheduler.waiting.wait_for_slot(
                     &node,
                     room_timeout,
                     &mut self.selection,
@@ -111,10 +141,10 @@ impl<'a, S: Selector> Chooser<'a, S> {
                     Waited::NoRoom if room_timeout.is_some() => self.selection.allow_again(&node),
                     Waited::NoRoom => {
                         self.has_room = false;
-                        failures.add_rejection(router.no_slot(attempts));
+                        failures.add_rejection(scheduler.waiting.no_slot(attempts));
                     }
                     Waited::TooLong => {
-                        failures.add_rejection(router.no_slot(attempts));
+                        failures.add_rejection(scheduler.waiting.no_slot(attempts));
                         return None;
                     }
                     Waited::Closed => {
@@ -130,7 +160,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
         }
         loop {
             // An attempt can take minutes, and other nodes may have joined when the next one is chosen.
-            let candidates = router.candidates(job);
+            let candidates = scheduler.network.candidates(job);
             let next = self.selection.next(&candidates, &request, suits);
             let grant = grant
                 .take()
@@ -207,7 +237,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
         grant: Option<Grant>,
         attempts: &mut Attempts<'_, T>,
     ) -> Choice {
-        let (router, request) = (self.router, request_info(attempts.job));
+        let (scheduler, request) = (self.scheduler, request_info(attempts.job));
         let wait = if grant.is_none() {
             self.preferred = Some(node.id().clone());
             Wait::None
@@ -233,7 +263,9 @@ impl<'a, S: Selector> Chooser<'a, S> {
         };
         if take(&mut self.is_first_choice)
             && slot == SlotRequest::IfFree
-            && let Some(timeout) = router.room_timeout(node, candidates, attempts.target)
+            && let Some(timeout) = scheduler
+                .waiting
+                .room_timeout(node, candidates, attempts.target)
         {
             self.room_timeout = Some(timeout);
             attempts.skip(node, &Outcome::Declined);
@@ -242,7 +274,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
         if node.is_local {
             return Choice::Here(slot, Some(self.selection.begin(candidates, &request, node)));
         }
-        if let Some(mesh) = &router.context.mesh
+        if let Some(mesh) = &scheduler.context.mesh
             && !node.verified
             && !mesh.node.verify(node.id()).await
         {
@@ -250,7 +282,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
         }
         if slot == SlotRequest::IfFree
             && self.has_room
-            && let Some(head_start) = router.reserves_first(node, attempts)
+            && let Some(head_start) = scheduler.waiting.reserves_first(node, attempts)
         {
             // The node would decline it.
             self.selection.set_head_start(head_start);
@@ -262,14 +294,17 @@ impl<'a, S: Selector> Chooser<'a, S> {
             id: node.id().clone(),
             slot,
             replica: self.selection.begin(candidates, &request, node),
-            window_slot: window_slot
-                .or_else(|| router.enter_window(node, attempts.job, attempts.target)),
+            window_slot: window_slot.or_else(|| {
+                scheduler
+                    .windows
+                    .enter_window(node, attempts.job, attempts.target)
+            }),
         })
     }
 
     /// Whether the request can wait at this node after another one has declined it.
     fn can_wait<T>(&self, attempts: &Attempts<'_, T>) -> bool {
-        let context = &self.router.context;
+        let context = &self.scheduler.context;
         let can_replay = attempts
             .request
             .length
@@ -281,7 +316,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
     /// waited in its queue instead of here.
     fn choose_draining_node<T: Target>(&mut self, attempts: &Attempts<'_, T>) -> Option<Choice> {
         let (id, earlier) = self.declined_by.take()?;
-        let member = self.router.member(&id)?;
+        let member = self.scheduler.network.member(&id)?;
         if member.is_local || member.status != Status::Alive || !member.is_draining() {
             return None;
         }
@@ -292,7 +327,8 @@ impl<'a, S: Selector> Chooser<'a, S> {
                 .selection
                 .begin(&earlier, &request_info(attempts.job), &node),
             window_slot: self
-                .router
+                .scheduler
+                .windows
                 .enter_window(&node, attempts.job, attempts.target),
             candidates: earlier.clone(),
             id,
@@ -306,7 +342,7 @@ impl<'a, S: Selector> Chooser<'a, S> {
         for node in take(&mut self.late) {
             self.selection.allow_again(&node);
         }
-        let context = &self.router.context;
+        let context = &self.scheduler.context;
         let is_untried = context.mesh.is_some() && !self.selection.has_tried(&context.node.id);
         is_untried.then_some(Choice::Here(SlotRequest::Queue, None))
     }
@@ -317,15 +353,20 @@ impl<'a, S: Selector> Chooser<'a, S> {
         attempts: &mut Attempts<'_, T>,
         failures: &mut Failures,
     ) -> Option<Choice> {
-        let router = self.router;
-        let moved = attempts.openings.give_up(|node| router.has_moved(node));
+        let scheduler = self.scheduler;
+        let moved = attempts
+            .openings
+            .give_up(|node| scheduler.network.has_moved(node));
         for (id, _) in &moved {
             self.selection.allow_again(id);
         }
         if !moved.is_empty() {
             return None;
         }
-        for (_, name) in attempts.openings.give_up(|node| router.is_dead(node.id())) {
+        for (_, name) in attempts
+            .openings
+            .give_up(|node| scheduler.health.is_dead(node.id()))
+        {
             attempts.debug(format_args!(
                 "gives up the connection to {name}, which counts as dead"
             ));

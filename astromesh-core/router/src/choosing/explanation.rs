@@ -87,7 +87,7 @@ impl<T: Target> Attempts<'_, T> {
     fn reason_of_selector(&self, node: &Candidate<'_>) -> Reason {
         let session = self.job.session.as_ref();
         Reason::public(match session {
-            _ if self.router.context.mesh.is_none() => {
+            _ if self.context().mesh.is_none() => {
                 "its turn among the peers with the fewest requests in flight"
             }
             Some(session) if continues(session, node) => "it has the history of the session",
@@ -108,7 +108,7 @@ impl<T: Target> Attempts<'_, T> {
             state: state(&node).to_owned(),
             requests: node.load.in_flight(),
         });
-        let view = self.router.context.view().unwrap_or_default();
+        let view = self.context().view().unwrap_or_default();
         let others = view.with(self.job.capability);
         let others = others.filter(|member| candidates.iter().all(|node| node.id() != member.id()));
         let others = others.map(|member| CandidateStatus {

@@ -1,11 +1,13 @@
 //! When a request waits at a gateway for the first free slot of any node, and for how long.
 
-use crate::Router;
 use crate::attempts::Attempts;
-use crate::queueing::late_binding::{Grant, QueueId, Reserver};
+use crate::network::Network;
+use crate::queueing::late_binding::{GatewayQueue, Grant, QueueId, Reserver};
+use crate::queueing::send_ahead::Windows;
 use crate::request::rejection::Rejection;
 use crate::request::target::Target;
 use astromesh_core::api::SlotTarget;
+use astromesh_mesh::NodeContext;
 use astromesh_telemetry::requests::Recorder;
 use maia::NodeId;
 use maia::selector::{Candidate, Candidates, QueueKey, RequestInfo, Selection, Selector};
@@ -50,7 +52,30 @@ fn queue_name<T: Target>(target: SlotTarget, attempts: &Attempts<'_, T>) -> Stri
     queue.name()
 }
 
-impl Router {
+/// Decides whether a request waits in the queue of this gateway, and ends its wait.
+#[derive(Debug)]
+pub(crate) struct WaitPolicy {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    gateway_queue: Arc<GatewayQueue>,
+    windows: Arc<Windows>,
+}
+
+impl WaitPolicy {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        network: &Arc<Network>,
+        gateway_queue: &Arc<GatewayQueue>,
+        windows: &Arc<Windows>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            gateway_queue: Arc::clone(gateway_queue),
+            windows: Arc::clone(windows),
+        }
+    }
+
     /// Whether a request should reserve a slot before it is sent to `node`, which would probably decline it. Its body then crosses the link
     /// once, and it takes no slot from waiting requests. If so, returns the [head start](Selection::set_head_start) of the node.
     pub(crate) fn reserves_first<T: Target>(
@@ -72,7 +97,7 @@ impl Router {
                 return None;
             }
         }
-        Some(self.link(node).round_trip() + GRANT_TIME)
+        Some(self.network.link(node).round_trip() + GRANT_TIME)
     }
 
     /// How long a request waits for room, if the quotes say that its `node` has none and another
@@ -90,14 +115,14 @@ impl Router {
         let nodes = candidates.suitable(|other| target.suits(other));
         let grant_times = nodes
             .iter()
-            .map(|other| self.link(other).extend(ROOM_GRANT_TIME));
+            .map(|other| self.network.link(other).extend(ROOM_GRANT_TIME));
         Some(cost.room_delay(node, &nodes)? + grant_times.max()?)
     }
 
     /// Lets a request wait that the node `declined` had no slot for. `request` and `suits` are those of [`Selection::next`].
     /// With a [`room_timeout`](Self::room_timeout), it takes only a slot that probably has room.
     pub(crate) async fn wait_for_slot<T: Target>(
-        self: &Arc<Self>,
+        &self,
         declined: &NodeId,
         room_timeout: Option<Duration>,
         selection: &mut Selection<impl Selector>,
@@ -107,7 +132,7 @@ impl Router {
     ) -> Waited {
         let (job, target, client) = (attempts.job, attempts.target, attempts.client());
         let reserver = Arc::new(Reserver {
-            router: Arc::clone(self),
+            queue: Arc::clone(&self.gateway_queue),
             target: match room_timeout {
                 Some(_) => target.slot_target_with_room(),
                 None => target.slot_target(),
@@ -122,7 +147,7 @@ impl Router {
         };
         let candidates = || {
             target.refresh();
-            self.candidates(job)
+            self.network.candidates(job)
         };
         let keep = |reservation| drop(tokio::spawn(Arc::clone(&reserver).keep(reservation)));
         let (list, start) = (self.gateway_queue.list(job.service), Instant::now());

@@ -1,10 +1,11 @@
 //! Waits until nothing is routed any more, so that a node can leave without losing a request.
 
-use crate::{Router, json_post};
+use crate::network::Network;
+use crate::network::ask::json_post;
 use astromesh_core::api::{DrainConfirmation, DrainQuestion};
 use astromesh_core::http::{full, read_bounded};
 use astromesh_core::text::excerpt;
-use astromesh_mesh::Phase;
+use astromesh_mesh::{NodeContext, Phase};
 use futures_util::future::join_all;
 use maia::NodeId;
 use maia::view::{Member, Status};
@@ -35,13 +36,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_ANSWER_BYTES: usize = 4_096;
 
 /// The members that have not confirmed the drain, each with the time since which it has not answered. `None` before its first question.
-pub(crate) type Unconfirmed = Mutex<BTreeMap<NodeId, Option<Instant>>>;
+type Unconfirmed = Mutex<BTreeMap<NodeId, Option<Instant>>>;
 
 /// Asks each alive member to confirm that no request comes from it any more, until this is dropped. Silence does not show that: a request may
 /// be on a link that pauses.
 #[derive(Debug)]
 pub struct DrainConfirmations {
-    router: Arc<Router>,
+    drain: Arc<Drain>,
     asking: JoinHandle<()>,
 }
 
@@ -54,11 +55,11 @@ enum Answer {
 }
 
 impl DrainConfirmations {
-    /// Waits until each member has confirmed, or has been [silent](Router::is_silent_in_drain). Gives up after `limit`.
+    /// Waits until each member has confirmed, or has been [silent](Drain::is_silent_in_drain). Gives up after `limit`.
     pub async fn wait(&self, limit: Duration) {
         let is_awaited = |since: &Option<Instant>| !is_silent(*since);
         let start = Instant::now();
-        while start.elapsed() < limit && self.router.unconfirmed.lock().values().any(is_awaited) {
+        while start.elapsed() < limit && self.drain.unconfirmed.lock().values().any(is_awaited) {
             sleep(POLL_INTERVAL).await;
         }
         if let Some(names) = self.awaited_names() {
@@ -69,8 +70,8 @@ impl DrainConfirmations {
     /// The names of the members that have not confirmed yet, for the log.
     pub fn awaited_names(&self) -> Option<String> {
         let mut names = Vec::new();
-        for id in self.router.unconfirmed.lock().keys() {
-            if let Some(member) = self.router.member(id) {
+        for id in self.drain.unconfirmed.lock().keys() {
+            if let Some(member) = self.drain.network.member(id) {
                 names.push(member.name().to_string());
             }
         }
@@ -81,7 +82,7 @@ impl DrainConfirmations {
 impl Drop for DrainConfirmations {
     fn drop(&mut self) {
         self.asking.abort();
-        self.router.unconfirmed.lock().clear();
+        self.drain.unconfirmed.lock().clear();
     }
 }
 
@@ -89,7 +90,24 @@ fn is_silent(unanswered_since: Option<Instant>) -> bool {
     unanswered_since.is_some_and(|since| since.elapsed() >= MAX_SILENCE)
 }
 
-impl Router {
+/// Finds out when this node, or another one that asks, can leave without losing a request.
+#[derive(Debug)]
+pub struct Drain {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    /// While this node leaves: the members that may still send it requests.
+    unconfirmed: Unconfirmed,
+}
+
+impl Drain {
+    pub(crate) fn new(context: &Arc<NodeContext>, network: &Arc<Network>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            unconfirmed: Unconfirmed::default(),
+        }
+    }
+
     /// Waits until no request is in flight, `is_idle` returns true, and no other node has forwarded a request for `quiet`. Gives
     /// up after `limit`.
     pub async fn wait_until_idle(
@@ -121,14 +139,14 @@ impl Router {
         let others = view.members.iter().filter(|member| !member.is_local);
         let ids: Vec<NodeId> = others.map(|member| member.id().clone()).collect();
         *self.unconfirmed.lock() = ids.iter().map(|id| (id.clone(), None)).collect();
-        let router = Arc::clone(self);
+        let drain = Arc::clone(self);
         let asking = tokio::spawn(async move {
             sleep(delay).await;
             let turns = Semaphore::new(QUESTIONS_AT_ONCE);
-            join_all(ids.iter().map(|id| router.ask_until_confirmed(id, &turns))).await;
+            join_all(ids.iter().map(|id| drain.ask_until_confirmed(id, &turns))).await;
         });
-        let router = Arc::clone(self);
-        DrainConfirmations { router, asking }
+        let drain = Arc::clone(self);
+        DrainConfirmations { drain, asking }
     }
 
     /// Whether this node is leaving, and the member has answered none of its questions for some seconds. Nothing is handed over to it then.
@@ -138,7 +156,7 @@ impl Router {
     }
 
     async fn ask_until_confirmed(&self, id: &NodeId, turns: &Semaphore) {
-        while let Some(member) = self.member(id)
+        while let Some(member) = self.network.member(id)
             && member.status == Status::Alive
         {
             let turn = turns.acquire().await;
@@ -183,7 +201,7 @@ impl Router {
             node_id: self.context.node.id.to_string(),
         };
         let request = json_post(CONFIRM_DRAIN_PATH, &question).map(full);
-        let response = self.send(member, request).await.ok()?;
+        let response = self.network.send(member, request).await.ok()?;
         let body = read_bounded(response.into_body(), MAX_ANSWER_BYTES).await;
         serde_json::from_slice(&body.ok()?).ok()
     }
@@ -191,7 +209,7 @@ impl Router {
     /// Answers a node that is about to leave.
     pub fn confirm_drain(&self, question: &DrainQuestion) -> DrainConfirmation {
         let id = question.node_id.parse().ok();
-        let confirmed = match id.and_then(|id| self.member(&id)) {
+        let confirmed = match id.and_then(|id| self.network.member(&id)) {
             Some(member) => {
                 let has_left = self.context.lifecycle.phase() == Phase::Left;
                 let in_flight = self.context.loads.member(member.id()).sent_from_here();

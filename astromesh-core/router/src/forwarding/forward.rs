@@ -1,13 +1,18 @@
 //! One attempt at another node, and the requests in flight.
 
-use crate::Router;
-use crate::forwarding::give_up::{AskedNode, Liveness, StreamWatch};
+use crate::forwarding::give_up::{AskedNode, Liveness, LivenessChecks, StreamWatch};
+use crate::health::health_check::HealthChecks;
+use crate::health::load_report::LoadReport;
+use crate::network::Network;
 use crate::request::headers;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::unforwarded_fields::is_coded;
-use astromesh_core::http::{Body, BoxError, ConnectError, HttpError, PooledConnection, chain};
+use astromesh_core::http::{
+    Body, BoxError, ConnectError, HttpError, Pool, PooledConnection, chain,
+};
+use astromesh_mesh::NodeContext;
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::http::request::Parts;
@@ -35,31 +40,69 @@ pub(crate) enum Forwarded {
     Moved(String),
 }
 
+/// Gives the requests in flight their connections, and passes on what they show of load and health.
+#[derive(Debug)]
+pub(crate) struct Forwarder {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    health: Arc<HealthChecks>,
+    load_report: Arc<LoadReport>,
+    liveness: LivenessChecks,
+}
+
+impl Forwarder {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        network: &Arc<Network>,
+        health: &Arc<HealthChecks>,
+        load_report: &Arc<LoadReport>,
+        liveness: LivenessChecks,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            health: Arc::clone(health),
+            load_report: Arc::clone(load_report),
+            liveness,
+        }
+    }
+
+    /// The connections to the node at `url`.
+    pub(crate) fn connections(&self, url: &Url) -> &Pool {
+        self.network.connections(url)
+    }
+
+    /// A connection to the node has failed in a way that only a health check can judge.
+    pub(crate) fn suspect(&self, id: &NodeId) {
+        self.health.suspect(id);
+    }
+}
+
 /// Counts a request as in flight until it is dropped.
 pub(crate) struct InFlight {
     guard: Option<RequestGuard>,
     /// The slots of the [limits](crate::Job::limits).
     pub(crate) permits: [Option<Permit>; 2],
-    pub(crate) router: Arc<Router>,
+    pub(crate) forwarder: Arc<Forwarder>,
     /// The node that runs the request, if it is another one.
     member: Option<AskedNode>,
 }
 
 impl InFlight {
-    pub(crate) fn new(router: &Arc<Router>, load: &Arc<MemberLoad>) -> Self {
+    pub(crate) fn new(forwarder: &Arc<Forwarder>, load: &Arc<MemberLoad>) -> Self {
         let guard = Some(load.begin());
-        router.load_changed.notify_one();
-        router.idle_pause.end();
+        forwarder.load_report.notify();
+        forwarder.health.end_pause();
         Self {
             guard,
             permits: [None, None],
-            router: Arc::clone(router),
+            forwarder: Arc::clone(forwarder),
             member: None,
         }
     }
 
     fn limits(&self) -> &HttpLimits {
-        &self.router.context.settings.limits
+        &self.forwarder.context.settings.limits
     }
 
     pub(crate) fn with_member(mut self, id: &NodeId, url: &Url) -> Self {
@@ -70,7 +113,7 @@ impl InFlight {
     /// The response of the node ended early. A health check finds out at once whether the node is still there.
     fn broke_off(&self) {
         if let Some(AskedNode { id, .. }) = &self.member {
-            self.router.suspects.lock().insert(id.clone());
+            self.forwarder.suspect(id);
         }
     }
 
@@ -84,7 +127,7 @@ impl InFlight {
 
     fn liveness(&self, silence: Duration) -> Liveness {
         match &self.member {
-            Some(member) => member.liveness(&self.router, silence),
+            Some(member) => member.liveness(&self.forwarder.liveness, silence),
             None => Liveness::Alive,
         }
     }
@@ -94,7 +137,7 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         self.permits = [None, None];
         drop(self.guard.take());
-        self.router.load_changed.notify_one();
+        self.forwarder.load_report.notify();
     }
 }
 
@@ -112,7 +155,7 @@ pub(crate) async fn forward(
 ) -> Forwarded {
     // Sends after all that has arrived has been read: a receiver that is woken for each request costs more than the forwarding.
     yield_now().await;
-    let router = Arc::clone(&in_flight.router);
+    let forwarder = Arc::clone(&in_flight.forwarder);
     let limit = in_flight.limits().node_first_byte_timeout;
     let start = Instant::now();
     let send = async {
@@ -120,7 +163,7 @@ pub(crate) async fn forward(
         match &sent {
             Err(error) if error.is_closed() => match again() {
                 Some(body) => {
-                    let connections = router.connections(url);
+                    let connections = forwarder.connections(url);
                     Box::pin(connections.send_parts(url, head, body, true)).await
                 }
                 None => sent,

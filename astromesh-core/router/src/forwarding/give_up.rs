@@ -4,15 +4,17 @@
 //! But silence is only a guess: the link may be slow. So it ends a request only if another node can take that over. Otherwise the client
 //! loses nothing by waiting.
 
-use crate::Router;
+use crate::health::health_check::HealthChecks;
+use crate::network::Network;
 use crate::request::routed::LostNode;
 use crate::request::target::{Job, Ranking};
 use astromesh_core::http::local_address::is_lost;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
+use astromesh_mesh::NodeContext;
 use hyper::body::{Body as _, Bytes, Frame};
 use maia::selector::{Candidate, Health, Trust};
-use maia::view::{Member, Status};
+use maia::view::Status;
 use maia::{NodeId, Url};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -48,9 +50,33 @@ pub(crate) struct AskedNode {
     old_address: OnceLock<Arc<AddressCheck>>,
 }
 
+/// The checks by which all silent requests [judge](AskedNode::liveness) their nodes.
+#[derive(Debug)]
+pub(crate) struct LivenessChecks {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    health: Arc<HealthChecks>,
+    address_checks: AddressChecks,
+}
+
+impl LivenessChecks {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        network: &Arc<Network>,
+        health: &Arc<HealthChecks>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            health: Arc::clone(health),
+            address_checks: AddressChecks::default(),
+        }
+    }
+}
+
 /// The checks of old addresses. All requests at one address share theirs.
 #[derive(Debug, Default)]
-pub(crate) struct AddressChecks(Mutex<HashMap<Url, Weak<AddressCheck>>>);
+struct AddressChecks(Mutex<HashMap<Url, Weak<AddressCheck>>>);
 
 impl AddressChecks {
     fn of(&self, url: &Url) -> Arc<AddressCheck> {
@@ -118,21 +144,21 @@ impl AskedNode {
     }
 
     /// Judges the node after this `silence` of the request, and has its health checked.
-    pub(crate) fn liveness(&self, router: &Arc<Router>, silence: Duration) -> Liveness {
+    pub(crate) fn liveness(&self, checks: &LivenessChecks, silence: Duration) -> Liveness {
         if self.local.is_some_and(is_lost) {
             return Liveness::Gone;
         }
-        if let Some(member) = router.member(&self.id)
-            && (member.status == Status::Dead || self.has_moved(router, member.url()))
+        if let Some(member) = checks.network.member(&self.id)
+            && (member.status == Status::Dead || self.has_moved(checks, member.url()))
         {
             return Liveness::Gone;
         }
         if !self.may_repeat {
             return Liveness::Alive;
         }
-        router.suspects.lock().insert(self.id.clone());
+        checks.health.suspect(&self.id);
         if silence >= SILENCE
-            && router.context.loads.member(&self.id).health() == Health::Unreachable
+            && checks.context.loads.member(&self.id).health() == Health::Unreachable
         {
             return Liveness::Silent;
         }
@@ -140,16 +166,16 @@ impl AskedNode {
     }
 
     /// Whether the node has another address now, and nobody answers at the one that got the request.
-    fn has_moved(&self, router: &Arc<Router>, now: &Url) -> bool {
+    fn has_moved(&self, checks: &LivenessChecks, now: &Url) -> bool {
         if *now == self.url {
             return false;
         }
-        let router = Arc::clone(router);
+        let health = Arc::clone(&checks.health);
         let url = self.url.clone();
         let check = self
             .old_address
-            .get_or_init(|| router.address_checks.of(&url));
-        check.has_failed(async move { router.responds(&url).await })
+            .get_or_init(|| checks.address_checks.of(&url));
+        check.has_failed(async move { health.responds(&url).await })
     }
 }
 
@@ -211,28 +237,20 @@ impl StreamWatch {
     }
 }
 
-impl Router {
-    /// Whether a member has another address by now than the one at which it was chosen.
-    pub(crate) fn has_moved(&self, chosen: &Member) -> bool {
-        let member = self.member(chosen.id());
-        member.is_some_and(|member| member.url() != chosen.url())
-    }
-
-    /// Whether a reachable node that `is_other` accepts is ready for the request. Static peers say that only when they get it.
-    pub(crate) fn has_other_node(
-        &self,
-        job: &Job<'_>,
-        target: &impl Ranking,
-        is_other: impl Fn(&NodeId) -> bool,
-    ) -> bool {
-        target.refresh();
-        self.candidates(job).iter().any(|mut node| {
-            is_other(node.id())
-                && can_take_over(&node)
-                && target.suits(&mut node)
-                && (node.preference == 0 || self.context.mesh.is_none())
-        })
-    }
+/// Whether a reachable node that `is_other` accepts is ready for the request. Static peers say that only when they get it.
+pub(crate) fn has_other_node(
+    network: &Network,
+    job: &Job<'_>,
+    target: &impl Ranking,
+    is_other: impl Fn(&NodeId) -> bool,
+) -> bool {
+    target.refresh();
+    network.candidates(job).iter().any(|mut node| {
+        is_other(node.id())
+            && can_take_over(&node)
+            && target.suits(&mut node)
+            && (node.preference == 0 || !network.has_mesh())
+    })
 }
 
 /// Whether a request would be better off at this node than at a silent one.

@@ -1,12 +1,14 @@
 //! Reports which nodes are ejected, as a whole or for some kinds of requests: to the log, the status and the metrics. `maia` decides that, and knows why.
 
-use crate::Router;
+use crate::network::Network;
 use astromesh_core::api::{EventKind, RoutingState, RoutingStatus};
 use astromesh_core::report::mesh_summary::CURRENT;
+use astromesh_mesh::NodeContext;
 use maia::NodeId;
 use maia::selector::Health;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,7 +20,7 @@ const MAX_KINDS: usize = 8;
 
 /// The nodes that are or were ejected. All others are healthy.
 #[derive(Debug, Default)]
-pub(crate) struct Ejections {
+struct Ejections {
     nodes: Mutex<BTreeMap<NodeId, Ejection>>,
     /// How many requests have failed at each node, and when that number last grew.
     failures: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
@@ -138,7 +140,23 @@ impl Ejection {
     }
 }
 
-impl Router {
+/// Which nodes this one avoids, since when, and why.
+#[derive(Debug)]
+pub struct EjectionLog {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    ejections: Ejections,
+}
+
+impl EjectionLog {
+    pub(crate) fn new(context: &Arc<NodeContext>, network: &Arc<Network>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            ejections: Ejections::default(),
+        }
+    }
+
     /// Returns the nodes that are not healthy, as a whole or for some kinds of requests.
     pub(crate) fn unhealthy(&self) -> BTreeMap<NodeId, Cause> {
         let mut nodes = BTreeMap::<NodeId, Cause>::new();
@@ -203,7 +221,9 @@ impl Router {
     pub fn ejected(&self) -> Vec<String> {
         let nodes = self.ejections.nodes.lock();
         let ejected = nodes.iter().filter(|(_, ejection)| ejection.end.is_none());
-        ejected.filter_map(|(id, _)| self.name_of(id)).collect()
+        ejected
+            .filter_map(|(id, _)| self.network.name_of(id))
+            .collect()
     }
 
     /// Logs which nodes were ejected or readmitted since the last call.
@@ -211,9 +231,9 @@ impl Router {
         let failures = self.context.loads.failures().into_iter();
         let totals = failures.map(|(id, failures)| (id, failures.total));
         self.ejections.count_failures(totals, Instant::now());
-        let is_known = |id: &NodeId| self.name_of(id).is_some();
+        let is_known = |id: &NodeId| self.network.name_of(id).is_some();
         for (id, change) in self.ejections.review(unhealthy, is_known, Instant::now()) {
-            let name = self.name_of(&id).unwrap_or_default();
+            let name = self.network.name_of(&id).unwrap_or_default();
             let (kind, message, reason) = match change {
                 Change::Ejected => {
                     let Cause { reason, kinds, .. } =
@@ -264,7 +284,7 @@ impl Router {
                 .total
                 .saturating_sub(last.get(id).copied().unwrap_or(0));
             if count > 0 {
-                let name = self.name_of(id).unwrap_or_else(|| id.to_string());
+                let name = self.network.name_of(id).unwrap_or_else(|| id.to_string());
                 new.push((count, format!("{name}: {count} ({})", failures.last)));
             }
         }
@@ -279,14 +299,6 @@ impl Router {
                 "requests that failed in the last minute, by node: {}",
                 nodes.join(", ")
             );
-        }
-    }
-
-    pub(crate) fn name_of(&self, id: &NodeId) -> Option<String> {
-        match &self.context.mesh {
-            _ if *id == self.context.node.id => Some(self.context.node.name.to_string()),
-            Some(mesh) => Some(mesh.view().member(id)?.name().to_string()),
-            None => Some(self.peers.get(id)?.name().to_string()),
         }
     }
 }

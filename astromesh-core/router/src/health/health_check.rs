@@ -1,11 +1,14 @@
 //! Health checks of nodes. Unreachable ones are chosen last: they are probed every 100 ms, and get a trial request once they answer.
 //! A node that breaks off a response, or is silent during one, is probed once.
 
-use crate::Router;
+use crate::health::ejection_log::EjectionLog;
+use crate::health::overload::LagMonitor;
+use crate::network::Network;
 use astromesh_core::http::HttpError;
+use astromesh_mesh::NodeContext;
 use maia::selector::Health;
-use maia::view::Status;
 use maia::{NodeId, Url};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,13 +38,13 @@ const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A pause of the health checks, which ends with the next request.
 #[derive(Debug, Default)]
-pub(crate) struct IdlePause {
+struct IdlePause {
     is_on: AtomicBool,
     ended: Notify,
 }
 
 impl IdlePause {
-    pub(crate) fn end(&self) {
+    fn end(&self) {
         if self.is_on.load(Ordering::Relaxed) && self.is_on.swap(false, Ordering::Relaxed) {
             self.ended.notify_one();
         }
@@ -56,7 +59,48 @@ impl IdlePause {
     }
 }
 
-impl Router {
+/// Finds out whether the other nodes answer.
+#[derive(Debug)]
+pub struct HealthChecks {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    lag: Arc<LagMonitor>,
+    ejections: Arc<EjectionLog>,
+    idle_pause: IdlePause,
+    /// The nodes that broke off a response or are silent, until they are checked.
+    suspects: Mutex<BTreeSet<NodeId>>,
+    /// Since when each node has answered no health check.
+    silent_since: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+impl HealthChecks {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        network: &Arc<Network>,
+        lag: &Arc<LagMonitor>,
+        ejections: &Arc<EjectionLog>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            lag: Arc::clone(lag),
+            ejections: Arc::clone(ejections),
+            idle_pause: IdlePause::default(),
+            suspects: Mutex::default(),
+            silent_since: Mutex::default(),
+        }
+    }
+
+    /// Has the node checked once.
+    pub(crate) fn suspect(&self, id: &NodeId) {
+        self.suspects.lock().insert(id.clone());
+    }
+
+    /// A request begins, so this node is not idle any more.
+    pub(crate) fn end_pause(&self) {
+        self.idle_pause.end();
+    }
+
     /// Checks unhealthy nodes for as long as it is polled.
     pub async fn check_health(self: Arc<Self>) {
         let start = Instant::now();
@@ -83,18 +127,18 @@ impl Router {
             let unreachable = self.context.loads.review(now);
             self.silent_since.lock().retain(|id, _| {
                 self.context.loads.member(id).health() != Health::Healthy
-                    && self.address(id).is_some()
+                    && self.network.address(id).is_some()
             });
-            let before = std::mem::replace(&mut unhealthy, self.unhealthy());
+            let before = std::mem::replace(&mut unhealthy, self.ejections.unhealthy());
             let ejected = unhealthy
                 .keys()
                 .filter(|id| !before.contains_key(id))
                 .count();
             self.context.metrics.ejections.inc_by(ejected as u64);
-            self.report_ejections(&unhealthy);
+            self.ejections.report_ejections(&unhealthy);
             if summarized.elapsed() >= SUMMARY_INTERVAL {
                 summarized = Instant::now();
-                self.report_failures(&mut summary);
+                self.ejections.report_failures(&mut summary);
             }
             let is_idle = unhealthy.is_empty() && self.context.loads.total() == 0;
             idle_intervals = if is_idle { idle_intervals + 1 } else { 0 };
@@ -105,18 +149,18 @@ impl Router {
                 if pending.contains(&id) {
                     continue;
                 }
-                if let Some(url) = self.address(&id) {
+                if let Some(url) = self.network.address(&id) {
                     pending.insert(id.clone());
-                    let router = Arc::clone(&self);
+                    let health = Arc::clone(&self);
                     checks.spawn(async move {
-                        let is_node = match &router.context.mesh {
+                        let is_node = match &health.context.mesh {
                             Some(mesh) => mesh.node.verify(&id).await,
                             None => true,
                         };
                         if !is_node {
                             return (id, Some(false));
                         }
-                        (id, router.responds(&url).await)
+                        (id, health.responds(&url).await)
                     });
                 }
             }
@@ -146,24 +190,13 @@ impl Router {
     /// Whether there is no use in waiting for a connection to this node.
     pub(crate) fn is_dead(&self, id: &NodeId) -> bool {
         let since = self.silent_since.lock().get(id).copied();
-        self.address(id).is_none() || since.is_some_and(|since| since.elapsed() >= DEAD_AFTER)
-    }
-
-    /// Returns the address of a node, unless it is dead or has left.
-    pub(crate) fn address(&self, id: &NodeId) -> Option<Url> {
-        if let Some(mesh) = &self.context.mesh {
-            let view = mesh.view();
-            let member = view
-                .member(id)
-                .filter(|member| matches!(member.status, Status::Alive | Status::Suspect))?;
-            return Some(member.url().clone());
-        }
-        Some(self.peers.get(id)?.url().clone())
+        self.network.address(id).is_none()
+            || since.is_some_and(|since| since.elapsed() >= DEAD_AFTER)
     }
 
     /// Whether a node is alive at `url`. `None` if this node itself is too late, or too short of sockets, to tell.
     pub(crate) async fn responds(&self, url: &Url) -> Option<bool> {
-        let pool = self.connections(url);
+        let pool = self.network.connections(url);
         let link = pool.link(url);
         let lag_before = self.lag.total();
         link.take_progress();

@@ -3,7 +3,6 @@
 //! Every gateway computes the same node from the session's name (see [`session_id`]). A node that joins would change the result
 //! for some sessions, and so does an ejection. So a gateway remembers where the recent ones ran, and asks for the others.
 
-use crate::Router;
 use crate::request::target::Session;
 use astromesh_core::identity::session_id;
 use futures_util::StreamExt;
@@ -60,7 +59,13 @@ impl RecentSessions {
     }
 }
 
-impl Router {
+/// Finds the node of each session.
+#[derive(Debug, Default)]
+pub struct SessionAffinity {
+    recent_sessions: RecentSessions,
+}
+
+impl SessionAffinity {
     /// Returns the session with this key, and the node among `candidates` that should run it. A known session stays on its node. For an
     /// unknown one, `ask` finds out whether a node has it. A new session is placed by the hash of its key, and never on an ejected node.
     pub async fn session<F: Future<Output = bool>>(

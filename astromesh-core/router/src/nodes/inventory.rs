@@ -9,12 +9,13 @@ mod passed_on;
 
 pub use last_lists::{LastList, are_names_expired};
 
-use crate::Router;
+use crate::network::Network;
+use crate::rng_source::RngSource;
 use arc_swap::ArcSwap;
 use astromesh_core::api::{AgentList, AgentServer, ModelList, NodeServers, ServerList};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::{Body, MeasuresRoundTrip, empty, full, read_bounded};
-use astromesh_mesh::Membership;
+use astromesh_mesh::{Membership, NodeContext};
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode, Uri};
 use maia::selector::{Candidate, Changes, Health};
@@ -418,7 +419,30 @@ impl OtherNode {
     }
 }
 
-impl Router {
+/// Asks many nodes at once: for their lists, which keeps the [`Inventory`] current, or for what a caller wants.
+#[derive(Debug)]
+pub struct NodeQueries {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    inventory: Arc<Inventory>,
+    rngs: Arc<RngSource>,
+}
+
+impl NodeQueries {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        network: &Arc<Network>,
+        inventory: &Arc<Inventory>,
+        rngs: &Arc<RngSource>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            inventory: Arc::clone(inventory),
+            rngs: Arc::clone(rngs),
+        }
+    }
+
     /// Keeps the lists of the other members current for as long as it is polled. A node without clients only begins when it needs
     /// them.
     pub async fn follow_servers(self: Arc<Self>, has_clients: bool) {
@@ -458,14 +482,14 @@ impl Router {
         for (place, is_waited_for) in due {
             let source = sources[place].take().expect("each is due once");
             let pending = is_waited_for.then(|| self.inventory.pending.subscribe());
-            let router = Arc::clone(self);
+            let queries = Arc::clone(self);
             tokio::spawn(async move {
                 let list = async {
-                    let _permit = router.inventory.requests.acquire().await.ok()?;
-                    router.servers_of(&source, 1).await
+                    let _permit = queries.inventory.requests.acquire().await.ok()?;
+                    queries.servers_of(&source, 1).await
                 };
                 let list = list.await;
-                router.inventory.store(&source.id, list);
+                queries.inventory.store(&source.id, list);
                 drop(pending);
             });
         }
@@ -484,9 +508,9 @@ impl Router {
     pub async fn servers_of_peers(self: &Arc<Self>, hops: u32) -> Vec<Option<NodeServers>> {
         let mut requests = JoinSet::new();
         for source in self.sources(Need::Missing) {
-            let router = Arc::clone(self);
+            let queries = Arc::clone(self);
             requests.spawn(async move {
-                let list = router.servers_of(&source, hops.saturating_add(1)).await;
+                let list = queries.servers_of(&source, hops.saturating_add(1)).await;
                 list.map(|(servers, _)| servers)
             });
         }
@@ -496,7 +520,7 @@ impl Router {
     /// The other nodes, without those whose lists are certain to be good enough.
     fn sources(&self, need: Need) -> Vec<Source> {
         let Some(mesh) = &self.context.mesh else {
-            let peers = self.peers.all();
+            let peers = self.network.static_peers().all();
             return peers.map(|peer| self.peer_source(&peer)).collect();
         };
         let inference = Service::Inference.label();
@@ -592,11 +616,11 @@ impl Router {
         };
         let mut requests = JoinSet::new();
         for source in self.sources(Need::Load).into_iter().filter(is_asked) {
-            let (router, request) = (Arc::clone(self), request.clone().map(full));
+            let (queries, request) = (Arc::clone(self), request.clone().map(full));
             requests.spawn(async move {
                 let answer = async {
                     match source.can_answer {
-                        true => router.exchange(&source, request, 1, max_bytes).await,
+                        true => queries.exchange(&source, request, 1, max_bytes).await,
                         false => None,
                     }
                 };
@@ -643,7 +667,7 @@ impl Router {
         hops: u32,
         max_bytes: usize,
     ) -> Option<(StatusCode, Bytes)> {
-        let response = self.send_to(&source.id, &source.url, hops, request);
+        let response = self.network.send_to(&source.id, &source.url, hops, request);
         let response = response.await.ok()?;
         let status = response.status();
         let body = read_bounded(response.into_body(), max_bytes).await;

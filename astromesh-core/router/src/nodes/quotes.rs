@@ -1,10 +1,12 @@
 //! Asks nodes how much of a prompt their servers have cached, and how busy they are. Quotes are optional, so a request never waits long for
 //! them, and their number does not grow with the load.
 
-use crate::Router;
-use crate::forwarding::ask::timed_post;
+use crate::health::overload::LagMonitor;
+use crate::network::Network;
+use crate::network::ask::timed_post;
 use crate::request::retry_log::log_decision;
 use astromesh_core::api::{PromptQuote, QuoteRequest};
+use astromesh_mesh::NodeContext;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::body::Bytes;
@@ -43,7 +45,7 @@ const MAX_QUOTE_BYTES: usize = 1_024;
 
 /// Limits the open quotes at each node.
 #[derive(Debug, Default)]
-pub(crate) struct QuoteLimits(Mutex<BTreeMap<NodeId, Arc<Semaphore>>>);
+struct QuoteLimits(Mutex<BTreeMap<NodeId, Arc<Semaphore>>>);
 
 impl QuoteLimits {
     fn of(&self, node: &NodeId) -> Arc<Semaphore> {
@@ -56,12 +58,34 @@ impl QuoteLimits {
     }
 }
 
-impl Router {
+/// Gets the quotes of other nodes for a prompt.
+#[derive(Debug)]
+pub struct Quoter {
+    context: Arc<NodeContext>,
+    network: Arc<Network>,
+    lag: Arc<LagMonitor>,
+    quote_limits: QuoteLimits,
+}
+
+impl Quoter {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        network: &Arc<Network>,
+        lag: &Arc<LagMonitor>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            network: Arc::clone(network),
+            lag: Arc::clone(lag),
+            quote_limits: QuoteLimits::default(),
+        }
+    }
+
     /// Asks the other nodes among `nodes` about the request with these `headers`, and records their loads. Returns the quotes that arrive
     /// in time. While none of them `is_enough`, it waits longer, and for distant nodes too: reading a conversation again takes more time.
     /// `question` is called only if this node has time for quotes.
     pub async fn quotes(
-        self: &Arc<Self>,
+        &self,
         nodes: &[Candidate<'_>],
         headers: &HeaderMap,
         question: impl FnOnce() -> QuoteRequest,
@@ -92,13 +116,15 @@ impl Router {
     }
 
     async fn collect_quotes(
-        self: &Arc<Self>,
+        &self,
         nodes: &[Candidate<'_>],
         request: Request<Bytes>,
         is_enough: impl Fn(&PromptQuote) -> bool,
     ) -> Vec<(NodeId, PromptQuote)> {
         let start = Instant::now();
-        let are_distant = self.are_distant(nodes.iter().map(|node| node.member));
+        let are_distant = self
+            .network
+            .are_distant(nodes.iter().map(|node| node.member));
         let mut asking = FuturesUnordered::new();
         let mut awaited = 0;
         let mut wait = WAIT;
@@ -107,7 +133,7 @@ impl Router {
             if node.is_local {
                 continue;
             }
-            let link = self.link(node);
+            let link = self.network.link(node);
             long_wait = long_wait.max(link.extend(LONG_WAIT));
             if !is_distant {
                 awaited += 1;
@@ -134,19 +160,15 @@ impl Router {
         quotes
     }
 
-    async fn quote(
-        self: &Arc<Self>,
-        node: &Candidate<'_>,
-        request: &Request<Bytes>,
-    ) -> Option<PromptQuote> {
+    async fn quote(&self, node: &Candidate<'_>, request: &Request<Bytes>) -> Option<PromptQuote> {
         let permit = self.quote_limits.of(node.id()).acquire_owned().await.ok()?;
-        let router = Arc::clone(self);
+        let network = Arc::clone(&self.network);
         let request = request.clone();
         let member = node.member.clone();
         let load = Arc::clone(node.load);
         let asking = tokio::spawn(async move {
             let _permit = permit;
-            let quote: PromptQuote = router
+            let quote: PromptQuote = network
                 .ask(&member, request, MAX_QUOTE_BYTES, REQUEST_TIMEOUT)
                 .await?;
             load.report(quote.load);

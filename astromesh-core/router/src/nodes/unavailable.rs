@@ -1,15 +1,16 @@
 //! Why no node can run a request although some node has what it needs, or had it: clients then try again.
 
-use crate::Router;
+use crate::nodes::inventory::Inventory;
 use astromesh_core::api::NodeServers;
 use astromesh_core::clock;
 use astromesh_core::config::settings::Service;
 use astromesh_core::report::health::text::some_of;
 use astromesh_core::report::mesh_summary::{age, shell_word};
-use astromesh_mesh::is_asleep;
+use astromesh_mesh::{NodeContext, is_asleep};
 use maia::Instant;
 use maia::view::{Capability, Member, Status};
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 /// Why the node of a sleeping machine runs nothing.
 const ASLEEP: &str = "asleep";
@@ -41,7 +42,21 @@ struct Missing<'a> {
     to_forget: Option<&'a str>,
 }
 
-impl Router {
+/// Explains why the nodes with an agent or a model do not run it.
+#[derive(Debug)]
+pub struct Absences {
+    context: Arc<NodeContext>,
+    inventory: Arc<Inventory>,
+}
+
+impl Absences {
+    pub(crate) fn new(context: &Arc<NodeContext>, inventory: &Arc<Inventory>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            inventory: Arc::clone(inventory),
+        }
+    }
+
     /// The other nodes that have a target, or had it by their last lists, each with the reason why it cannot run it now. `has` looks
     /// for the target in the record and the list of a node; nodes that were removed from the member list have no record. If the
     /// node has it, `has` returns what is wrong with it there, if anything is.

@@ -1,9 +1,13 @@
 //! Wakes machines that are asleep or off. Only a neighbour in the same network can do that, so all members send the packet.
 
-use crate::{AskedNodes, Router, json_post};
+use crate::network::ask::json_post;
+use crate::nodes::inventory::{AskedNodes, NodeQueries};
 use astromesh_core::api::WakeRequest;
+use astromesh_mesh::NodeContext;
 use astromesh_mesh::sleep::wake_on_lan;
+use parking_lot::Mutex;
 use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -20,7 +24,24 @@ const REPEAT: Duration = Duration::from_secs(10);
 /// For the answers of other members, which nobody waits for.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Router {
+/// Wakes other machines.
+#[derive(Debug)]
+pub struct WakeUps {
+    context: Arc<NodeContext>,
+    queries: Arc<NodeQueries>,
+    /// When the last packet was sent to each machine that was to wake up.
+    wake_packets: Mutex<BTreeMap<String, Instant>>,
+}
+
+impl WakeUps {
+    pub(crate) fn new(context: &Arc<NodeContext>, queries: &Arc<NodeQueries>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            queries: Arc::clone(queries),
+            wake_packets: Mutex::default(),
+        }
+    }
+
     /// Wakes the machine with this id, and waits until its node is back.
     ///
     /// # Errors
@@ -46,8 +67,8 @@ impl Router {
             if self.is_wake_due(machine) {
                 log::info!("waking {name}");
                 wake_on_lan::send(&known.cards);
-                let (router, cards) = (Arc::clone(self), known.cards.clone());
-                tokio::spawn(async move { router.send_wake_packets(&cards, None).await });
+                let (wake_ups, cards) = (Arc::clone(self), known.cards.clone());
+                tokio::spawn(async move { wake_ups.send_wake_packets(&cards, None).await });
             }
             drop(timeout(REPEAT / 10, updates.changed()).await);
         }
@@ -66,7 +87,7 @@ impl Router {
     }
 
     /// Has the other nodes send the packets for these cards, after so many seconds.
-    pub async fn send_wake_packets(self: &Arc<Self>, cards: &str, after: Option<u32>) {
+    pub async fn send_wake_packets(&self, cards: &str, after: Option<u32>) {
         let wanted = WakeRequest {
             who: None,
             cards: Some(cards.to_owned()),
@@ -74,7 +95,9 @@ impl Router {
         };
         let request = json_post(WAKE_PATH, &wanted);
         let all = AskedNodes::All;
-        let asked = self.ask_nodes::<IgnoredAny>(all, &request, 1_024, SEND_TIMEOUT);
+        let asked = self
+            .queries
+            .ask_nodes::<IgnoredAny>(all, &request, 1_024, SEND_TIMEOUT);
         drop(asked.await);
     }
 }

@@ -1,10 +1,11 @@
 //! Late binding at a gateway: a request that a node has declined waits here for the first free slot of any node. The rules are those of
 //! [`Selection::wait_as`](maia::selector::Selection::wait_as). This file has the queues, and sends the reservations.
 
-use crate::Router;
-use crate::forwarding::ask::json_post;
-use crate::queueing::send_ahead::WindowSlot;
-use crate::queueing::slots::{RELEASE_PATH, RESERVE_PATH};
+use crate::network::Network;
+use crate::network::ask::json_post;
+use crate::queueing::send_ahead::{WindowSlot, Windows};
+use crate::queueing::slots::{LocalSlots, RELEASE_PATH, RESERVE_PATH};
+use crate::request::admission::SlotQueues;
 use crate::request::target::FindQueues;
 use astromesh_core::api::{QueuedRequests, ServiceKind, SlotGrant, SlotReservation, SlotTarget};
 use astromesh_core::config::settings::{HttpLimits, Service};
@@ -32,7 +33,10 @@ const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The requests that wait at this node for a slot of any node. Agents call models, so neither kind may fill the room of the other.
 #[derive(Debug)]
-pub(crate) struct GatewayQueue {
+pub struct GatewayQueue {
+    network: Arc<Network>,
+    slots: Arc<LocalSlots>,
+    windows: Arc<Windows>,
     for_agents: WaitingList<Grant>,
     for_models: WaitingList<Grant>,
 }
@@ -56,7 +60,7 @@ pub(crate) enum Grant {
 /// A slot that a node holds for this gateway. It is given back when this is dropped, unless a request has used it.
 #[derive(Debug)]
 pub(crate) struct ReservedSlot {
-    router: Arc<Router>,
+    queue: Arc<GatewayQueue>,
     member: Member,
     pub(crate) slot: u64,
     is_used: bool,
@@ -64,7 +68,7 @@ pub(crate) struct ReservedSlot {
 
 /// Sends the reservations for the waiting requests of a target.
 pub(crate) struct Reserver {
-    pub(crate) router: Arc<Router>,
+    pub(crate) queue: Arc<GatewayQueue>,
     pub(crate) target: SlotTarget,
     pub(crate) own_queues: FindQueues,
     /// The kind of the requests, if they may be sent ahead.
@@ -83,15 +87,24 @@ impl QueueId {
 }
 
 impl GatewayQueue {
-    pub(crate) fn new(limits: &HttpLimits, changes: &Changes) -> Self {
+    pub(crate) fn new(
+        limits: &HttpLimits,
+        changes: &Changes,
+        network: &Arc<Network>,
+        slots: &Arc<LocalSlots>,
+        windows: &Arc<Windows>,
+    ) -> Self {
         let list = || WaitingList::following(changes, limits.queued_requests, SystemClock::start());
         Self {
+            network: Arc::clone(network),
+            slots: Arc::clone(slots),
+            windows: Arc::clone(windows),
             for_agents: list(),
             for_models: list(),
         }
     }
 
-    pub(crate) fn list_for(&self, target: &SlotTarget) -> &WaitingList<Grant> {
+    fn list_for(&self, target: &SlotTarget) -> &WaitingList<Grant> {
         match target {
             SlotTarget::Agent(_) => &self.for_agents,
             SlotTarget::Model(_) => &self.for_models,
@@ -104,21 +117,31 @@ impl GatewayQueue {
             _ => &self.for_agents,
         }
     }
-}
 
-impl Router {
+    /// Waits until this node holds a slot for a `reservation`, and adds the further ones that it asks for and that are free then.
+    /// `queues` says where its requests would wait now, and `None` if this node cannot run them.
+    ///
+    /// Returns `None` in that case, if a queue is full, and as soon as this node is draining. It also does if the `gateway` lets another
+    /// slot expire meanwhile: that may have frozen, and each of its reservations would block a slot for a second.
+    pub fn reserve(
+        &self,
+        gateway: &NodeId,
+        reservation: &SlotReservation,
+        queues: impl Fn() -> Option<SlotQueues>,
+    ) -> impl Future<Output = Option<SlotGrant>> {
+        let list = self.list_for(&reservation.target);
+        self.slots.reserve(list, gateway, reservation, queues)
+    }
+
     /// How many requests for a service wait at this node for a slot of any node.
     pub fn waiting(&self, service: Service) -> usize {
-        self.gateway_queue.list(service).waiting()
+        self.list(service).waiting()
     }
 
     /// The same for each agent and model.
     pub fn queues(&self) -> Vec<QueuedRequests> {
         let mut counts = BTreeMap::new();
-        for list in [
-            &self.gateway_queue.for_agents,
-            &self.gateway_queue.for_models,
-        ] {
+        for list in [&self.for_agents, &self.for_models] {
             for (name, count) in list.queues() {
                 let service = match QueueId::from_name(&name).target {
                     SlotTarget::Agent(name) => (ServiceKind::Agent, name),
@@ -153,7 +176,7 @@ impl Reserver {
     async fn reserve(&self, member: &Member, reservation: SlotReservation) -> Vec<Grant> {
         let start = Instant::now();
         if let Some(kind) = &self.ahead_kind
-            && let Some(window) = self.router.windows.get(member.id(), kind.clone())
+            && let Some(window) = self.queue.windows.get(member.id(), kind.clone())
             && let Some(slot) = window.acquire().await
         {
             return vec![Grant::Ahead(slot)];
@@ -168,12 +191,13 @@ impl Reserver {
         }
         // Its address may have changed meanwhile.
         let member = self
-            .router
+            .queue
+            .network
             .member(member.id())
             .unwrap_or_else(|| member.clone());
         let grant = |slot| {
             Grant::Reserved(ReservedSlot {
-                router: Arc::clone(&self.router),
+                queue: Arc::clone(&self.queue),
                 member: member.clone(),
                 slot,
                 is_used: false,
@@ -188,27 +212,27 @@ impl Reserver {
     }
 
     async fn ask(&self, member: &Member, reservation: &SlotReservation) -> Option<SlotGrant> {
-        let router = &self.router;
+        let network = &self.queue.network;
         if member.is_local {
             let queues = || (self.own_queues)(reservation);
-            return router.reserve(member.id(), reservation, queues).await;
+            return self.queue.reserve(member.id(), reservation, queues).await;
         }
         // Its address may have changed since the first reservation.
-        let member = router.member(member.id())?;
+        let member = network.member(member.id())?;
         let mut request = json_post(RESERVE_PATH, reservation);
         let own_address = LocalAddress::default();
         request.extensions_mut().insert(own_address.clone());
         let has_moved = async {
             loop {
                 sleep(ADDRESS_CHECK_INTERVAL).await;
-                if router.has_moved(&member) || own_address.is_lost() {
+                if network.has_moved(&member) || own_address.is_lost() {
                     break;
                 }
             }
         };
         tokio::select! {
             biased;
-            grant = router.ask(&member, request, MAX_GRANT_BYTES, Duration::MAX) => grant,
+            grant = network.ask(&member, request, MAX_GRANT_BYTES, Duration::MAX) => grant,
             // The connection is dead, and the system closes it only after a minute.
             () = has_moved => None,
         }
@@ -228,9 +252,9 @@ impl Drop for ReservedSlot {
             return;
         }
         if self.member.is_local {
-            return self.router.release(self.slot);
+            return self.queue.slots.release(self.slot);
         }
-        let (router, member) = (Arc::clone(&self.router), self.member.clone());
+        let (network, member) = (Arc::clone(&self.queue.network), self.member.clone());
         let request = json_post(
             RELEASE_PATH,
             &SlotGrant {
@@ -241,7 +265,8 @@ impl Drop for ReservedSlot {
         // Without a runtime, the process is about to end.
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move {
-                (router.ask::<IgnoredAny>(&member, request, MAX_GRANT_BYTES, RELEASE_TIMEOUT)).await
+                (network.ask::<IgnoredAny>(&member, request, MAX_GRANT_BYTES, RELEASE_TIMEOUT))
+                    .await
             });
         }
     }

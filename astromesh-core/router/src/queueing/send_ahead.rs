@@ -6,7 +6,7 @@
 //!
 //! The window is a guess from the last answers. It closes as soon as answers stop coming, and reservations take over again.
 
-use crate::Router;
+use crate::network::Network;
 use crate::request::target::{Job, Ranking};
 use maia::NodeId;
 use maia::selector::Candidate;
@@ -31,10 +31,6 @@ const SMOOTHING: u32 = 8;
 
 /// From so many windows on, those without a request are evicted.
 const MAX_WINDOWS: usize = 1_024;
-
-/// The windows of this gateway, by node and [kind](Job::kind) of request.
-#[derive(Debug, Default)]
-pub(crate) struct Windows(Mutex<BTreeMap<(NodeId, String), Arc<Window>>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Window {
@@ -62,7 +58,21 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct WindowSlot(Arc<Window>);
 
-impl Router {
+/// The windows of this gateway, by node and [kind](Job::kind) of request.
+#[derive(Debug)]
+pub(crate) struct Windows {
+    network: Arc<Network>,
+    windows: Mutex<BTreeMap<(NodeId, String), Arc<Window>>>,
+}
+
+impl Windows {
+    pub(crate) fn new(network: &Arc<Network>) -> Self {
+        Self {
+            network: Arc::clone(network),
+            windows: Mutex::default(),
+        }
+    }
+
     /// Counts a request that is sent to `node` now. `None` if that is near, or has no slots.
     pub(crate) fn enter_window(
         &self,
@@ -71,12 +81,12 @@ impl Router {
         target: &impl Ranking,
     ) -> Option<WindowSlot> {
         node.slots?;
-        let round_trip = self.link(node).round_trip();
+        let round_trip = self.network.link(node).round_trip();
         if round_trip < MIN_ROUND_TRIP {
             return None;
         }
         let slots = target.concurrency_limit(node)?;
-        let window = self.windows.get_or_add(node.id(), job.kind.clone());
+        let window = self.get_or_add(node.id(), job.kind.clone());
         let mut state = window.state.lock();
         state.round_trip = round_trip;
         state.slots = slots as usize;
@@ -84,15 +94,13 @@ impl Router {
         drop(state);
         Some(WindowSlot(window))
     }
-}
 
-impl Windows {
     pub(crate) fn get(&self, node: &NodeId, kind: String) -> Option<Arc<Window>> {
-        self.0.lock().get(&(node.clone(), kind)).cloned()
+        self.windows.lock().get(&(node.clone(), kind)).cloned()
     }
 
     fn get_or_add(&self, node: &NodeId, kind: String) -> Arc<Window> {
-        let mut windows = self.0.lock();
+        let mut windows = self.windows.lock();
         if windows.len() >= MAX_WINDOWS {
             windows.retain(|_, window| Arc::strong_count(window) > 1);
         }

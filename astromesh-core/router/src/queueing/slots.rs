@@ -1,14 +1,15 @@
 //! The slots of this node, as gateways use them: a request that may not wait is declined if none is free, and a reservation stands in the
 //! fair queue until the node holds a slot for it. `late_binding` is the side of the gateway.
 
-use crate::Router;
 use crate::request::admission::{Admission, SlotQueues, SlotRequest};
 use astromesh_core::api::{SlotGrant, SlotReservation};
 use astromesh_core::identity::client_name::ClientName;
-use astromesh_mesh::Phase;
+use astromesh_mesh::{NodeContext, Phase};
 use maia::NodeId;
-use maia::selector::{ConcurrencyLimit, LimitOffer, MAX_GRANT, Permit};
+use maia::selector::{ConcurrencyLimit, HeldSlots, LimitOffer, MAX_GRANT, Permit, WaitingList};
 use maia::tokio::SystemClock;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -85,14 +86,28 @@ impl SlotQueues {
     }
 }
 
-impl Router {
-    /// Waits until this node holds a slot for a `reservation`, and adds the further ones that it asks for and that are free then.
-    /// `queues` says where its requests would wait now, and `None` if this node cannot run them.
-    ///
-    /// Returns `None` in that case, if a queue is full, and as soon as this node is draining. It also does if the `gateway` lets another
-    /// slot expire meanwhile: that may have frozen, and each of its reservations would block a slot for a second.
-    pub async fn reserve(
+/// The slots of this node that wait for the requests of gateways.
+#[derive(Debug)]
+pub struct LocalSlots {
+    context: Arc<NodeContext>,
+    held_slots: HeldSlots<HeldSlot>,
+    /// When each gateway last let one of them expire.
+    expired_holds: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+impl LocalSlots {
+    pub(crate) fn new(context: &Arc<NodeContext>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            held_slots: HeldSlots::default(),
+            expired_holds: Mutex::default(),
+        }
+    }
+
+    /// Serves a reservation, which waits in `list`. `GatewayQueue::reserve` describes the other arguments and the result.
+    pub(super) async fn reserve<G>(
         self: &Arc<Self>,
+        list: &WaitingList<G>,
         gateway: &NodeId,
         reservation: &SlotReservation,
         queues: impl Fn() -> Option<SlotQueues>,
@@ -103,7 +118,6 @@ impl Router {
             (self.context.lifecycle.phase() == Phase::Running && !is_silent).then(&queues)?
         };
         let client = reservation.client.as_str();
-        let list = self.gateway_queue.list_for(&reservation.target);
         let mut held = HeldSlot::default();
         loop {
             let age = Duration::from_millis(reservation.age_ms).saturating_add(start.elapsed());
@@ -134,16 +148,21 @@ impl Router {
     /// Holds a slot until a request of `gateway` takes it or it expires. Returns its number.
     fn hold(self: &Arc<Self>, gateway: &NodeId, held: HeldSlot) -> u64 {
         let (number, expiry) = self.held_slots.hold(held, &SystemClock::start());
-        let (router, gateway) = (Arc::clone(self), gateway.clone());
+        let (slots, gateway) = (Arc::clone(self), gateway.clone());
         tokio::spawn(async move {
             if let Some(_unused) = expiry.await {
-                let mut expired = router.expired_holds.lock();
+                let mut expired = slots.expired_holds.lock();
                 expired.retain(|_, at| at.elapsed() < EXPIRY_MEMORY);
                 expired.insert(gateway, Instant::now());
-                router.context.loads.changes().notify();
+                slots.context.loads.changes().notify();
             }
         });
         number
+    }
+
+    /// Takes a slot for the request that it was held for, unless it has expired.
+    pub(crate) fn take(&self, slot: u64) -> Option<HeldSlot> {
+        self.held_slots.take(slot)
     }
 
     /// Frees a slot that this node holds for a reservation.

@@ -35,7 +35,10 @@ impl Agents {
     async fn search_elsewhere(&self, wanted: &CallSearch) -> usize {
         let request = json_post(SESSION_PATH, wanted);
         let router = &self.router;
-        let answers = router.ask_nodes(AskedNodes::All, &request, MAX_ANSWER_BYTES, TIMEOUT);
+        let answers =
+            router
+                .queries
+                .ask_nodes(AskedNodes::All, &request, MAX_ANSWER_BYTES, TIMEOUT);
         let counts = answers.await.into_iter().map(|(_, count)| count);
         counts.filter_map(Result::<usize, _>::ok).sum()
     }

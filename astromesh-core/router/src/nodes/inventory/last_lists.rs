@@ -1,8 +1,7 @@
 //! The last lists of nodes that are no members any more. For 30 days, no other model answers in the place of their agents and models.
 //! Clients get 503 meanwhile, or only for a day for an agent whose workers were replaced.
 
-use super::{Inventory, Need, OtherNode, OtherNodes};
-use crate::Router;
+use super::{Inventory, Need, NodeQueries, OtherNode, OtherNodes};
 use astromesh_core::api::{ModelServer, NodeServers};
 use astromesh_core::clock;
 use astromesh_mesh::Membership;
@@ -116,7 +115,7 @@ impl Inventory {
     }
 }
 
-impl Router {
+impl NodeQueries {
     /// Drops the last lists of the former member with this id or name, and returns them.
     pub fn forget_lists(self: &Arc<Self>, who: &str) -> Vec<LastList> {
         // The member may have been removed just now.

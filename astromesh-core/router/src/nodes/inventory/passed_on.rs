@@ -4,10 +4,10 @@
 //! pass it on: a node asks a few others for everything that it lacks, and after some rounds all nodes have all lists.
 
 use super::{
-    FetchState, Inventory, LISTS_PATH, MAX_BYTES, MAX_LIST_BYTES, Need, OtherNode, OtherNodes,
-    PAUSE, RECENT_LOAD_TTL, Source,
+    FetchState, Inventory, LISTS_PATH, MAX_BYTES, MAX_LIST_BYTES, Need, NodeQueries, OtherNode,
+    OtherNodes, PAUSE, RECENT_LOAD_TTL, Source,
 };
-use crate::{Router, json_post};
+use crate::network::ask::json_post;
 use astromesh_core::api::{NodeServers, ServerList, WantedLists};
 use astromesh_core::http::full;
 use hyper::body::Bytes;
@@ -79,7 +79,7 @@ impl OtherNodes {
     }
 }
 
-impl Router {
+impl NodeQueries {
     /// If many lists are missing, asks other members for all of them until nobody has further ones.
     pub(super) async fn learn_lists(self: &Arc<Self>) {
         // Those who are asked have at least their own. If all have just begun, only the second round tells whether they have others.
@@ -110,13 +110,14 @@ impl Router {
             .map(|source| (source.id.to_string(), Arc::new(source)))
             .collect();
         let asked = self
+            .rngs
             .rng()
             .sample(missing.values().cloned().collect(), ASKED);
         let mut requests = JoinSet::new();
         for source in asked {
-            let (router, wanted) = (Arc::clone(self), wanted.clone());
+            let (queries, wanted) = (Arc::clone(self), wanted.clone());
             requests.spawn(async move {
-                let answer = router.ask_for_lists(&source, wanted);
+                let answer = queries.ask_for_lists(&source, wanted);
                 timeout(ANSWER_TIMEOUT, answer).await.ok()?
             });
         }

@@ -1,7 +1,7 @@
 //! Calls from this node to another one. Each verifies the member first and names it as the recipient, so that a node which has
 //! taken over the address rejects the call.
 
-use crate::Router;
+use crate::network::Network;
 use crate::request::headers;
 use astromesh_core::api::HOPS_HEADER;
 use astromesh_core::http::response::{Response, header_text};
@@ -34,7 +34,7 @@ pub fn timed_post(path: &str, body: &impl Serialize) -> Request<Bytes> {
     request
 }
 
-impl Router {
+impl Network {
     /// What is known of the link to a member.
     pub fn link(&self, member: &Member) -> Arc<NodeLink> {
         self.connections(member.url()).link(member.url())
@@ -51,11 +51,6 @@ impl Router {
             .iter()
             .map(|it| *it > nearest + DISTANT)
             .collect()
-    }
-
-    /// Returns the member with this id.
-    pub fn member(&self, id: &NodeId) -> Option<Member> {
-        self.context.mesh.as_ref()?.view().member(id).cloned()
     }
 
     /// Sends a request to another member, and parses its JSON response. Returns `None` if the member does not respond with 200
