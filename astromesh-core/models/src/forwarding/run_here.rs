@@ -77,7 +77,8 @@ impl LocalRunner for ModelTarget<'_> {
         };
         if let Some(RetryCauses(causes)) = response.extensions().get() {
             let (target, causes) = (self.description(), causes.join("; "));
-            (models.router.retries.log()).log_retry(request.headers(), &target, &causes, false);
+            let log = models.router.retries.log();
+            log.log_retry(request.headers(), &target, &causes, false);
         }
         self.describe_end(&mut span, response.status(), response.headers());
         let for_gateway = self.sends_tokens.then(|| {
