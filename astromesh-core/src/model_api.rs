@@ -1,12 +1,18 @@
 //! The APIs of model servers. Each is one [row] of a table. The other modules know the formats of these APIs, and the programs that serve
-//! them.
+//! them. [`chat_completions`], [`messages`], [`responses`] and [`ollama`] each write and recognise the events of one API.
 
 pub mod answer_outcome;
 pub mod answer_reader;
 pub mod answer_status;
 pub mod batch_file;
+pub mod chat_completions;
 pub mod error_reason;
+pub mod generated_text;
+mod markers;
+pub mod messages;
 pub mod model_servers;
+pub mod ollama;
+pub mod responses;
 pub mod row;
 pub mod size_refusal;
 mod table;

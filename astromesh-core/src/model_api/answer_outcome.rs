@@ -1,11 +1,11 @@
 //! How an answer has ended that began with the status 200, and how the model APIs report a failure after that status.
 
 use super::error_reason::error_reason;
+use super::markers::{Markers, has_field};
 use super::row::Completion;
 use super::size_refusal;
 use crate::json_tree;
 use hyper::StatusCode;
-use memchr::memmem::{self, Finder};
 use serde_json::Value;
 use std::fmt;
 use std::sync::LazyLock;
@@ -50,10 +50,6 @@ pub enum Objection {
     /// Anything else, such as the verdict of a guardrail or a moderation.
     Content,
 }
-
-/// An event is parsed only if it contains one of these texts. Preparing a search takes longer than searching an event.
-#[derive(Debug)]
-pub(super) struct Markers(Vec<Finder<'static>>);
 
 impl AnswerOutcome {
     /// The outcome of an answer that is no stream, and has arrived with this body. `completion` is that of its API.
@@ -186,25 +182,6 @@ pub fn missing_end(body: &[u8], completion: Completion) -> Option<&'static str> 
     }
 }
 
-/// Whether a choice of a whole answer has `"finish_reason": null`. Some servers always send that.
-pub fn has_null_finish_reason(body: &[u8]) -> bool {
-    if !has_field(body, "\"finish_reason\"", "null") {
-        return false;
-    }
-    let answer = json_tree::outline(body).unwrap_or_default();
-    let mut choices = answer["choices"].as_array().into_iter().flatten();
-    choices.any(|choice| choice.get("finish_reason") == Some(&Value::Null))
-}
-
-/// Whether a text has a field with this quoted name and this value, on any level. Quotes in the text of a model are escaped.
-pub(super) fn has_field(text: &[u8], name: &str, value: &str) -> bool {
-    memmem::find_iter(text, name).any(|start| {
-        let rest = text[start + name.len()..].trim_ascii_start();
-        let rest = rest.strip_prefix(b":").unwrap_or_default();
-        rest.trim_ascii_start().starts_with(value.as_bytes())
-    })
-}
-
 fn is_empty(error: &Value) -> bool {
     *error == "" || error.as_object().is_some_and(|fields| fields.is_empty())
 }
@@ -246,30 +223,6 @@ impl fmt::Display for AnswerOutcome {
             Self::CutOff(reason) => write!(f, "the answer broke off: {reason}"),
             Self::Abandoned => f.write_str("the client has left"),
         }
-    }
-}
-
-impl Markers {
-    pub(super) fn new(markers: &[&'static str]) -> Self {
-        Self(markers.iter().map(|marker| Finder::new(*marker)).collect())
-    }
-
-    /// A field without a value does not count: each token comes with `"finish_reason": null` or `"done": false`.
-    pub(super) fn are_in(&self, text: &[u8]) -> bool {
-        for marker in &self.0 {
-            let mut rest = text;
-            while let Some(start) = marker.find(rest) {
-                rest = &rest[start + marker.needle().len()..];
-                let value = rest
-                    .strip_prefix(b":")
-                    .unwrap_or_default()
-                    .trim_ascii_start();
-                if !matches!(value, [b'n' | b'f', ..] | [b'"', b'"', ..]) {
-                    return true;
-                }
-            }
-        }
-        false
     }
 }
 

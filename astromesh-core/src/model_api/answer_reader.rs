@@ -2,8 +2,11 @@
 //! parses only the few events that may end an answer.
 
 use super::ModelApi;
-use super::answer_outcome::{AnswerOutcome, Markers, has_field};
+use super::answer_outcome::AnswerOutcome;
+use super::chat_completions::{has_finish_reason, is_only_role};
 use super::error_reason::error_reason;
+use super::markers::{Markers, has_field};
+use super::responses::RESPONSE_ENDS;
 use super::row::{Completion, Stream};
 use crate::api::SERVER_ERROR_HEADER;
 use crate::http::response::{is_event_stream, is_stream};
@@ -20,9 +23,6 @@ use std::sync::LazyLock;
 
 /// An event names its type within so many bytes.
 const TYPE_BYTES: usize = 256;
-
-/// The events that complete a stream of Responses.
-const RESPONSE_ENDS: [&str; 2] = ["response.completed", "response.incomplete"];
 
 /// What a client expects who has asked a model for text. Other answers have no last event that a node knows.
 #[derive(Clone, Copy, Debug)]
@@ -361,28 +361,6 @@ impl AnswerReader {
             self.outcome = AnswerOutcome::CutOff(reason);
         }
     }
-}
-
-/// Some servers begin a chat with such an event before they have read the prompt.
-fn is_only_role(line: &[u8]) -> bool {
-    static ROLE: LazyLock<Markers> = LazyLock::new(|| Markers::new(&["\"role\""]));
-    let Some(data) = line.strip_prefix(b"data:").filter(|data| ROLE.are_in(data)) else {
-        return false;
-    };
-    let event = json_tree::outline(data).unwrap_or_default();
-    let Some(delta) = event["choices"][0]["delta"].as_object() else {
-        return false;
-    };
-    delta
-        .iter()
-        .all(|(name, value)| name == "role" || value.is_null() || value == "")
-}
-
-/// Whether a choice has ended. Older releases of SGLang and Ollama send an empty reason with each token.
-pub fn has_finish_reason(choice: &Value) -> bool {
-    choice["finish_reason"]
-        .as_str()
-        .is_some_and(|reason| !reason.is_empty())
 }
 
 /// What each event has that may end such an answer. `None` if such an event only lacks something.

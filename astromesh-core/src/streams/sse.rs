@@ -1,9 +1,10 @@
-//! A parser for streams of server-sent events. (WHATWG, “HTML”, section 9.2.)
+//! Parses and writes server-sent events. (WHATWG, “HTML”, section 9.2.)
 //!
 //! A line ends with LF or CR LF. The standard also permits CR alone, which this parser does not support.
 
 use super::event_splitter::{Delimiter, EventSplitter};
 use hyper::body::Bytes;
+use serde::Serialize;
 
 /// The default limit for one message. The state of a large mesh is much smaller.
 const MOST_BYTES: usize = 32 * 1_024 * 1_024;
@@ -99,6 +100,12 @@ impl Parser {
         }
         None
     }
+}
+
+/// An event with this value as JSON.
+pub fn to_event(value: &impl Serialize) -> Bytes {
+    let json = serde_json::to_string(value).expect("text keys and finite numbers always make JSON");
+    format!("data: {json}\n\n").into()
 }
 
 #[cfg(test)]

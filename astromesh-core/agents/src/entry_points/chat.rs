@@ -5,7 +5,6 @@
 
 mod completion;
 
-use crate::model_agent::model_answer::parse_text;
 use crate::run::outcome::with_run_headers;
 use crate::run::question::{self, is_text};
 use crate::run::run_request;
@@ -13,6 +12,7 @@ use crate::sessions::chat_user;
 use crate::{Agents, MAX_BODY};
 use astromesh_core::http::response::Response;
 use astromesh_core::json_tree;
+use astromesh_core::model_api::chat_completions::parse_text;
 use astromesh_core::text::excerpt;
 use astromesh_models::{ApiFormat, FORM_FIELDS, is_form};
 use completion::ChatCompletion;

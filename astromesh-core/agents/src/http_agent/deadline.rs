@@ -1,9 +1,9 @@
 //! How long the server of an agent may take for a run.
 
 use crate::run::error::RunError;
-use crate::run::event_stream::to_event;
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::http::{Body, BoxError};
+use astromesh_core::streams::sse::to_event;
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::header::CONTENT_LENGTH;

@@ -3,12 +3,12 @@
 //! Chat programs send roles in any order. Strict chat templates accept one system message, then
 //! the user and the assistant in alternation, and no calls of tools that the request lacks.
 
-use crate::model_agent::model_answer::parse_text;
 use crate::run::history_message::HistoryMessage;
 use crate::run::question::{self, Question};
 use crate::run::run_request::RunBody;
 use crate::sessions::turn_list::Turn;
 use astromesh_core::json_tree;
+use astromesh_core::model_api::chat_completions::parse_text;
 use serde_json::Value;
 use std::mem::take;
 

@@ -11,6 +11,7 @@ use astromesh_core::json_tree;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_core::model_api::chat_completions::parse_text;
 use astromesh_core::model_api::token_counts::TokenCounts;
 use astromesh_core::model_api::{ModelApi, SentText};
 use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter};
@@ -293,20 +294,6 @@ async fn read_stream(
         }
     }
     Ok(completion.finish())
-}
-
-/// The text of a message, which may come in parts.
-pub(crate) fn parse_text(content: Option<&Value>) -> String {
-    match content {
-        Some(Value::String(text)) => text.clone(),
-        Some(Value::Array(parts)) => {
-            let parts = parts.iter();
-            parts
-                .filter_map(|part| part["text"].as_str().or(part["refusal"].as_str()))
-                .collect()
-        }
-        _ => String::new(),
-    }
 }
 
 #[cfg(test)]

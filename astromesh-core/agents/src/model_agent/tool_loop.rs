@@ -4,7 +4,7 @@
 mod request;
 
 use crate::model_agent::deadline::Deadline;
-use crate::model_agent::model_answer::{Completion, MAX_CALLS, ToolCall, parse_text};
+use crate::model_agent::model_answer::{Completion, MAX_CALLS, ToolCall};
 use crate::model_agent::run_log::{LoggedAnswer, RunLog, RunProgress, ToolResult};
 use crate::run::Run;
 use crate::run::error::RunError;
@@ -18,6 +18,7 @@ use crate::tools::Tools;
 use astromesh_core::api::{Usage, incomplete_reason};
 use astromesh_core::config::agent::{Llm, Pattern};
 use astromesh_core::json_tree;
+use astromesh_core::model_api::chat_completions::parse_text;
 use astromesh_telemetry::traces::Span;
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};

@@ -5,6 +5,7 @@
 use crate::run::error::RunError;
 use astromesh_core::api::RunAnswer;
 use astromesh_core::http::response::{Response, event_stream, json};
+use astromesh_core::streams::sse::to_event;
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use hyper::StatusCode;
@@ -13,7 +14,7 @@ use serde::Serialize;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 /// The last event.
-pub(crate) const DONE: Bytes = Bytes::from_static(b"data: [DONE]\n\n");
+const DONE: Bytes = Bytes::from_static(b"data: [DONE]\n\n");
 
 /// Sends events to the client of a run. The default has no client and ignores them.
 #[derive(Clone, Debug, Default)]
@@ -31,12 +32,6 @@ impl EventSender {
             drop(events.send(Ok(to_event(event))));
         }
     }
-}
-
-/// An event with this value as JSON.
-pub(crate) fn to_event(value: &impl Serialize) -> Bytes {
-    let json = serde_json::to_string(value).expect("text keys and finite numbers always make JSON");
-    format!("data: {json}\n\n").into()
 }
 
 /// The response of `run`, streamed or not. If the run fails before it has sent an event, the response has the status of the error.

@@ -5,6 +5,8 @@ use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::chat_completions::has_done;
+use astromesh_core::model_api::messages;
 use astromesh_core::model_api::row::Stream;
 use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter, SplitEvents};
 use astromesh_core::streams::sse::Parser;
@@ -50,15 +52,6 @@ pub(crate) fn body_of(
     frames: impl stream::Stream<Item = Result<Frame<Bytes>, BoxError>> + Send + 'static,
 ) -> Body {
     Body::new(StreamBody::new(frames.fuse()))
-}
-
-/// Whether these events have the last one of OpenAI's streams. The space after the colon is optional.
-pub(crate) fn has_done(events: &[u8]) -> bool {
-    let mut lines = events.split(|byte| *byte == b'\n');
-    lines.any(|line| {
-        let data = line.strip_prefix(b"data:");
-        data.is_some_and(|data| data.trim_ascii() == b"[DONE]")
-    })
 }
 
 /// Passes whole events on. Half an event would be of no use if another server continues.
@@ -115,10 +108,7 @@ impl Framing {
     /// Where the first of these whole events of a failed answer begins that reports the failure, or ends the answer as if there were none.
     pub(crate) fn start_of_failure(&self, events: &[u8]) -> Option<usize> {
         let is_failure = |event: &Value| {
-            let lacks_reason = !event["delta"]["stop_reason"].is_string();
-            let is_end =
-                event["type"] == "message_delta" && lacks_reason || event["type"] == "message_stop";
-            is_end || AnswerOutcome::failure_in(event).is_some()
+            messages::is_end_without_reason(event) || AnswerOutcome::failure_in(event).is_some()
         };
         let mut start = 0;
         for event in self.delimiter.split(events) {

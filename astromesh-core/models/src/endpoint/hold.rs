@@ -7,11 +7,9 @@ use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use astromesh_core::api::SERVER_ERROR_HEADER;
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::{full, peeked_body};
-use astromesh_core::json_tree;
-use astromesh_core::model_api::answer_outcome::{
-    AnswerOutcome, has_null_finish_reason, missing_end,
-};
+use astromesh_core::model_api::answer_outcome::{AnswerOutcome, missing_end};
 use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
+use astromesh_core::model_api::chat_completions::{cause_of_abort, has_null_finish_reason};
 use astromesh_core::model_api::model_servers::Product;
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use http_body_util::BodyExt;
@@ -76,7 +74,7 @@ pub(crate) async fn hold(
         AnswerOutcome::Aborted(sign) => {
             let mut reason = format!("broke off its answer ({sign})");
             if let Some(cause) = cause_of_abort(&endpoint.secrets.remove(held.into())) {
-                reason = format!("{reason}: {cause}");
+                reason = format!("{reason}: {}", error_message(cause.as_bytes()));
             }
             return Err(NoAnswer::new(NoAnswerKind::Aborted, reason));
         }
@@ -92,19 +90,4 @@ pub(crate) async fn hold(
         }
     };
     Ok(Response::from_parts(head, body))
-}
-
-/// Why the model has ended an answer early, if a choice says that beside its `finish_reason`, as those of OpenRouter do.
-fn cause_of_abort(body: &[u8]) -> Option<String> {
-    let answer = json_tree::outline(body).ok()?;
-    let mut causes = Vec::new();
-    for choice in answer["choices"].as_array()? {
-        let fields = [
-            &choice["native_finish_reason"],
-            &choice["error"]["message"],
-            &choice["error"],
-        ];
-        causes.extend(fields.into_iter().filter_map(|field| field.as_str()));
-    }
-    (!causes.is_empty()).then(|| error_message(causes.join(": ").as_bytes()))
 }

@@ -12,10 +12,11 @@ mod responses;
 pub(super) use follow::has_value;
 
 use crate::ApiFormat;
-use crate::answer::events::{Framing, has_done};
+use crate::answer::events::Framing;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::{AnswerOutcome, Objection};
 use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::chat_completions::has_done;
 use astromesh_core::model_api::row::{Completion, Stream};
 use astromesh_core::streams::event_splitter::SplitEvents;
 use astromesh_core::streams::failed_response::{self, RESPONSE_FAILED};

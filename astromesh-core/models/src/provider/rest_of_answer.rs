@@ -11,8 +11,8 @@ use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::json_object::JsonObject;
 use astromesh_core::json_tree;
-use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::model_servers::TextSoFar;
+use astromesh_core::model_api::{ModelApi, chat_completions, messages, ollama, responses};
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode};
@@ -422,98 +422,19 @@ impl GeneratedText {
                 text += &framing.write(&event);
             }
             if is_over && self.api == ModelApi::ChatCompletions {
-                text += "data: [DONE]\n\n";
+                text += chat_completions::DONE;
             }
         }
         text
     }
 
     fn translate_one(&mut self, mut event: Value) -> Vec<Value> {
-        let (text, model) = (event["response"].take(), &self.model);
-        let is_over = event["done"] == true;
-        let usage = |name: &str| event[name].as_u64().unwrap_or_default();
-        let (prompt, answer) = (usage("prompt_eval_count"), usage("eval_count"));
-        let total = prompt.saturating_add(answer);
-        let is_too_long = event["done_reason"] == "length";
+        let part = ollama::take_part(&mut event);
         match self.api {
-            ModelApi::ChatCompletions => {
-                let reason = is_over.then_some(if is_too_long { "length" } else { "stop" });
-                let choice =
-                    json!({"index": 0, "delta": {"content": text}, "finish_reason": reason});
-                let chunk = |choices: Value| json!({"id": "rest", "object": "chat.completion.chunk", "created": 0, "model": model, "choices": choices});
-                let mut events = vec![chunk(json!([choice]))];
-                if is_over {
-                    let mut last = chunk(json!([]));
-                    last["usage"] = json!({"prompt_tokens": prompt, "completion_tokens": answer, "total_tokens": total});
-                    events.push(last);
-                }
-                events
-            }
-            ModelApi::Messages => {
-                let mut events = Vec::new();
-                if text != "" && !std::mem::replace(&mut self.has_begun, true) {
-                    events.push(json!({"type": "content_block_start", "index": 0, "content_block": {"type": "text", "text": ""}}));
-                }
-                if text != "" {
-                    events.push(json!({"type": "content_block_delta", "index": 0, "delta": {"type": "text_delta", "text": text}}));
-                }
-                if is_over && self.has_begun {
-                    events.push(json!({"type": "content_block_stop", "index": 0}));
-                }
-                if is_over {
-                    let reason = if is_too_long {
-                        "max_tokens"
-                    } else {
-                        "end_turn"
-                    };
-                    events.extend([
-                        json!({"type": "message_delta", "delta": {"stop_reason": reason, "stop_sequence": null}, "usage": {"output_tokens": answer}}),
-                        json!({"type": "message_stop"}),
-                    ]);
-                }
-                events
-            }
-            ModelApi::Responses => {
-                let part = |kind: &str, name: &str, value: Value| json!({"type": kind, "item_id": "rest", "output_index": 0, "content_index": 0, name: value});
-                let mut events = Vec::new();
-                if text != "" {
-                    events.push(part("response.output_text.delta", "delta", text));
-                }
-                if !is_over {
-                    return events;
-                }
-                // The node that joins the answer puts its whole text into these.
-                let text = json!({"type": "output_text", "text": "", "annotations": []});
-                let item = json!({"id": "rest", "type": "message", "role": "assistant", "status": "completed", "content": [text]});
-                let usage =
-                    json!({"input_tokens": prompt, "output_tokens": answer, "total_tokens": total});
-                let status = if is_too_long {
-                    "incomplete"
-                } else {
-                    "completed"
-                };
-                let details = is_too_long.then(|| json!({"reason": "max_output_tokens"}));
-                let response = json!({
-                    "id": "rest", "object": "response", "created_at": 0, "status": status, "model": model, "output": [item],
-                    "usage": usage, "error": null, "incomplete_details": details, "instructions": null, "metadata": {}, "tools": [],
-                    "tool_choice": "auto", "parallel_tool_calls": true, "temperature": null, "top_p": null,
-                });
-                events.extend([
-                    part("response.output_text.done", "text", "".into()),
-                    part("response.content_part.done", "part", text),
-                    json!({"type": "response.output_item.done", "output_index": 0, "item": item}),
-                    json!({"type": format!("response.{status}"), "response": response}),
-                ]);
-                events
-            }
-            _ => {
-                event["message"] = json!({"role": "assistant", "content": text});
-                if let Some(event) = event.as_object_mut() {
-                    event.remove("response");
-                    event.remove("context");
-                }
-                vec![event]
-            }
+            ModelApi::ChatCompletions => chat_completions::rest_events(part, &self.model),
+            ModelApi::Messages => messages::rest_events(part, &mut self.has_begun),
+            ModelApi::Responses => responses::rest_events(part, &self.model),
+            _ => vec![ollama::as_chat(event, part)],
         }
     }
 }

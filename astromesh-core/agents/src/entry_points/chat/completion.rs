@@ -1,72 +1,59 @@
 //! The response to a run, as the chat completion that a model would send.
 
 use crate::run::error::RunError;
-use crate::run::event_stream::{DONE, drive, to_event};
+use crate::run::event_stream::drive;
 use crate::run::outcome::{RunEnd, RunOutcome};
 use crate::run::reader::{Progress, RunReader};
-use astromesh_core::api::{RunAnswer, Usage};
-use astromesh_core::clock;
+use astromesh_core::api::RunAnswer;
 use astromesh_core::http::response::{Response, event_stream, forbid_retry, is_event_stream, json};
+use astromesh_core::model_api::chat_completions::writer::CompletionWriter;
 use astromesh_core::model_api::error_reason::error_reason;
+use astromesh_core::streams::sse::to_event;
 use astromesh_models::ApiFormat;
-use futures_util::stream;
-use hyper::StatusCode;
 use hyper::body::Bytes;
 use maia::Label;
 use serde_json::{Value, json};
-use uuid::Uuid;
+use std::fmt;
 
 /// One answer to a chat program.
 pub(super) struct ChatCompletion {
-    id: String,
-    created: i64,
-    agent: Label,
-    is_stream: bool,
-    /// Whether a stream ends with the number of tokens.
-    has_usage: bool,
-    /// Whether a chunk has named the role. Only the first one does, because clients join all texts of the chunks.
-    has_role: bool,
+    writer: CompletionWriter<AgentModel>,
+}
+
+/// An agent as the model of a chat.
+struct AgentModel(Label);
+
+impl fmt::Display for AgentModel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "agent/{}", self.0)
+    }
 }
 
 impl ChatCompletion {
     pub(super) fn new(agent: Label, is_stream: bool, has_usage: bool) -> Self {
         Self {
-            id: format!("chatcmpl-{}", Uuid::new_v4().simple()),
-            created: clock::timestamp().as_second(),
-            agent,
-            is_stream,
-            has_usage,
-            has_role: false,
+            writer: CompletionWriter::new(AgentModel(agent), is_stream, has_usage),
         }
     }
 
     /// The answer to a background task. It has no choices, so Open WebUI takes the question as the title and as the search query.
     /// With an empty text, it would find nothing in documents.
     pub(super) fn nothing(mut self) -> Response {
-        match self.is_stream {
-            true => event_stream(stream::iter([self.end(&RunAnswer::default())])),
-            false => self.whole(&[], Usage::default()),
-        }
+        self.writer.nothing()
     }
 
     /// Translates the response to a run.
     pub(super) async fn translate(mut self, reader: RunReader, response: Response) -> Response {
-        if self.is_stream && response.status().is_success() && is_event_stream(response.headers()) {
+        if self.writer.is_stream()
+            && response.status().is_success()
+            && is_event_stream(response.headers())
+        {
             return self.stream(reader, response);
         }
         let is_idempotent = reader.is_idempotent;
         let outcome = reader.read(response).await;
         match self.answer(outcome, is_idempotent) {
-            Ok(answer) if self.is_stream => {
-                event_stream(stream::iter([self.text(&answer.answer), self.end(&answer)]))
-            }
-            Ok(answer) => {
-                let message = json!({"role": "assistant", "content": answer.answer});
-                let finish_reason = finish_reason(&answer);
-                let choice =
-                    json!({"index": 0, "message": message, "finish_reason": finish_reason});
-                self.whole(&[choice], answer.usage)
-            }
+            Ok(answer) => self.writer.respond(&answer),
             Err(error) => {
                 let mut response = json(error.status, &error_body(&error));
                 if error.may_have_acted {
@@ -81,17 +68,17 @@ impl ChatCompletion {
         event_stream(drive(|events| async move {
             let send = |event: Bytes| drop(events.send(event));
             let mut report = |progress: Progress<'_>| match progress {
-                Progress::Text(text) => send(self.text(text)),
+                Progress::Text(text) => send(self.writer.text(text)),
                 Progress::KeepAlive(comment) => send(comment),
             };
             let is_idempotent = reader.is_idempotent;
             let outcome = reader.follow(response, &mut report).await;
             match self.answer(outcome, is_idempotent) {
                 Ok(answer) => {
-                    if !self.has_role {
-                        send(self.text(&answer.answer));
+                    if !self.writer.has_begun() {
+                        send(self.writer.text(&answer.answer));
                     }
-                    send(self.end(&answer));
+                    send(self.writer.end(&answer));
                 }
                 // OpenAI's clients take a stream that only lacks `[DONE]` for a complete answer.
                 Err(error) => send(to_event(&error_body(&error))),
@@ -107,7 +94,7 @@ impl ChatCompletion {
             RunEnd::OtherContent => {
                 let detail = format!(
                     "agent {:?} returned {} without the string answer: {:?}",
-                    self.agent.as_str(),
+                    self.writer.model().0.as_str(),
                     outcome.status,
                     error_reason(&outcome.body)
                 );
@@ -115,48 +102,6 @@ impl ChatCompletion {
             }
         }
     }
-
-    fn object(&self, kind: &str, choices: &[Value]) -> Value {
-        json!({
-            "id": self.id, "object": kind, "created": self.created, "model": format!("agent/{}", self.agent),
-            "choices": choices,
-        })
-    }
-
-    fn whole(&self, choices: &[Value], usage: Usage) -> Response {
-        let mut completion = self.object("chat.completion", choices);
-        completion["usage"] = json!(usage);
-        json(StatusCode::OK, &completion)
-    }
-
-    fn chunk(&mut self, mut delta: Value, finish_reason: Option<&str>) -> Bytes {
-        if !std::mem::replace(&mut self.has_role, true) {
-            delta["role"] = "assistant".into();
-        }
-        let choice = json!({"index": 0, "delta": delta, "finish_reason": finish_reason});
-        to_event(&self.object("chat.completion.chunk", &[choice]))
-    }
-
-    /// A chunk with a part of the text.
-    fn text(&mut self, text: &str) -> Bytes {
-        self.chunk(json!({ "content": text }), None)
-    }
-
-    /// The events after the text.
-    fn end(&mut self, answer: &RunAnswer) -> Bytes {
-        let mut events = vec![self.chunk(json!({}), Some(finish_reason(answer)))];
-        if self.has_usage {
-            let mut chunk = self.object("chat.completion.chunk", &[]);
-            chunk["usage"] = json!(answer.usage);
-            events.push(to_event(&chunk));
-        }
-        events.push(DONE);
-        events.concat().into()
-    }
-}
-
-fn finish_reason(answer: &RunAnswer) -> &'static str {
-    answer.incomplete_reason().unwrap_or("stop")
 }
 
 /// The error in the format of OpenAI, with the steps of a run that may have acted.

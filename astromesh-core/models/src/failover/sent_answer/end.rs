@@ -2,7 +2,9 @@
 //! server could only add a second end.
 
 use crate::answer::events::Framing;
-use astromesh_core::model_api::answer_reader::{TextAnswer, has_finish_reason};
+use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::chat_completions::{DONE, has_finish_reason};
+use astromesh_core::model_api::responses::is_end_of_response;
 use astromesh_core::model_api::row::Completion;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -70,16 +72,11 @@ impl End {
     pub(super) fn missing_event(&self) -> String {
         match self.answer.api.completion() {
             _ if self.has_last_event => String::new(),
-            Some(Completion::FinishReason) => "data: [DONE]\n\n".to_owned(),
+            Some(Completion::FinishReason) => DONE.to_owned(),
             Some(Completion::StopReason) => {
                 Framing::new(self.answer.api).write(&json!({"type": "message_stop"}))
             }
             _ => String::new(),
         }
     }
-}
-
-/// Whether this event completes a stream of Responses.
-pub(super) fn is_end_of_response(event: &Value) -> bool {
-    event["type"] == "response.completed" || event["type"] == "response.incomplete"
 }

@@ -2,6 +2,7 @@
 
 use super::SentAnswer;
 use astromesh_core::model_api::ModelApi;
+use astromesh_core::model_api::ollama::as_generated;
 use astromesh_core::model_api::row::Completion;
 use serde_json::{Map, Value};
 
@@ -148,23 +149,5 @@ impl SentAnswer {
         self.has_media |= has_value(&event["image"]);
         self.count(Some(event), "prompt_eval_count", "eval_count");
         true
-    }
-}
-
-/// Gives an event of Ollama's chat the fields of `/api/generate`. The rest of a text comes from a chat, because only that continues one.
-/// (ollama/ollama, `api/types.go`, `ChatResponse` and `GenerateResponse`)
-fn as_generated(event: &mut Value) {
-    let message = event.as_object_mut().and_then(|it| it.remove("message"));
-    let Some(Value::Object(mut message)) = message else {
-        return;
-    };
-    for (in_chat, name) in [
-        ("content", "response"),
-        ("thinking", "thinking"),
-        ("tool_calls", "tool_calls"),
-    ] {
-        if let Some(value) = message.remove(in_chat) {
-            event[name] = value;
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! The items of an answer of OpenAI's Responses, as far as the client has them.
 
+use astromesh_core::model_api::responses::Subject;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
@@ -21,15 +22,6 @@ const MILESTONES: [&str; 11] = [
     "response.reasoning_summary_text.done",
 ];
 
-/// What an event is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Subject {
-    Response,
-    Text,
-    Thoughts,
-    OtherItem,
-}
-
 /// The items that the client has.
 #[derive(Debug, Default)]
 pub(super) struct Items {
@@ -49,19 +41,6 @@ pub(super) struct Items {
     pub(super) is_stored: bool,
     /// The number of the last event.
     pub(super) number: Option<u64>,
-}
-
-impl Subject {
-    pub(super) fn of(event: &Value, kind: &str) -> Self {
-        let item = event["item"]["type"].as_str();
-        let name = item.or(event["part"]["type"].as_str());
-        match name.unwrap_or(kind.trim_start_matches("response.")) {
-            _ if event["response"].is_object() => Self::Response,
-            name if name == "message" || name.starts_with("output_text") => Self::Text,
-            name if name == "summary_text" || name.starts_with("reasoning") => Self::Thoughts,
-            _ => Self::OtherItem,
-        }
-    }
 }
 
 impl Items {

@@ -2,8 +2,8 @@
 //! count, and servers reject a limit of 0. So the next server writes one surplus token, which the client does not get.
 
 use super::SentAnswer;
-use super::end::is_end_of_response;
 use super::follow::has_value;
+use astromesh_core::model_api::responses::is_end_of_response;
 use serde_json::{Value, json};
 
 /// Where each API has the reason of the end, and its word for the token limit.

@@ -2,9 +2,8 @@
 //! items that the client already has. Other items, such as tool calls, get the next indices.
 
 use super::SentAnswer;
-use super::end::is_end_of_response;
 use super::follow::has_value;
-use super::items::Subject;
+use astromesh_core::model_api::responses::{Subject, is_end_of_response, set_text};
 use serde_json::{Value, json};
 
 impl SentAnswer {
@@ -144,20 +143,6 @@ impl SentAnswer {
                 .take_while(|item| item["type"] == "reasoning")
                 .count();
             output.insert(place, self.message_item());
-        }
-    }
-}
-
-/// Replaces the text in the parts of an item.
-fn set_text(item: &mut Value, whole: &str) {
-    for name in ["content", "summary"] {
-        let parts = item.get_mut(name).and_then(Value::as_array_mut);
-        for text in parts
-            .into_iter()
-            .flatten()
-            .filter_map(|it| it.get_mut("text"))
-        {
-            *text = whole.into();
         }
     }
 }
