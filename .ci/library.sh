@@ -42,7 +42,7 @@ oldest_tokio() {
     sed -e '/^members = \[/,/^\]/c members = ["maia", "maia/tests"]' -e "s/^tokio = { version = \"[^\"]*\"/tokio = { version = \"~$version\"/" \
         Cargo.toml >"$copy/Cargo.toml"
     cargo tree --manifest-path "$copy/Cargo.toml" --depth 0 -p tokio | grep -F "tokio v$version."
-    mapfile -t modules < <(grep -rl --include='*.rs' 'tokio::' maia/tests | sed -E 's#maia/tests/([a-z_]+).*#\1::#' | sort -u)
+    mapfile -t modules < <(grep -rl --include='*.rs' 'tokio::' maia/tests | sed -E 's#maia/tests/([a-z_]+(/[a-z_]+)?).*#\1::#; s#/#::#' | sort -u)
     cargo test --manifest-path "$copy/Cargo.toml" --target-dir target/oldest-tokio \
         --config profile.dev.package.astromesh-maia.opt-level=0 --test maia -- "${modules[@]}"
 }

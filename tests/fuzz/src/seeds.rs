@@ -195,7 +195,9 @@ fn recorded() -> io::Result<Vec<Vec<u8>>> {
         ("join", Endpoint::Join),
         ("state", Endpoint::State),
     ] {
-        let text = fs::read(in_repository(&format!("maia/tests/wire/{name}.json")))?;
+        let text = fs::read(in_repository(&format!(
+            "maia/tests/compatibility/wire/{name}.json"
+        )))?;
         let pair: serde_json::Value = serde_json::from_slice(&text)?;
         for (part, kind) in [("request", Kind::Request), ("response", Kind::Response)] {
             if let Some(body) = pair.get(part) {

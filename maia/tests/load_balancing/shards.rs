@@ -1,6 +1,6 @@
 //! The guide's example of a service that keeps state by key.
 
-use crate::client::servers::member;
+use crate::load_balancing::client::servers::member;
 use maia::Command;
 use std::sync::{Arc, Mutex};
 use wait::eventually;
@@ -36,7 +36,7 @@ async fn follow<F: Future<Output = bool>>(mesh: Mesh, rebalance: impl Fn(Vec<Mem
 #[test]
 fn the_example_is_in_the_guide() {
     let example = include_str!("shards.rs").split("// The example").nth(1);
-    assert!(include_str!("../GUIDE.md").contains(&example.expect("it is above")[1..]));
+    assert!(include_str!("../../GUIDE.md").contains(&example.expect("it is above")[1..]));
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Late binding moves no request to a member that its selector refuses.
 
 use super::Workers;
-use crate::client::servers::post;
+use crate::load_balancing::client::servers::post;
 use maia::selector::{Candidate, RequestInfo, Selector};
 use maia::{Command, Rng};
 use std::time::Duration;

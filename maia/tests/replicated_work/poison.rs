@@ -65,7 +65,7 @@ async fn member() {
 
 fn crashes(folder: &Path) -> bool {
     let mut member = Command::new(std::env::current_exe().expect("it has a path"));
-    member.args(["--exact", "poison::member", "--ignored"]);
+    member.args(["--exact", "replicated_work::poison::member", "--ignored"]);
     let status = member.env(FOLDER, folder).stdout(Stdio::null()).status();
     status.expect("it starts").code() == Some(CRASHED)
 }

@@ -1,6 +1,6 @@
 //! `Mesh::serve_until_signal`, with real members on loopback.
 
-use crate::client::servers::{Handler, Reply, member, post, read, text};
+use crate::load_balancing::client::servers::{Handler, Reply, member, post, read, text};
 use hyper::Request;
 use hyper::body::Incoming;
 use maia::Mesh;

@@ -1,7 +1,7 @@
 //! Requests that wait while members come, change and go.
 
 use super::{Running, Workers};
-use crate::client::servers::{Handler, Reply, member, post, read, text};
+use crate::load_balancing::client::servers::{Handler, Reply, member, post, read, text};
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode, Version};
 use maia::selector::{ConcurrencyLimit, SLOTS_KEY};

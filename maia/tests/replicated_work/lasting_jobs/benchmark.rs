@@ -1,7 +1,7 @@
 //! The processor time for a new job, by the number of open ones.
 
 use super::Folders;
-use crate::client::servers::member;
+use crate::load_balancing::client::servers::member;
 use maia::{Jobs, Mesh};
 use std::fs;
 use std::future::pending;

@@ -10,7 +10,7 @@
     reason = "the size of each search is shown with --nocapture"
 )]
 
-use crate::three::{Action, World};
+use crate::simulation::three::{Action, World};
 use maia::Rng;
 use std::collections::{BTreeMap, VecDeque};
 use wait::search_size;

@@ -1,8 +1,8 @@
 //! Reservations and held slots outlast the runtime that has made them.
 
 use super::Workers;
-use crate::client::runtimes::worker;
-use crate::client::servers::{Handler, Reply, member, post, text};
+use crate::load_balancing::client::runtimes::worker;
+use crate::load_balancing::client::servers::{Handler, Reply, member, post, text};
 use hyper::Request;
 use hyper::body::Incoming;
 use std::sync::Arc;

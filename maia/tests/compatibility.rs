@@ -1,0 +1,5 @@
+//! Meshes and messages with nodes of Astromesh 0.40, the predecessor of Maia.
+
+mod older;
+mod upgrade;
+mod wire;

@@ -1,0 +1,8 @@
+//! When a member becomes suspect or dead, and when it must not.
+
+mod busy;
+mod failure_detector;
+mod mixed_timers;
+mod starved;
+mod suspicion;
+mod unreached;

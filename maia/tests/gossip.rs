@@ -1,0 +1,8 @@
+//! What nodes publish and exchange, how they merge it, and what that costs.
+
+mod commands;
+mod cost;
+mod exchange;
+mod merge;
+mod merge_all;
+mod merge_policy;

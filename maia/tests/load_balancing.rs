@@ -1,0 +1,10 @@
+//! The choice of a member for a request, and the client that sends it.
+
+mod balancer;
+pub(crate) mod client;
+mod fair_queueing;
+mod faulty_replica;
+mod replicas;
+mod scheduling;
+mod selection;
+mod shards;

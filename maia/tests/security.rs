@@ -1,0 +1,6 @@
+//! Keys, forged messages, and limits on what other nodes can use.
+
+mod bounds;
+mod forged;
+mod key;
+mod vouched;
