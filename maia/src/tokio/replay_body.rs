@@ -2,7 +2,7 @@
 //!
 //! The body is sent while it is produced, and its frames are kept up to a limit. They are shared, not copied.
 
-use super::body::BoxError;
+use super::network::body::BoxError;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::HeaderMap;

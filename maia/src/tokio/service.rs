@@ -2,14 +2,15 @@
 
 #[cfg(feature = "tls")]
 use super::Tls;
-use super::body::BoxError;
-use super::member_body::MemberBody;
-use super::recipient::Recipient;
-use super::response_report::ResponseReport;
-use super::send_error::SendError;
-use super::shared_listener::SharedListener;
-use super::verdict::Verdict;
-use super::{Events, Mesh, protocol_thread, server};
+use super::inbound::server;
+use super::inbound::shared_listener::SharedListener;
+use super::network::body::BoxError;
+use super::outbound::member_body::MemberBody;
+use super::outbound::recipient::Recipient;
+use super::outbound::response_report::ResponseReport;
+use super::outbound::send_error::SendError;
+use super::outbound::verdict::Verdict;
+use super::{Events, Mesh, protocol_thread};
 use crate::choice::Choice;
 use http_body_util::Full;
 use hyper::body::{Body, Bytes, Incoming};

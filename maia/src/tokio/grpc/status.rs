@@ -4,8 +4,8 @@
 //! The codes are those of “Status codes and their use in gRPC”, and of the section “Errors” of
 //! “gRPC over HTTP2”.
 
-use crate::tokio::connection_pool::StreamReset;
-use crate::tokio::send_error::{SendError, SendErrorKind};
+use crate::tokio::outbound::connection_pool::StreamReset;
+use crate::tokio::outbound::send_error::{SendError, SendErrorKind};
 use h2::Reason;
 use std::error::Error;
 use std::{fmt, io};
