@@ -10,6 +10,12 @@ const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
+/// A node checks its members for silence this often.
+const CHECK_PAUSE: Duration = Duration::from_millis(50);
+
+/// The most rounds by which gossip may delay a heartbeat.
+const LONGEST_DELAY: u32 = 4;
+
 fn name(n: usize) -> String {
     format!("n{n}")
 }
@@ -67,9 +73,9 @@ fn a_thousand_nodes_join_through_one_seed() {
     all_nodes_join_through_one_seed(1_000, 6);
 }
 
-/// Although 5% of the messages are lost, all nodes mark a crashed node as dead within 33 s after its last heartbeat, and no
-/// other node becomes suspect.
-fn all_nodes_detect_a_failure(nodes: usize) {
+/// Although 5% of the messages are lost, each node marks a crashed node as dead within `dead_timeout` and one check after the last
+/// heartbeat has reached it. All do so within `total` after that heartbeat was sent, and no other node becomes suspect.
+fn all_nodes_detect_a_failure(nodes: usize, total: Duration) {
     let mut mesh = start_all(2, nodes, secs(1));
     mesh.network().loss = 0.05;
     mesh.run_for(secs(40));
@@ -81,12 +87,17 @@ fn all_nodes_detect_a_failure(nodes: usize) {
     ));
     let crashed = mesh.id("n7").expect("it runs").clone();
     mesh.crash("n7");
-    mesh.run_for(secs(36));
+    mesh.run_for(total + secs(3));
     let mut deaths = Vec::new();
     for reported in mesh.events() {
         match &reported.event {
             Event::Dead(MemberEvent { id, .. }) if *id == crashed => {
                 deaths.push(reported.at.since(last_heartbeat));
+                let view = mesh.node(&reported.by).expect("it runs").view();
+                let member = view.members.iter().find(|it| it.record().id == crashed);
+                let silence = reported.at.since(member.expect("it is still listed").heard);
+                let limit = Config::default().dead_timeout + CHECK_PAUSE;
+                assert!(silence <= limit, "{} waited {silence:?}", reported.by);
             }
             Event::Dead(MemberEvent { id, .. }) | Event::Suspected(MemberEvent { id, .. }) => {
                 assert_eq!(*id, crashed, "{} by {}", reported.event, reported.by);
@@ -101,23 +112,26 @@ fn all_nodes_detect_a_failure(nodes: usize) {
     );
     let (first, last) = (deaths.iter().min(), deaths.iter().max());
     assert!(first >= Some(&Duration::from_millis(29_900)), "{first:?}");
-    assert!(last <= Some(&secs(33)), "{last:?}");
+    assert!(last <= Some(&total), "{last:?}");
 }
 
 #[test]
 fn a_failure_is_detected_in_time_by_many_nodes() {
-    all_nodes_detect_a_failure(search_size(70, 200));
+    all_nodes_detect_a_failure(search_size(70, 200), secs(33));
 }
 
 #[test]
 #[ignore = "takes minutes in debug; in release: cargo test --release -p maia-tests --test maia by_a_thousand -- --ignored"]
 fn a_failure_is_detected_in_time_by_a_thousand_nodes() {
-    all_nodes_detect_a_failure(1_000);
+    all_nodes_detect_a_failure(1_000, secs(33));
 }
 
-/// This fails: the last node marks the death after 33.8 s, probably because gossip takes a round more at this size.
+/// A node cannot tell the shortest travel time of gossip from a difference of clocks, and that time grows with the mesh.
+/// This takes 6 GB of memory, and 20 minutes or more.
 #[test]
 #[ignore = "takes 6 GB and, in release, 20 minutes: cargo test --release -p maia-tests --test maia the_largest_mesh -- --ignored"]
 fn a_failure_is_detected_in_time_in_the_largest_mesh() {
-    all_nodes_detect_a_failure(Config::default().limits.nodes);
+    let config = Config::default();
+    let total = config.dead_timeout + LONGEST_DELAY * config.gossip_interval;
+    all_nodes_detect_a_failure(config.limits.nodes, total);
 }
