@@ -44,7 +44,8 @@ oldest_tokio() {
     cargo tree --manifest-path "$copy/Cargo.toml" --depth 0 -p tokio | grep -F "tokio v$version."
     mapfile -t modules < <(grep -rl --include='*.rs' 'tokio::' maia/tests | sed -E 's#maia/tests/([a-z_]+(/[a-z_]+)?).*#\1::#; s#/#::#' | sort -u)
     cargo test --manifest-path "$copy/Cargo.toml" --target-dir target/oldest-tokio \
-        --config profile.dev.package.astromesh-maia.opt-level=0 --test maia -- "${modules[@]}"
+        --config profile.dev.package.astromesh-maia.opt-level=0 --test maia -- --include-ignored \
+        --skip ::benchmark:: --skip poison::member "${modules[@]}"
 }
 
 examples_without_daemon() {

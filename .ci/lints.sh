@@ -14,6 +14,7 @@ part_scripts() {
 
 part_lints() {
     step 'import circles' tests/checks/import_cycles.py
+    step 'each ignored test has a part that runs it' reasons_of_ignored_tests
     step 'formatting' cargo fmt --all --check
     step 'lints' cargo clippy --locked --workspace --all-targets -- -D warnings
     step 'documentation' env RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps
@@ -25,6 +26,15 @@ part_lints() {
 machine_paths() {
     if git grep -nIE '(^|[^A-Za-z0-9_.~-])/(hom[e]|User[s]|roo[t]|wor[k]|workspac[e])/[A-Za-z0-9_.-]'; then
         echo 'these lines contain paths of one particular machine' >&2
+        return 1
+    fi
+}
+
+# The parts select ignored tests by their reasons, so a test with any other reason would never run.
+reasons_of_ignored_tests() {
+    local known='slow"|huge"|needs |.\.ci/run upgrade. runs it|a benchmark|a helper'
+    if git grep -nE '^ *#\[ignore\b' -- '*.rs' | grep -vE "ignore = \"($known)"; then
+        echo 'no part of .ci/run runs these tests: give each a reason from "Test your change" in CONTRIBUTING.md' >&2
         return 1
     fi
 }

@@ -9,6 +9,7 @@ part_tests() {
     background_step 'machines that sleep' 'machines that sleep and are woken: this needs root and iproute2' tests/sleep/run
     background_step 'the first minute' 'two machines that join by a code: this needs root, iproute2, iptables and curl' tests/first_minute/obstacles.py
     step 'tests' cargo_tests
+    step 'slow tests' tests/checks/ignored.sh slow
     step 'tests that need other programs or root' ignored_tests
     step 'all scenes of the routing simulation' env EXHAUSTIVE=1 cargo test --locked --workspace --lib routing_simulation::scenes
     background_step 'a real model' 'a real model behind the mesh: its packages cannot be installed from PyPI' tests/real_model/run
@@ -40,8 +41,13 @@ part_fuzz() {
 part_simulation() {
     local seed=${TEST_SEED:-$RANDOM}
     step "the tests with their whole searches, and TEST_SEED=$seed" env EXHAUSTIVE=1 TEST_SEED="$seed" cargo test --locked --workspace --tests
+    step 'the slow tests, likewise' env EXHAUSTIVE=1 TEST_SEED="$seed" tests/checks/ignored.sh slow
     step '200 more random runs' cargo run --locked --release -q -p soak -- --from 20 --runs 200 --events 100000 --minutes 60
     step 'same random runs in debug and release builds' tests/checks/same-trace.sh
+}
+
+part_huge() {
+    step 'the largest meshes and searches' env EXHAUSTIVE=1 tests/checks/ignored.sh huge --locked --release --workspace --test maia
 }
 
 part_mechanisms() {

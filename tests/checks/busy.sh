@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs `cargo test --workspace` beside two busy loops, and stops at the first run that fails.
+# Runs `cargo test --workspace` and the slow tests beside two busy loops, and stops at the first run that fails.
 #
 #   tests/checks/busy.sh [RUNS [ARGUMENT...]]    the arguments are for `cargo test`, such as `--test astromeshd sessions::`
 set -euo pipefail
@@ -18,5 +18,7 @@ done
 for ((run = 1; run <= runs; run++)); do
     start=$SECONDS
     cargo test --workspace "${@:2}"
+    # The arguments may select no slow test.
+    tests/checks/ignored.sh slow --workspace "${@:2}" || (($? == 3 && $# > 1))
     echo "run $run of $runs has passed in $((SECONDS - start)) s"
 done

@@ -317,7 +317,8 @@ def main() -> int:
             return subprocess.run(command, cwd=copy, env=env, text=True, check=False, **options)
 
         def outcome(file: str, test: str, off: str) -> str:
-            result = cargo_test(TEST_TIMEOUT, "--test", "maia", "--", "--exact", f"{file}::{test}", off=off, capture_output=True)
+            selection = ["--test", "maia", "--", "--include-ignored", "--exact", f"{file}::{test}"]
+            result = cargo_test(TEST_TIMEOUT, *selection, off=off, capture_output=True)
             if result.returncode == 124:
                 return f"does not end within {TEST_TIMEOUT} s"
             return "passes" if "1 passed" in result.stdout else "fails" if "1 failed" in result.stdout else "does not run"

@@ -59,7 +59,7 @@ async fn live(
 /// Writes the ledgers of many scenarios into the file `SCENARIO_LEDGER`, for `tests/checks/routing_rules.py`. `SCENARIO_ONLY=hangs|errors` selects scenarios by
 /// their names.
 #[tokio::test(start_paused = true)]
-#[ignore = "takes long, and only writes a file"]
+#[ignore = "a helper: it takes long, and only writes a file"]
 async fn ledger() {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let number = |name: &str, usual| variable(name).parse().unwrap_or(usual);

@@ -119,7 +119,7 @@ fn repeated_joins_and_leaves_do_not_increase_the_cost() {
 }
 
 #[test]
-#[ignore = "a hundred thousand cycles, a minute in release: cargo test --release -p maia-tests --test maia cycles -- --ignored --nocapture"]
+#[ignore = "huge"]
 #[expect(clippy::print_stderr, reason = "the results of the measurement")]
 fn a_hundred_thousand_joins_and_leaves_cost_no_more_than_a_thousand() {
     let mut mesh = Mesh::new(Config::default());

@@ -68,7 +68,7 @@ fn many_nodes_join_through_one_seed() {
 }
 
 #[test]
-#[ignore = "takes minutes in debug; in release: cargo test --release -p maia-tests --test maia large::a_thousand -- --ignored"]
+#[ignore = "huge"]
 fn a_thousand_nodes_join_through_one_seed() {
     all_nodes_join_through_one_seed(1_000, 6);
 }
@@ -121,7 +121,7 @@ fn a_failure_is_detected_in_time_by_many_nodes() {
 }
 
 #[test]
-#[ignore = "takes minutes in debug; in release: cargo test --release -p maia-tests --test maia by_a_thousand -- --ignored"]
+#[ignore = "huge"]
 fn a_failure_is_detected_in_time_by_a_thousand_nodes() {
     all_nodes_detect_a_failure(1_000, secs(33));
 }
@@ -129,7 +129,7 @@ fn a_failure_is_detected_in_time_by_a_thousand_nodes() {
 /// A node cannot tell the shortest travel time of gossip from a difference of clocks, and that time grows with the mesh.
 /// This takes 6 GB of memory, and 20 minutes or more.
 #[test]
-#[ignore = "takes 6 GB and, in release, 20 minutes: cargo test --release -p maia-tests --test maia the_largest_mesh -- --ignored"]
+#[ignore = "huge"]
 fn a_failure_is_detected_in_time_in_the_largest_mesh() {
     let config = Config::default();
     let total = config.dead_timeout + LONGEST_DELAY * config.gossip_interval;

@@ -180,7 +180,7 @@ fn lists_are_finished_in_spite_of_random_faults() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "huge"]
 fn ten_thousand_runs_with_lists_have_no_fault() {
     run_all(0..10_000);
 }

@@ -17,7 +17,7 @@ const CRASHED: i32 = 42;
 
 /// Adds the jobs at its first start, and writes their results to a file.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a process of the next test"]
+#[ignore = "a helper: a process of the next test"]
 async fn member() {
     let Some(folder) = std::env::var_os(FOLDER).map(PathBuf::from) else {
         return;

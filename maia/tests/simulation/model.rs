@@ -198,7 +198,7 @@ fn the_mesh_converges_after_two_network_faults() {
 
 /// Runs 1.5 million schedules.
 #[test]
-#[ignore = "takes five minutes in release: EXHAUSTIVE=1 cargo test --release -p maia-tests --test maia model -- --ignored --nocapture"]
+#[ignore = "huge"]
 fn the_mesh_converges_after_one_leave_two_restarts_and_one_network_fault() {
     explore_all(8, budget(1, 1, 2));
     explore_all(20, budget(1, 1, 0));

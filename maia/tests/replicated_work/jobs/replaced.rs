@@ -57,7 +57,7 @@ fn batches_survive_the_replacement_of_all_machines() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "huge"]
 fn batches_survive_two_thousand_deployments() {
     survive_deployments(0..1_000);
 }
