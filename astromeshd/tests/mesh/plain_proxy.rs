@@ -1,7 +1,8 @@
 //! Nobody is worse off behind a mesh than behind a plain proxy. Each scene runs twice on the paused clock, with the same links and servers.
 //! After each random scene, `signals` checks what the nodes report.
 //!
-//! `SCENE=17,40` runs only the scenes of these seeds. `TEST_SEED` decides the choices of their nodes.
+//! `SCENE=17,40 cargo test --test astromeshd random_scenes -- --ignored` runs only the scenes of these seeds.
+//! `TEST_SEED` decides the choices of their nodes.
 
 mod clients;
 mod comparison;
@@ -34,6 +35,15 @@ fn compare(scene: &Scene, seed: u64) -> Comparison {
             .extend(signals::check(scene, &mesh, seed).await);
         comparison
     })
+}
+
+#[test]
+fn one_random_scene_loses_no_request() {
+    const SEED: u64 = 6;
+    lab::seed_scene(SEED);
+    let scene = Scene::random(SEED);
+    let faults = compare(&scene, SEED).faults;
+    assert!(faults.is_empty(), "{}\n{scene}", faults[0]);
 }
 
 #[test]

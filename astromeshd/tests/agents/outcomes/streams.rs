@@ -35,6 +35,15 @@ async fn failed_runs(mesh: &Mesh, runs: u64) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn each_reader_comes_to_the_same_result_wherever_a_stream_ends() {
+    compare_readers(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_reader_comes_to_the_same_result_for_a_sample_of_streams() {
+    compare_readers(13).await;
+}
+
+async fn compare_readers(one_in: usize) {
     let current = Arc::new(Mutex::new(None::<RunStream>));
     let sent = Arc::clone(&current);
     let mesh = Mesh::start(Kind::Server, move |_| {
@@ -42,7 +51,7 @@ async fn each_reader_comes_to_the_same_result_wherever_a_stream_ends() {
     })
     .await;
     let (mut runs, mut failures, mut wrong) = (0, 0, Vec::new());
-    for stream in RunStream::all() {
+    for stream in RunStream::all().into_iter().step_by(one_in) {
         *current.lock().unwrap() = Some(stream.clone());
         let is_failure = stream.expected == Expected::Failure;
         let answer = match stream.expected {

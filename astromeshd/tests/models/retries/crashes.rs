@@ -132,7 +132,16 @@ async fn server(owner: &'static str, script: Vec<Run>, runs: Arc<AtomicUsize>) -
 
 #[tokio::test(start_paused = true)]
 async fn each_order_of_errors_and_crashes_ends_at_two_crashes_or_four_runs() {
-    let mut scripts = vec![Vec::new()];
+    check_orders_after(Vec::new()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_fourth_run_is_the_last_after_a_crash_and_two_errors() {
+    check_orders_after(vec![CRASH, Run::Error, Run::Error]).await;
+}
+
+async fn check_orders_after(beginning: Vec<Run>) {
+    let mut scripts = vec![beginning];
     while let Some(script) = scripts.pop() {
         let crashes = script.iter().filter(|run| **run == CRASH).count();
         let expected = if crashes == 2 {

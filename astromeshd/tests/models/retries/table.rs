@@ -73,8 +73,9 @@ fn error(status: u16, message: &str) -> [Vec<Step>; 2] {
 }
 
 macro_rules! rows {
-    ($($name:ident: $scripts:expr, $reasons:expr => $cells:expr;)*) => {$(
+    ($($(#[$attribute:meta])* $name:ident: $scripts:expr, $reasons:expr => $cells:expr;)*) => {$(
         #[tokio::test(start_paused = true)]
+        $(#[$attribute])*
         async fn $name() {
             check($scripts, $reasons, $cells).await;
         }
