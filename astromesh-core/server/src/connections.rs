@@ -135,8 +135,9 @@ impl Connections {
                 return true;
             }
             let since = *state.revoked_since.get_or_insert_with(Instant::now);
-            let finishes =
-                state.phase == ConnectionPhase::Request && since.elapsed() < REVOKED_TIMEOUT;
+            // A request that is on its way gets 421, and is sent again. After a close, its sender could not know whether it has run.
+            let is_in_use = matches!(state.waiting(Instant::now()), None | Some(Waiting::Recent));
+            let finishes = is_in_use && since.elapsed() < REVOKED_TIMEOUT;
             if !finishes {
                 connection.task.abort();
             }

@@ -4,7 +4,7 @@ use crate::attempts::attempt_end::{AttemptEnd, UnreachableNode};
 use crate::attempts::attempt_record::{AttemptRecord, record_connect_error};
 use crate::attempts::open_connection::{Attempt, PATIENCE, SESSION_PATIENCE, find};
 use crate::attempts::{Attempts, RemoteChoice};
-use crate::forwarding::forward::{Forwarded, InFlight, forward};
+use crate::forwarding::forward::{Forwarded, InFlight, StaleConnection, forward};
 use crate::forwarding::give_up::has_other_node;
 use crate::request::admission::{SlotRequest, is_declined};
 use crate::request::headers::{self, NodeReport};
@@ -142,7 +142,10 @@ impl<T: Target> Attempts<'_, T> {
         let node = &find(&candidates, &id);
         let is_only = candidates.iter().nth(1).is_none();
         let (request, may_repeat) = (&self.request, self.may_run_twice());
-        let again = || (is_only && may_repeat).then(|| request.start())?;
+        let again = |stale| match stale {
+            StaleConnection::Closed if !is_only || !may_repeat => None,
+            _ => request.start(),
+        };
         in_flight.set_connection(&connection, may_repeat);
         let (dispatcher, job, target, ended) =
             (self.dispatcher, self.job, self.target, &self.ended);

@@ -5,6 +5,7 @@ use crate::health::health_check::HealthChecks;
 use crate::health::load_report::LoadReport;
 use crate::network::Network;
 use crate::request::headers;
+use crate::request::rejection::ran_nothing;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::{Response, is_stream};
@@ -15,6 +16,7 @@ use astromesh_core::http::{
 use astromesh_mesh::NodeContext;
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame, SizeHint};
+use hyper::header::CONNECTION;
 use hyper::http::request::Parts;
 use maia::selector::{MemberLoad, Permit, RequestGuard};
 use maia::{NodeId, Url};
@@ -141,15 +143,40 @@ impl Drop for InFlight {
     }
 }
 
-/// Sends a request to the node at `url` on `connection`. If the connection closes before a response begins, the node may only have closed an
-/// idle connection. Then the request is sent on a new one, if `again` returns its body. `try_move` says whether another node takes
-/// it over from a silent one.
+/// Why a request may succeed on a new connection to the same node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StaleConnection {
+    /// It has closed before a response began. The node may only have closed an idle connection, or it may have run the request.
+    Closed,
+    /// The node refuses it, because its key is revoked. The request has not run.
+    Refused,
+}
+
+impl StaleConnection {
+    fn of(sent: &Result<Response, HttpError>) -> Option<Self> {
+        match sent {
+            Ok(response) => {
+                let is_refused = response.status() == StatusCode::MISDIRECTED_REQUEST
+                    && ran_nothing(response)
+                    && response
+                        .headers()
+                        .get(CONNECTION)
+                        .is_some_and(|it| it == "close");
+                is_refused.then_some(Self::Refused)
+            }
+            Err(error) => error.is_closed().then_some(Self::Closed),
+        }
+    }
+}
+
+/// Sends a request to the node at `url` on `connection`. If that is stale, the request is sent on a new one, provided that `again`
+/// returns its body. `try_move` says whether another node takes it over from a silent one.
 pub(crate) async fn forward(
     url: &Url,
     connection: PooledConnection,
     head: &Parts,
     body: Body,
-    again: impl FnOnce() -> Option<Body>,
+    again: impl FnOnce(StaleConnection) -> Option<Body>,
     try_move: impl Fn() -> bool,
     in_flight: InFlight,
 ) -> Forwarded {
@@ -160,16 +187,11 @@ pub(crate) async fn forward(
     let start = Instant::now();
     let send = async {
         let sent = connection.send(head, body).await;
-        match &sent {
-            Err(error) if error.is_closed() => match again() {
-                Some(body) => {
-                    let connections = forwarder.connections(url);
-                    Box::pin(connections.send_parts(url, head, body, true)).await
-                }
-                None => sent,
-            },
-            _ => sent,
-        }
+        let Some(body) = StaleConnection::of(&sent).and_then(again) else {
+            return sent;
+        };
+        let connections = forwarder.connections(url);
+        Box::pin(connections.send_parts(url, head, body, true)).await
     };
     let mut send = pin!(send);
     let sent = loop {

@@ -1,6 +1,8 @@
 //! A remaining machine fails at each step of a removal. `desk` removes `laptop`, and calls `server` through a relay.
 
-use crate::support::{PATIENCE, TestNode, bearer, eventually, get_with, wait_for_members};
+use crate::support::{
+    PATIENCE, TestNode, bearer, eventually, get_with, run_with_headers, wait_for_members,
+};
 use astromesh_core::http::{CallError, Client};
 use astromeshd::Daemon;
 use maia::key::{Key, Keys, Scope};
@@ -234,4 +236,27 @@ async fn a_machine_that_cannot_write_is_named_and_drops_the_old_key() {
         ))
         .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_on_a_connection_with_the_old_key_reaches_its_only_node() {
+    let (homes, old) = (Homes(TempDir::new().unwrap()), Keys::from(Key::generate()));
+    let desk = homes
+        .node("desk", &old)
+        .services("agents: false")
+        .start()
+        .await;
+    let laptop = homes.node("laptop", &old).services("agents: false");
+    let laptop = laptop.seed(&desk).start().await;
+    let server = homes.node("server", &old).seed(&desk).start().await;
+    sleep(SETTLE_TIME).await;
+    wait_for_members(&[&desk, &laptop, &server]).await;
+    let assert_runs = async || {
+        let token = homes.keys("desk").sign_token("app", [Scope::Run]).unwrap();
+        let answer = run_with_headers(&desk, "echo", "s", "hi", bearer(&token)).await;
+        assert_eq!(answer.status, 200, "{}", answer.detail());
+    };
+    assert_runs().await;
+    homes.remove_laptop(&desk).await.unwrap();
+    assert_runs().await;
 }
