@@ -246,7 +246,8 @@ def a_mesh_is_not_left_by_mistake(home):
 
 
 def expect(text, part):
-    assert part in text, f"{part!r} is not in:\n{text}"
+    """Ignores where a narrow terminal has broken the lines."""
+    assert " ".join(part.split()) in " ".join(text.split()), f"{part!r} is not in:\n{text}"
 
 
 @case
@@ -302,6 +303,8 @@ def a_node_names_its_settings(home):
     mac, code = home.invite()
     for text in [mac.text, home.ctl("mac", "status")]:
         expect(text, f"Settings  {sources('mac')}")
+    narrow, _ = home.type("mac", "stty rows 24 cols 60; ./astromeshctl status", "Load")
+    assert re.search(r"\n +agents in /", narrow.text), narrow.text
     doctor = home.ctl("mac", "doctor")
     expect(doctor, sources("mac"))
     expect(doctor, "nothing is ignored")

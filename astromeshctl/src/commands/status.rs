@@ -4,7 +4,7 @@ use crate::commands::mesh::status::{self as mesh_status, node_count};
 use crate::context::{Context, DEFAULT_TIMEOUT};
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use crate::terminal::health::count_lines;
-use crate::terminal::text::warnings;
+use crate::terminal::text::{settings_lines, warnings};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::error::ClientError;
 use astromesh_core::api::{MeshHealth, SystemStatus};
@@ -71,7 +71,7 @@ fn render_without_mesh(
             age(node.uptime_seconds)
         ),
     ];
-    lines.extend(node.settings_line());
+    lines.extend(settings_lines(node));
     lines.push(format!("Load      {running} running"));
     if !health.services.is_empty() {
         lines.extend(count_lines(&summarize(health)));

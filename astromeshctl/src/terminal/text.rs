@@ -4,7 +4,7 @@ use crate::terminal::terminal_width;
 use anstyle::{AnsiColor, Style};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::problems;
-use astromesh_core::api::{MemberState, Problem, Severity, SystemStatus};
+use astromesh_core::api::{MemberState, NodeStatus, Problem, Severity, SystemStatus};
 use astromesh_core::text::{excerpt, one_line};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -31,6 +31,15 @@ pub(crate) fn confirm(question: &str) -> bool {
 /// Adds a style to text. It is removed when the text is printed, unless stdout is a terminal.
 pub(crate) fn styled(style: Style, text: &str) -> String {
     format!("{style}{text}{style:#}")
+}
+
+/// Says where a node has its settings. If the terminal is too narrow for both paths, the folder of the agents gets its own line.
+pub(crate) fn settings_lines(node: &NodeStatus) -> Option<String> {
+    let line = node.settings_line()?;
+    if terminal_width().is_some_and(|width| line.chars().count() > width) {
+        return Some(line.replacen("; agents in ", ";\n          agents in ", 1));
+    }
+    Some(line)
 }
 
 /// Returns a line for each problem, with its cause and what happens next.

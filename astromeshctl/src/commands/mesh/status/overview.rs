@@ -1,6 +1,7 @@
 //! The output of `mesh status`: a summary, then a line for each problem.
 
 use crate::terminal::health::count_lines;
+use crate::terminal::text::settings_lines;
 use astromesh_core::api::{LeaderStatus, MemberStatus, MeshStatus, NodeStatus, SystemStatus};
 use astromesh_core::report::mesh_summary::{age, count, has_load, tally};
 use astromesh_core::text::one_line;
@@ -14,7 +15,7 @@ pub(super) fn render(status: &SystemStatus, mesh: &MeshStatus, warnings: Vec<Str
         format!("Leader    {leader}"),
         format!("Here      {}", here(node, mesh)),
     ];
-    lines.extend(node.settings_line());
+    lines.extend(settings_lines(node));
     lines.push(format!(
         "Load      {} running",
         count(running(mesh), "request")
