@@ -147,7 +147,8 @@ async fn a_model_that_cannot_see_gives_its_reason_and_the_chat_goes_on() {
         let next = user(&[text("When does it open?")]);
         let (status, body) = node.chat("ana", &[photo, next]).await;
         assert_eq!(status, 200, "{body}");
-        let seen = node.seen()[0]["content"].as_str().unwrap().to_owned();
+        assert_eq!(node.seen()[0]["content"], "What is this?\n[picture]");
+        let seen = node.seen()[2]["content"].as_str().unwrap().to_owned();
         assert!(
             seen.contains("[picture]") && seen.contains("not available"),
             "{seen}"
