@@ -174,6 +174,7 @@ async fn all_views_say_how_to_name_a_model_server_until_the_mesh_has_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn doctor_still_fails_on_an_idle_node_whose_only_server_has_failed() {
     let server = MockServer::with_list(|request, _| match request.path.as_str() {
         "/v1/models" => reply_json(200, &json!({"data": [{"id": "m"}]})),

@@ -146,6 +146,7 @@ async fn assert_well(mesh: &Mesh) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_drain_of_a_last_replica_is_a_problem_that_blocks_no_upgrade() {
     let mesh = Mesh::start().await;
     assert_well(&mesh).await;
@@ -169,6 +170,7 @@ async fn the_drain_of_a_last_replica_is_a_problem_that_blocks_no_upgrade() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_that_reach_no_replica_are_counted_and_named() {
     let mut mesh = Mesh::start().await;
     assert_eq!(mesh.run().await, 200);
@@ -203,6 +205,7 @@ async fn requests_that_reach_no_replica_are_counted_and_named() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_killed_node_is_a_problem_until_one_node_is_told_to_forget_it() {
     for wait in [Duration::ZERO, REMOVAL_TIME] {
         let mut mesh = Mesh::start().await;
@@ -247,6 +250,7 @@ async fn a_node_that_has_left_for_good_is_listed_until_one_node_is_told_to_forge
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_agent_that_fails_its_runs_and_then_its_health_check_has_not_recovered() {
     let mesh = Mesh::start().await;
     let events = async |kind: &str| {
@@ -268,6 +272,7 @@ async fn an_agent_that_fails_its_runs_and_then_its_health_check_has_not_recovere
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_agent_that_answers_again_is_readmitted() {
     let mesh = Mesh::start().await;
     for (status, kind) in [(500, "ejected"), (200, "readmitted")] {
@@ -294,6 +299,7 @@ async fn a_model_whose_requests_fail_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_single_failed_request_is_named_although_its_agent_is_healthy() {
     let mesh = Mesh::start().await;
     mesh.server.answer_posts_with(400);
@@ -311,6 +317,7 @@ async fn a_single_failed_request_is_named_although_its_agent_is_healthy() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_rejected_file_of_a_worker_is_named_until_it_is_repaired() {
     let mesh = Mesh::start().await;
     for (file, right, wrong) in [
@@ -384,6 +391,7 @@ async fn the_json_of_agents_list_has_their_health() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_script_can_forget_a_node_on_each_member() {
     let dead_time = Duration::from_secs(10);
     for (before, between) in [

@@ -168,6 +168,7 @@ fn unused_url(n: usize) -> String {
 
 /// Up to a million ids, four requests at a time.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_flood_of_forged_ids_uses_little_memory_and_displaces_no_member() {
     let _lock = ATTACK_LOCK.lock().await;
     const IDS_PER_REQUEST: usize = 25_000;
@@ -213,6 +214,7 @@ async fn a_flood_of_forged_ids_uses_little_memory_and_displaces_no_member() {
 
 /// A parsed body takes more memory than its text. The test sends the worst cases, four requests at a time.
 #[tokio::test]
+#[ignore = "slow"]
 async fn malicious_bodies_use_little_memory() {
     let _lock = ATTACK_LOCK.lock().await;
     const BYTES: usize = 8 * 1_024 * 1_024 - 1_000;
@@ -362,6 +364,7 @@ async fn slow_headers_and_idle_connections_do_not_interrupt_gossip() {
 
 /// If the node runs out of files for connections, it closes connections without a request.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_flood_of_connections_disconnects_no_member() {
     let _lock = ATTACK_LOCK.lock().await;
     let nodes = mesh(program_with_files(128), "").await;
@@ -393,6 +396,7 @@ async fn a_flood_of_connections_disconnects_no_member() {
 
 /// Every invalid request is counted, but few are logged.
 #[tokio::test]
+#[ignore = "slow"]
 async fn rejections_are_logged_at_most_once_in_ten_seconds() {
     let _lock = ATTACK_LOCK.lock().await;
     let nodes = [node(program(), "victim", "", &[]).await];

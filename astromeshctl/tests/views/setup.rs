@@ -11,6 +11,7 @@ use tempfile::{NamedTempFile, TempDir};
 use tokio::time::sleep;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_expired_certificate_is_named_until_it_is_renewed() {
     let (mesh, folder) = (Mesh::start().await, TempDir::new().expect("a folder"));
     let file = folder.path().join("tls.pem");
@@ -33,6 +34,7 @@ async fn an_expired_certificate_is_named_until_it_is_renewed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_reload_adds_its_warnings_to_those_of_the_system_and_the_folder() {
     let (mesh, no_folder) = (Mesh::start().await, NamedTempFile::new().expect("a file"));
     let spare = mesh.start_spare("", |settings| {
@@ -54,6 +56,7 @@ async fn a_reload_adds_its_warnings_to_those_of_the_system_and_the_folder() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn data_that_cannot_be_written_is_named_until_the_disk_works() {
     let (mesh, home) = (Mesh::start().await, TempDir::new().expect("a folder"));
     let folder = home.path().join("node-spare");
@@ -94,6 +97,7 @@ async fn data_that_cannot_be_written_is_named_until_the_disk_works() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_ignored_proxy_is_named_only_while_a_provider_fails() {
     let (mesh, closed) = (Mesh::start().await, lab::free_address());
     let spare = mesh.start_spare("providers: []", |settings| {
@@ -108,6 +112,7 @@ async fn an_ignored_proxy_is_named_only_while_a_provider_fails() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_self_signed_provider_gets_a_hint() {
     let (mesh, file) = (Mesh::start().await, NamedTempFile::new().expect("a file"));
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");

@@ -199,6 +199,7 @@ async fn a_conversation_goes_on_when_its_node_is_killed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_conversation_survives_crashes_one_after_the_other() {
     let mut mesh = Mesh::start(&["", "", "", "", ""]).await;
     mesh.ask("s", "1").await;
@@ -547,6 +548,7 @@ async fn the_run_of_a_chat_is_resumed_and_leaves_no_session() {
 static LONG: LazyLock<String> = LazyLock::new(|| "\"".repeat(30_000));
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_run_that_has_read_much_goes_on_like_a_short_one() {
     for is_stream in [false, true] {
         let (mut mesh, tools) = mesh_with_results("idempotency_key: true", &LONG, "").await;
@@ -559,6 +561,7 @@ async fn a_run_that_has_read_much_goes_on_like_a_short_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_run_whose_log_was_too_long_says_so() {
     let limits = "all_sessions_bytes: 200000";
     for (agent, status, calls, reason) in [

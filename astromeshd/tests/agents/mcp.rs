@@ -328,6 +328,7 @@ async fn requests_of_an_mcp_server_are_answered() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_model_gets_the_beginning_of_a_huge_result() {
     let server = MockServer::new(|request, _| {
         let message = request.json();

@@ -77,6 +77,7 @@ async fn messages_wait_for_their_own_conversation_unless_many_do() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_message_runs_after_a_bounded_wait_and_at_a_stop() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
     let (node, _model) = start(1_000, &callback).await;

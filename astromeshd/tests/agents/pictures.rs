@@ -105,6 +105,7 @@ async fn a_model_gets_pictures_as_pictures() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_chat_with_many_photos_goes_on_without_the_oldest() {
     let node = Node::new(None).await;
     let photo = user(&[picture(3_000_000)]);

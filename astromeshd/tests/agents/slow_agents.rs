@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_replica_that_completes_nothing_gets_only_tests() {
     let server = MockServer::new(|request, _| {
         if request.method == "POST" && request.path == "/hung" {

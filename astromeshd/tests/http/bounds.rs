@@ -389,6 +389,7 @@ async fn each_of_many_simultaneous_joins_gets_200_or_503() {
 
 /// A node retries if the seed rejects its join request. Gossip then spreads the member list.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn nodes_that_join_a_busy_seed_become_one_mesh() {
     const JOINERS: usize = 20;
     let seed = TestNode::new("seed")

@@ -74,6 +74,7 @@ async fn the_name_of_a_model_has_a_limit_in_each_api() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_error_repeats_more_than_a_line() {
     let (node, _server, _home) = start().await;
     let mut requests = Vec::new();

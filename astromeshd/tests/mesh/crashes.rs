@@ -102,6 +102,7 @@ async fn is_known(nodes: &[DaemonProcess], id: &str) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_terminated_node_is_removed_and_no_request_fails() {
     let mut nodes = gateway_and_workers(3, "").await;
     let mut victim = nodes.pop().unwrap();

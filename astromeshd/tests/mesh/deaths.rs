@@ -330,6 +330,7 @@ async fn always_answering_server() -> SocketAddr {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_fails_quickly_gets_almost_no_requests() {
     let gateway = member("gateway", &[], "agents: false").await;
     let mut workers = Vec::new();

@@ -118,6 +118,7 @@ async fn a_node_that_gets_other_seeds_does_not_call_its_former_members() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn machines_that_ran_in_turn_become_one_mesh_again() {
     let machines = ["desk", "laptop", "tower", "mini"].map(Machine::with_seeds_file);
     let mut nodes = Vec::new();

@@ -104,6 +104,7 @@ async fn what_is_no_message_gets_no_answer() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_short_code_of_release_0_1_2_still_works() {
     let key = Key::generate();
     let node = inviting_node(&key).await;

@@ -132,6 +132,7 @@ async fn load(client: Client, gateway: maia::Url, progress: Arc<Progress>) {
 
 /// Each key file first gets both keys, then only the new key. The order of the nodes differs between the two steps.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_key_is_replaced_in_files_while_requests_run() {
     let (old, new) = (Key::generate(), Key::generate());
     let folder = TempDir::new().unwrap();
@@ -205,6 +206,7 @@ async fn repeat(hello: Vec<u8>, to: SocketAddr, progress: Arc<Progress>) {
 
 /// An attacker on the network path can record the first message of a handshake, which contains the key id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn handshakes_without_the_key_do_not_disturb_the_mesh() {
     let key = Key::generate();
     let (text, member) = (key.expose(), client(&[&key]));

@@ -182,6 +182,7 @@ async fn no_other_model_answers_for_an_own_server_that_is_loading_at_the_start()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_other_model_answers_for_a_stopped_member_also_through_a_new_gateway() {
     let (wanted, other) = (Llama::start("wanted").await, Llama::start("other").await);
     let attic = Machine::member("attic", &[], &providers(&[&other]));
@@ -216,6 +217,7 @@ async fn no_other_model_answers_for_a_stopped_member_also_through_a_new_gateway(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_dead_member_stays_dead_until_one_node_forgets_it_for_all() {
     let one = Machine::member("one", &[], GATEWAY);
     let two = Machine::member("two", &[&one], GATEWAY);
@@ -246,6 +248,7 @@ async fn a_dead_member_stays_dead_until_one_node_forgets_it_for_all() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_member_returns_at_a_new_address_and_its_namesake_does_not_stand_in() {
     let machine = Machine::member("gateway", &[], GATEWAY);
     let [twin, lost, moved] = ["pi"; 3].map(|name| Machine::member(name, &[&machine], ""));

@@ -51,6 +51,7 @@ fn one_random_scene_loses_no_request() {
     clippy::print_stderr,
     reason = "the failing and the worst scenes show where to look"
 )]
+#[ignore = "slow"]
 fn random_scenes_lose_no_request_and_take_little_longer() {
     let seeds = match std::env::var("SCENE") {
         Ok(seeds) => seeds

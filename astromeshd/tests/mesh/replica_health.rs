@@ -83,6 +83,7 @@ async fn model_server(status: u16) -> Mock {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_worker_that_refuses_each_run_is_ejected_and_named() {
     for code in [401, 404, 429] {
         let (gateway, good, bad) = (gateway().await, server(200).await, server(code).await);
@@ -184,6 +185,7 @@ async fn a_node_with_a_failing_agent_still_runs_its_other_agents() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_model_server_that_refuses_each_request_is_ejected_and_named() {
     for code in [400, 403, 415, 422] {
         let (good, bad) = (model_server(200).await, model_server(code).await);

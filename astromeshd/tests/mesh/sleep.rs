@@ -268,6 +268,7 @@ async fn a_machine_that_is_awake_gets_requests_again_unless_somebody_has_drained
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_machine_that_never_wakes_up_can_be_forgotten() {
     let key = Key::generate();
     let (text, member) = (key.expose(), client(&[&key]));

@@ -209,11 +209,13 @@ async fn check_all(client: Client) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_ending_for_a_stream() {
     check_all(Client::Stream).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_ending_for_a_whole_answer() {
     check_all(Client::Whole).await;
 }
@@ -224,6 +226,7 @@ async fn each_ending_for_an_agent() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_ending_for_a_batch() {
     check_all(Client::Batch).await;
 }

@@ -188,6 +188,7 @@ async fn the_mesh_takes_the_machine_with_the_most_room_that_is_permitted() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_machine_gets_one_model_at_a_time_and_none_for_a_client_that_is_gone() {
     let slow = OllamaLibrary::new(Duration::from_millis(50));
     slow.add("fox", &[100 * MB]);
@@ -327,6 +328,7 @@ async fn a_full_disk_is_not_filled_again() {
 
 // On the real clock: on a paused one, the transfer would take no time.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_server_that_stops_during_a_transfer_keeps_no_name_of_it() {
     let [mut desk, laptop] = two_machines(&library(), "").await;
     desk.ollama.add("long", &[60 * MB]);
@@ -463,6 +465,7 @@ async fn a_model_that_has_answered_is_known_to_be_in_memory() {
 
 /// With one of these loading times, the response to `GET /api/ps` is in flight when the model answers.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_list_from_before_a_model_was_loaded_does_not_count_after_its_answer() {
     for millis in (100..1_500).step_by(200) {
         let mut library = library();

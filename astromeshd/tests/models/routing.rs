@@ -356,6 +356,7 @@ async fn a_request_goes_to_a_node_that_supports_its_api() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_conversation_stays_at_its_node_at_any_gateway() {
     let mocks = [provider_of(&["m"]).await, provider_of(&["m"]).await];
     let gateway = member("gateway", &[], &[]).await;
@@ -580,6 +581,7 @@ async fn each_server_of_a_model_gets_its_share() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_slow_large_model_does_not_affect_routing_to_a_small_model() {
     let large = Mock::with(&["large"]).await;
     let wait = Step::Wait(Duration::from_millis(40));

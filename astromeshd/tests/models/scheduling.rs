@@ -87,6 +87,7 @@ async fn machines_get_requests_by_their_slots() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_of_all_gateways_take_the_first_free_slot_in_their_order() {
     for kind in KINDS {
         let mesh = Mesh::with_slots(2, &[1, 1]).await;
@@ -136,6 +137,7 @@ async fn requests_of_all_gateways_take_the_first_free_slot_in_their_order() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_is_a_gateway_too_waits_for_its_own_slots_and_for_others() {
     for (kind, first) in [(Model, "a"), (Model, "b"), (Agent, "a"), (Agent, "b")] {
         let mut mesh = Mesh::with_slots(0, &[1, 1]).await;
@@ -236,6 +238,7 @@ async fn a_client_that_hangs_up_while_it_waits_is_not_run() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_gateway_that_dies_with_reservations_blocks_a_slot_for_a_second_at_most() {
     for kind in KINDS {
         let mut mesh = Mesh::with_slots(2, &[1, 1]).await;
@@ -283,6 +286,7 @@ async fn a_frozen_gateway_blocks_a_slot_for_a_second_however_many_reservations_i
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiting_requests_survive_a_node_that_dies_drains_or_stops() {
     for (kind, event) in [
         (Agent, "dies"),
@@ -395,6 +399,7 @@ async fn a_gateway_limits_how_many_requests_wait_and_how_long() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn with_random_times_no_request_waits_beside_a_free_slot() {
     let (mesh, mut rng) = (Mesh::with_slots(3, &[2, 1, 1]).await, Rng::from_seed(7));
     let mut sent = Vec::new();

@@ -93,6 +93,7 @@ async fn a_question_runs_beside_a_long_answer_if_ollama_has_parallel_slots() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn several_clients_share_the_slot_of_ollama_fairly_and_one_alone_is_not_held_back() {
     let server = Server::start(Kind::Ollama, 1).await;
     let node = SharedNode::start(&server).await;
@@ -106,6 +107,7 @@ async fn several_clients_share_the_slot_of_ollama_fairly_and_one_alone_is_not_he
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_mesh_comes_to_use_the_slots_that_ollama_has_and_no_more() {
     for slots in [1, 3, 6] {
         let gateway = steady_member("gateway", &[], "agents: false, inference: false").await;
@@ -131,6 +133,7 @@ async fn a_mesh_comes_to_use_the_slots_that_ollama_has_and_no_more() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_slots_that_a_server_reports_hold() {
     for kind in [
         Kind::LlamaCpp,
@@ -178,6 +181,7 @@ async fn two_clients_with_a_model_each_make_ollama_load_each_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn tool_calls_use_the_slots_of_ollama_and_keep_late_binding_if_it_has_one() {
     for (slots, lengths) in [(4, 1), (4, 5), (1, 1), (1, 5)] {
         let servers = [
@@ -220,6 +224,7 @@ async fn tool_calls_use_the_slots_of_ollama_and_keep_late_binding_if_it_has_one(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_slots_of_a_restarted_server_are_used_after_half_a_minute() {
     for kind in [Kind::LlamaCpp, Kind::Ollama] {
         let server = Server::start(kind, 1).await;

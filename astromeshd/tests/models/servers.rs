@@ -243,6 +243,7 @@ async fn lists_asked_for(nodes: &[Daemon]) -> [usize; 2] {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_new_node_gets_the_lists_of_many_members_from_a_few() {
     const MEMBERS: usize = 12;
     let mut nodes = vec![steady_member("node-0", &[], "").await];

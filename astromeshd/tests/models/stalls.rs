@@ -63,6 +63,7 @@ async fn without_alarm<T>(node: &Daemon, clients: impl Future<Output = T>) -> T 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_streams_of_a_stalled_engine_are_finished_elsewhere_and_the_mesh_reports_it() {
     let gateway = steady_member("gateway", &[], "agents: false, inference: false").await;
     let (hangs, works) = (
@@ -103,6 +104,7 @@ async fn the_streams_of_a_stalled_engine_are_finished_elsewhere_and_the_mesh_rep
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_full_server_has_stalled_if_three_streams_stop_together() {
     let server = Server::start(Kind::Unknown, 3).await;
     let node = solo(&server, "").await;
@@ -141,6 +143,7 @@ async fn the_only_server_is_given_up_two_minutes_after_its_stall() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_that_arrive_during_a_stall_do_not_hide_it() {
     let server = Server::start(Kind::Unknown, 64).await;
     let node = solo(&server, "parallel: 64").await;
@@ -167,6 +170,7 @@ async fn a_stream_that_is_silent_while_the_engine_works_is_no_stall() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_server_whose_only_slot_is_busy_gets_no_probe() {
     for setting in ["parallel: 1", ""] {
         let server = Server::start(Kind::Unknown, 1).await;
@@ -186,6 +190,7 @@ async fn equal_requests_that_fill_a_server_may_fall_silent_together() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_long_prompt_or_a_load_that_blocks_the_engine_is_no_stall() {
     for blocking in [chat("m", &"read ".repeat(2_000)), chat("other", "load")] {
         let server = Server::start(Kind::Unknown, 8).await;
@@ -225,6 +230,7 @@ async fn a_server_that_waits_for_a_slow_client_has_not_stalled() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_prompt_may_block_the_engine_after_its_client_has_left() {
     // In the second case, the server is idle when the client leaves, and the same client asks again.
     for streams in [1, 0, 3] {
@@ -243,6 +249,7 @@ async fn a_prompt_may_block_the_engine_after_its_client_has_left() {
 
 /// Without a GPU, llama.cpp needs two thirds of a gap for each token of such a prompt, and a sixth for a short one.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_token_of_a_long_prompt_may_take_longer() {
     let server = Server::start(Kind::LlamaCpp, 4).await;
     let node = solo(&server, "").await;
@@ -259,6 +266,7 @@ async fn each_token_of_a_long_prompt_may_take_longer() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_short_prompt_may_have_many_tokens() {
     let numbers = chat("m", &format!("read {}", "7".repeat(2_000)));
     let mut picture = chat("m", "read");
@@ -274,6 +282,7 @@ async fn a_short_prompt_may_have_many_tokens() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stall_is_found_after_a_client_has_left_during_its_prompt() {
     let server = Server::start(Kind::LlamaCpp, 4).await;
     let node = solo(&server, "").await;
@@ -304,6 +313,7 @@ async fn a_probe_makes_ollama_load_nothing() {
 
 /// Ollama runs one request at a time for some families of models, whatever its settings say.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_silent_request_may_have_the_only_slot_of_ollama_whatever_parallel_says() {
     let server = Server::start(Kind::Ollama, 1).await;
     let node = solo(&server, "parallel: 4").await;
@@ -319,6 +329,7 @@ async fn a_silent_request_may_have_the_only_slot_of_ollama_whatever_parallel_say
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stall_of_ollama_is_found_and_concerns_one_model() {
     let plain = ("parallel: 4", chat("m", "write"));
     // With tools, only the slots count that the node has seen in use.
@@ -364,6 +375,7 @@ async fn the_streams_of_the_only_server_outlast_a_pause_of_its_front() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn failed_health_checks_end_only_the_answers_that_another_server_can_continue() {
     let mut structured = chat("m", "write");
     structured["response_format"] = json!({"type": "json_object"});

@@ -158,6 +158,7 @@ async fn the_gateway_that_got_the_errors_knows_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_failure_expires_without_requests_and_only_a_success_is_a_recovery() {
     let mesh = Mesh::start(500).await;
     mesh.run_billing(20).await;

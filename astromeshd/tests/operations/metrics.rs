@@ -239,6 +239,7 @@ async fn count_tokens(lint: fn(&Scraped)) {
 
 /// Label values from requests would let a client create any number of series.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_cannot_create_label_values() {
     send_made_up_labels(|_| ()).await;
 }

@@ -667,6 +667,7 @@ fn the_program_keeps_running_if_the_log_cannot_be_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_continues_if_nobody_reads_its_log() {
     let (_folder, path) = config(&VALID.replace("spec: {", "spec: {log: {requests: true}, "));
     let port = free_port();

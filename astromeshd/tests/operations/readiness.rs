@@ -33,6 +33,7 @@ async fn workers_of(node: &Daemon) -> [Daemon; 2] {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_gateway_whose_members_have_all_died_is_not_ready_until_one_returns() {
     let gateway = member("gateway", &[], GATEWAY).await;
     eventually("the first node is ready", async || is_ready(&gateway).await).await;

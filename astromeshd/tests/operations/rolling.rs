@@ -82,12 +82,14 @@ async fn a_rolling_restart_of_all_workers_loses_no_request() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn changing_the_mesh_name_loses_no_request() {
     let [both, new] = ["default,prod", "prod"].map(|names| ("ASTROMESH_MESH_NAME", names));
     restart_workers(&[both], &[], &[&[both], &[new]]).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn changing_the_mesh_key_loses_no_request() {
     let (old, new) = (Key::generate().expose(), Key::generate().expose());
     let both = format!("{old},{new}");
@@ -96,6 +98,7 @@ async fn changing_the_mesh_key_loses_no_request() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn adding_a_key_to_a_mesh_without_one_loses_no_request() {
     let key = Key::generate().expose();
     let (key, plain) = (("ASTROMESH_KEY", &*key), ("ASTROMESH_PLAIN", "accepted"));

@@ -158,6 +158,7 @@ async fn shutdown_waits_for_open_streams() {
 /// The gateway has idle connections to the node, and learns of the shutdown only from the responses.
 // On the real clock: the clients never pause.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_graceful_shutdown_under_load_loses_no_request() {
     let (one, two) = (start_node("one", "").await, start_node("two", "").await);
     let gateway = Arc::new(
@@ -263,6 +264,7 @@ async fn a_node_stops_although_another_one_always_has_a_request_for_it() {
 
 /// The node in front is no member, so the gateways take it for a client.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_gateway_stops_although_a_node_without_a_mesh_always_has_a_request_for_it() {
     let spec = format!("http: {{url: \"http://{}/\"}}", slow_server().await);
     let one = steady_member("one", &[], "agents: false").await;

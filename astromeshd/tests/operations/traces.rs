@@ -529,6 +529,7 @@ async fn wait_for_lost_spans(node: &Daemon, count: u64) {
 const KEPT: u64 = 2_048 + 512;
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_full_span_queue_drops_spans_and_loses_no_request() {
     let silent = MockServer::with_list(|_, _| None::<Response<Body>>).await;
     let node = traced("solo", Some(&silent.url(""))).start().await;

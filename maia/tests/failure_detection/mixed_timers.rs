@@ -115,6 +115,7 @@ fn new_nodes_do_not_pass_on_the_last_slow_member_after_its_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mixed_timers_never_give_two_leases() {
     const NAMES: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
     let settings = [

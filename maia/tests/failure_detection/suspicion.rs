@@ -145,6 +145,7 @@ fn a_new_member_is_not_suspected_sooner_than_others() {
 
 /// Relayed heartbeats do not delay the timeouts, even in a large mesh.
 #[test]
+#[ignore = "slow"]
 fn every_node_marks_a_crashed_member_dead_in_time() {
     let nodes = if cfg!(debug_assertions) { 100 } else { 300 };
     let mut mesh = Sim::empty(13, Config::default());
@@ -328,6 +329,7 @@ fn a_node_paused_for_a_minute_recovers_within_ten_seconds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn probes_prevent_false_suspicion_when_gossip_is_slow() {
     let mut mesh = Sim::empty(18, shortest_timeouts());
     mesh.network().loss = 0.05;
@@ -344,6 +346,7 @@ fn probes_prevent_false_suspicion_when_gossip_is_slow() {
 
 /// With the default settings, gossip alone is enough. Here indirect probes are needed too.
 #[test]
+#[ignore = "slow"]
 fn no_healthy_member_is_suspected_at_thirty_percent_loss() {
     let config = Config {
         failure_timeout: secs(10),

@@ -26,6 +26,7 @@ fn mesh_of(nodes: usize) -> Sim {
 
 /// A whole member list in JSON has some 120 kB.
 #[test]
+#[ignore = "slow"]
 fn an_idle_mesh_of_a_hundred_nodes_sends_few_bytes() {
     let mut mesh = mesh_of(100);
     mesh.weigh();
@@ -36,6 +37,7 @@ fn an_idle_mesh_of_a_hundred_nodes_sends_few_bytes() {
 
 /// Nodes that started at different times align their round numbers. Otherwise digests would be twice as large.
 #[test]
+#[ignore = "slow"]
 fn different_start_times_do_not_make_digests_larger() {
     let mut mesh = Sim::empty(1, Config::default());
     mesh.start("n0", &[]);

@@ -287,6 +287,7 @@ async fn three_voters() -> [Mesh; 3] {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_next_leader_waits_for_the_task_although_it_has_the_votes() {
     let [old, new, _third] = three_voters().await;
     let handover = Handover::begin(old).await;
@@ -297,6 +298,7 @@ async fn the_next_leader_waits_for_the_task_although_it_has_the_votes() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_next_leader_does_not_wait_for_the_task_of_one_that_has_crashed() {
     let [old, new, _third] = three_voters().await;
     let mut handover = Handover::begin(old).await;

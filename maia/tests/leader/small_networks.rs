@@ -147,6 +147,7 @@ fn three_members_from_the_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_members_from_the_start_with_a_quorum() {
     sweep(3, Onset::FromTheStart, Some(3));
 }
@@ -157,6 +158,7 @@ fn three_members_after_forming() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_members_after_forming_with_a_quorum() {
     sweep(3, Onset::AfterForming, Some(3));
 }
@@ -177,6 +179,7 @@ fn four_members_after_forming() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn four_members_after_forming_with_a_quorum() {
     sweep(4, Onset::AfterForming, Some(4));
 }

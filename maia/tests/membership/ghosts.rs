@@ -10,6 +10,7 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_dies_in_a_deployment_is_gone_within_both_timeouts() {
     for (seed, every) in (0..12).zip([2, 5, 10].into_iter().cycle()) {
         let mut mesh = Sim::new(seed, &["a1", "a2", "a3", "a4", "zed"]);

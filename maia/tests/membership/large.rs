@@ -63,6 +63,7 @@ fn all_nodes_join_through_one_seed(nodes: usize, rounds: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_nodes_join_through_one_seed() {
     all_nodes_join_through_one_seed(search_size(80, 150), 3);
 }

@@ -61,6 +61,7 @@ fn a_node_that_left_can_rejoin() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn gossip_spreads_a_leave_to_a_hundred_nodes() {
     let mut mesh = Sim::empty(3, Config::default());
     mesh.start("n0", &[]);

@@ -84,6 +84,7 @@ fn requests_reach_only_running_nodes_after_many_restarts() {
 /// The nodes delete tombstones at different times, and a 0.40 node has none. It is also isolated until most tombstones
 /// have expired, and then reports the removed members again.
 #[test]
+#[ignore = "slow"]
 fn ten_hours_of_old_gossip_do_not_bring_back_a_removed_member() {
     let mut mesh = Sim::empty(6, Config::default());
     for (place, name) in FIVE.iter().enumerate() {

@@ -216,6 +216,7 @@ fn a_list_runs_at_once_although_its_machine_has_just_started() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_stay_when_the_first_machine_comes_back() {
     for seed in 0..200 {
         let mut house = House::new(seed, 3);

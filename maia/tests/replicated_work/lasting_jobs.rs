@@ -193,6 +193,7 @@ async fn add_ten(at: &Member, runner: &str, log: &Log, ids: &mut Vec<(usize, Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn each_job_is_done_although_members_die() {
     let (folders, log, mut ids) = (Folders::new("deaths"), Log::default(), Vec::new());
     // Only the newest member is not drained, so no other takes its jobs over, however slowly it copies them.

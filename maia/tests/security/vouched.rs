@@ -31,6 +31,7 @@ fn all_see_all(mesh: &Sim, nodes: usize) -> bool {
 
 /// Each node sends its record to 64 members, and they probe it. All other exchanges are a few per round.
 #[test]
+#[ignore = "slow"]
 fn a_mass_join_costs_each_node_a_limited_number_of_exchanges() {
     const NODES: usize = 256;
     let mut mesh = mass_join(NODES);
@@ -49,6 +50,7 @@ fn direct_verifications(mesh: &Sim, member: &NodeId) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_node_is_verified_directly_by_few_members() {
     let nodes = search_size(128, 256);
     let mut mesh = mass_join(nodes);

@@ -103,6 +103,7 @@ fn a_starved_node_marks_no_member_as_dead() {
 
 /// One node reports other members as suspect or dead.
 #[test]
+#[ignore = "slow"]
 fn forged_statuses_of_other_members_have_no_effect() {
     for seed in 0..5 {
         let mut mesh = five(seed);

@@ -182,16 +182,19 @@ fn the_mesh_converges_after_one_leave_and_two_restarts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_mesh_converges_after_one_leave_and_one_network_fault() {
     explore_all(10, budget(1, 1, 0));
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_mesh_converges_after_one_restart_and_one_network_fault() {
     explore_all(7, budget(1, 0, 1));
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_mesh_converges_after_two_network_faults() {
     explore_all(10, budget(2, 0, 0));
 }

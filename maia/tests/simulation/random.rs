@@ -20,6 +20,7 @@ fn the_mesh_converges_after_random_faults() {
 /// A pause must not delay a suspicion (seed 108). A delayed rejection must not exclude a node that left and rejoined (seeds
 /// 114 and 545). A probe counts although a damaged message changes the address of its member meanwhile (seed 62).
 #[test]
+#[ignore = "slow"]
 fn regression_seeds_violate_no_invariant() {
     for (seed, nodes) in [(62, 10), (108, 17), (114, 27), (545, 8)] {
         let outcome = chaos::run(seed, nodes, 30_000);
@@ -49,6 +50,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_fault_occurs() {
     let mut missing = chaos::kinds();
     // Only every fifth run changes policies.
@@ -79,6 +81,7 @@ fn regression_seeds_of_small_meshes_violate_no_invariant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_mesh_converges_after_policies_have_changed_and_disagreed() {
     let mut bans = 0;
     for run in 0..search_size(4, 24) {

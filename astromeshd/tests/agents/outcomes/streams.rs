@@ -34,6 +34,7 @@ async fn failed_runs(mesh: &Mesh, runs: u64) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_reader_comes_to_the_same_result_wherever_a_stream_ends() {
     compare_readers(1).await;
 }

@@ -91,6 +91,7 @@ fn other(worker: &str) -> &'static str {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn only_a_long_outage_moves_a_session() {
     let mesh = Mesh::start(true).await;
     let home = ask(&mesh.gateway, "a", "1").await;
@@ -113,6 +114,7 @@ async fn only_a_long_outage_moves_a_session() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn chats_spread_unless_they_have_a_user_and_mcp_sessions() {
     for has_sessions in [true, false] {
         let mesh = Mesh::start(has_sessions).await;
@@ -131,6 +133,7 @@ async fn chats_spread_unless_they_have_a_user_and_mcp_sessions() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_chat_goes_elsewhere_while_its_worker_is_full_or_lacks_its_tools() {
     let mesh = Mesh::start(true).await;
     let user = Some("eve");

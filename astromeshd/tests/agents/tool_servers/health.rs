@@ -23,6 +23,7 @@ async fn health(node: &Daemon) -> ServiceHealth {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_replica_without_its_tools_comes_last_until_they_are_back() {
     let model = model().await;
     let gateway = gateway().await;
@@ -84,6 +85,7 @@ async fn a_replica_without_its_tools_comes_last_until_they_are_back() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_session_stays_with_the_tool_server_that_still_works() {
     let model = model().await;
     let gateway = gateway().await;

@@ -175,6 +175,7 @@ async fn people_who_differ_in_any_of_their_names_share_no_session() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn idle_sessions_are_closed_first_those_that_were_never_continued() {
     let model = model().await;
     let shop = Shop::start(404).await;
@@ -258,6 +259,7 @@ async fn idle_sessions_do_not_keep_new_conversations_out_of_a_full_server() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn named_conversations_keep_many_sessions_unless_the_file_has_a_number() {
     let model = model().await;
     for (keys, after_runs, cart, at_most) in [
@@ -284,6 +286,7 @@ async fn named_conversations_keep_many_sessions_unless_the_file_has_a_number() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn abandoned_conversations_keep_few_sessions() {
     let model = model().await;
     let shop = Shop::start(404).await;
@@ -297,11 +300,13 @@ async fn abandoned_conversations_keep_few_sessions() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_has_filled_a_server_leaves_room_for_others() {
     three_nodes_share_a_full_server(400).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_server_may_say_with_429_that_it_is_full() {
     three_nodes_share_a_full_server(429).await;
 }

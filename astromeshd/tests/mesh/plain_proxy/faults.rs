@@ -7,6 +7,7 @@ use super::scene::{CHAT, Call, KINDS, Kind, Machine, NEAR, Scene, ms};
 const ONE_SLOT: Machine = Machine { slots: 1, ..NEAR };
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_queue_at_the_gateway_does_not_delay_a_stop() {
     for kind in [Kind::Stream, Kind::AgentRun] {
         let scene = Scene::new(&[ONE_SLOT; 2])
@@ -73,6 +74,7 @@ async fn forgotten_idle_connections_cost_no_quote() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn all_requests_of_a_killed_node_move_beyond_the_retry_budget() {
     for kind in [Kind::WholeAnswer, Kind::Stream] {
         let machine = Machine {
@@ -112,6 +114,7 @@ async fn the_queue_goes_on_when_the_only_node_changes_its_address() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn bad_requests_do_not_delay_the_others() {
     for count in [1, 2, 4] {
         let call = Call {

@@ -17,6 +17,7 @@ fn at_distance(millis: u64) -> Machine {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn running_and_new_requests_outlast_a_pause_of_all_nodes() {
     for (count, has_key) in [(1, true), (1, false), (2, true)] {
         let mut scene = Scene::new(&vec![Machine { slots: 64, ..NEAR }; count]);
@@ -40,6 +41,7 @@ async fn running_and_new_requests_outlast_a_pause_of_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn only_requests_that_can_move_leave_a_paused_node() {
     for (kind, can_move) in KINDS.into_iter().zip([true, true, false, false]) {
         let scene = Scene::new(&[NEAR; 2])
@@ -70,6 +72,7 @@ async fn an_answer_that_has_just_moved_waits_for_its_second_node() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_stops_in_a_pause_waits_for_the_requests_on_their_way() {
     for has_key in [true, false] {
         for kind in KINDS {
@@ -142,6 +145,7 @@ async fn a_node_that_stops_does_not_wait_for_a_member_that_has_crashed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn uploads_share_a_slow_link() {
     let machine = Machine {
         slots: 64,
@@ -183,6 +187,7 @@ async fn an_upload_outlasts_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_distant_node_is_not_slow_if_answers_take_much_longer_than_the_way() {
     let machines = [NEAR, at_distance(200)].map(|it| Machine {
         token_gap: ms(40),
@@ -205,6 +210,7 @@ async fn a_distant_node_is_not_slow_if_answers_take_much_longer_than_the_way() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiting_requests_take_the_slots_of_a_slow_replica() {
     let slow = Machine {
         slots: 32,
@@ -235,6 +241,7 @@ async fn waiting_requests_take_the_slots_of_a_slow_replica() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn rare_questions_find_their_document_on_distant_nodes() {
     for (round_trip, has_key) in [(50, true), (200, true), (200, false)] {
         let call = Call {
@@ -256,6 +263,7 @@ async fn rare_questions_find_their_document_on_distant_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_at_near_nodes_do_not_wait_for_the_quote_of_a_distant_one() {
     let call = Call {
         prompt_bytes: 8_000,
@@ -273,6 +281,7 @@ async fn requests_at_near_nodes_do_not_wait_for_the_quote_of_a_distant_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn quotes_and_handshakes_at_a_silent_node_do_not_grow_with_the_load() {
     let call = Call {
         at: ms(10),

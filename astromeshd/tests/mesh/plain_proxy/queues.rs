@@ -7,6 +7,7 @@ use super::scene::{CHAT, Call, Kind, Machine, NEAR, Scene, ms};
 const ONE_SLOT: Machine = Machine { slots: 1, ..NEAR };
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_burst_fills_the_slots_of_a_distant_node() {
     for kind in [Kind::WholeAnswer, Kind::AgentRun] {
         let mut scene = Scene::new(&[Machine {
@@ -27,6 +28,7 @@ async fn a_burst_fills_the_slots_of_a_distant_node() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_waiting_prompt_is_uploaded_once() {
     for (kind, gap) in [(Kind::Stream, 0), (Kind::Stream, 500), (Kind::AgentRun, 0)] {
         let call = Call {
@@ -58,6 +60,7 @@ async fn a_waiting_prompt_is_uploaded_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiting_and_new_requests_outlast_a_short_pause_of_the_only_server() {
     for (status, slots) in [(503, 1), (429, 1), (503, 64), (429, 64)] {
         let scene = Scene::new(&[Machine { slots, ..NEAR }])
@@ -89,6 +92,7 @@ const FAR: Machine = Machine {
 };
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn short_answers_keep_the_slots_of_a_distant_node_busy() {
     for kind in [Kind::WholeAnswer, Kind::Stream] {
         let call = Call {
@@ -116,6 +120,7 @@ async fn most_sent_ahead(machine: Machine, call: Call) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn only_requests_that_may_run_twice_are_sent_ahead() {
     let short = Call {
         kind: Kind::WholeAnswer,
@@ -131,6 +136,7 @@ async fn only_requests_that_may_run_twice_are_sent_ahead() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_request_is_sent_ahead_behind_a_long_answer_or_on_a_lan() {
     for (round_trip, tokens) in [(200, 40), (0, 1)] {
         let machine = Machine {

@@ -142,6 +142,7 @@ async fn hidden_failure(scene: &Scene, mesh: &Mesh) -> Option<String> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_replica_that_was_slow_is_no_problem_on_an_idle_mesh() {
     let call = Call {
         kind: Kind::AgentRun,

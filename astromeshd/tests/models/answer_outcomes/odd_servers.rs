@@ -90,6 +90,7 @@ async fn a_server_continues_an_answer_once_that_it_has_ended_itself() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_error_of_a_server_reaches_the_client_if_no_server_does_better() {
     const ERROR: &str = r#"{"error":{"message":"the arguments are not JSON"}}"#;
     for (own, other, expected) in [

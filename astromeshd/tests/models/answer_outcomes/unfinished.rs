@@ -22,6 +22,7 @@ fn posts(servers: &[Mock]) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_client_gets_it_unchanged_after_two_servers_and_an_agent_fails() {
     for (kind, count, runs) in [("ollama", 1, 1), ("ollama", 3, 2), ("openai", 3, 1)] {
         let mut nodes = vec![

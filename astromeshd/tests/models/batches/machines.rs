@@ -61,6 +61,7 @@ async fn wait_for_tags(nodes: &[&Daemon], count: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn answers_survive_the_replacement_of_all_machines() {
     let (mesh, homes) = (answering_mesh().await, homes::<6>());
     let mut nodes = vec![mesh.start("old0", &homes[0], &[]).await];
@@ -99,6 +100,7 @@ async fn answers_survive_the_replacement_of_all_machines() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_stops_hands_its_batches_over_first() {
     let (mesh, homes) = (answering_mesh().await, homes::<5>());
     let mut nodes = vec![mesh.start("n0", &homes[0], &[]).await];

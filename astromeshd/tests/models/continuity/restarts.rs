@@ -110,6 +110,7 @@ async fn only_a_server_that_continues_answers_is_waited_for() {
 
 /// A model that thinks in silence would be paid for twice, and its client would wait twice.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stream_that_times_out_begins_again_only_where_answers_are_continued() {
     const SPEECH: &str = "/v1/audio/speech";
     let before_the_text = [

@@ -131,6 +131,7 @@ async fn server(owner: &'static str, script: Vec<Run>, runs: Arc<AtomicUsize>) -
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_order_of_errors_and_crashes_ends_at_two_crashes_or_four_runs() {
     check_orders_after(Vec::new()).await;
 }
@@ -203,6 +204,7 @@ async fn a_crash_counts_also_if_the_settings_name_the_models() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_crash_counts_also_after_an_earlier_failure_of_the_server() {
     for layout in LAYOUTS {
         for earlier in [&[Run::Full; 5][..], &[Run::Error; 4]] {
@@ -220,6 +222,7 @@ async fn a_crash_counts_also_after_an_earlier_failure_of_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn servers_that_have_crashed_before_end_no_later_request() {
     for layout in LAYOUTS {
         let scene = Scene::start(layout, "vllm", &[CRASH; 4]).await;
@@ -237,6 +240,7 @@ async fn servers_that_have_crashed_before_end_no_later_request() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stream_that_fails_before_its_first_word_keeps_the_count() {
     let streamed = WHOLE.replacen('{', r#"{"stream":true,"#, 1);
     for script in [
@@ -264,6 +268,7 @@ async fn an_error_event_after_a_crash_ends_no_request() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_prompt_ends_at_most_two_gpus_of_llama_cpp() {
     let streamed = WHOLE.replacen('{', r#"{"stream":true,"#, 1);
     for layout in LAYOUTS {

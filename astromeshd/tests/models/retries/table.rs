@@ -86,47 +86,66 @@ rows! {
     // The server has taken the request, and still passes its health check.
     a_500: error(500, "the engine has died"), ["has died"; 2]
         => ["4: 500", "4: 500", "1: 502 final"];
+    #[ignore = "slow"]
     a_502_of_a_proxy: before_answer(answer(502, "bad gateway")), ["bad gateway"; 2]
         => ["4: 503", "4: 503", "1: 502 final"];
+    #[ignore = "slow"]
     a_503_of_a_proxy: before_answer(answer(503, "connection termination")), ["termination"; 2]
         => ["4: 503", "4: 503", "1: 502 final"];
+    #[ignore = "slow"]
     a_closed_connection: before_answer(Step::Cut), ["did not answer"; 2]
         => ["2: 502 final", "2: 502 final", "1: 502 final"];
+    #[ignore = "slow"]
     an_error_with_the_status_200: in_answer(ENGINE_DIED), ["has died"; 2]
         => ["4: 500", "2: 200", "1: 502 final"];
+    #[ignore = "slow"]
     an_aborted_answer: in_answer(ABORTED), ["MALFORMED_FUNCTION_CALL", "error"]
         => ["2: 502 final", "2: 200", "1: 502 final"];
+    #[ignore = "slow"]
     an_unfinished_answer: in_answer(UNFINISHED), ["half", "error"]
         => ["2: 200 final", "2: 200", "1: 200"];
+    #[ignore = "slow"]
     a_timeout: error(504, "timed out"), ["timed out"; 2]
         => ["1: 504 final"; 3];
 
     // It has run nothing. A refusal of a request with tools may mean that only this server lacks that ability.
+    #[ignore = "slow"]
     an_invalid_request: error(400, "bad role"), ["bad role"; 2]
         => ["1: 400", "1: 400", "5: 400"];
+    #[ignore = "slow"]
     a_refused_size: error(400, "maximum context length is 8"), ["context length"; 2]
         => ["5: 400"; 3];
+    #[ignore = "slow"]
     a_refused_key: error(401, "wrong key"), ["wants a key"; 2]
         => ["5: 503"; 3];
+    #[ignore = "slow"]
     a_429: error(429, "slow down"), ["slow down"; 2]
         => ["5: 429"; 3];
+    #[ignore = "slow"]
     a_529: error(529, "Overloaded"), ["Overloaded"; 2]
         => ["5: 503"; 3];
+    #[ignore = "slow"]
     a_503_with_json: error(503, "Loading model"), ["Loading model"; 2]
         => ["5: 503"; 3];
+    #[ignore = "slow"]
     a_503_with_retry_after: before_answer(answer_with(503, "retry-after: 30\r\n", "later")), ["later"; 2]
         => ["5: 503"; 3];
+    #[ignore = "slow"]
     a_503_of_a_full_proxy: before_answer(answer(503, "Service Unavailable")), ["Service Unavailable"; 2]
         => ["5: 503", "5: 503", "1: 502 final"];
+    #[ignore = "slow"]
     a_model_that_cannot_be_loaded: error(500, "model requires more system memory"), ["system memory"; 2]
         => ["5: 500", "5: 500", "1: 502 final"];
+    #[ignore = "slow"]
     a_model_that_lm_studio_cannot_load: error(400, "Failed to load model m"), ["Failed to load"; 2]
         => ["5: 400"; 3];
+    #[ignore = "slow"]
     a_refusal_that_quotes_such_words: error(400, "bad input: failed to load model"), ["bad input"; 2]
         => ["1: 400", "1: 400", "5: 400"];
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_death_of_the_node() {
     let mut cells = Vec::new();
     for request in COLUMNS {

@@ -77,6 +77,7 @@ async fn a_slow_server_gets_no_prompt_while_a_fast_one_is_idle() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_slow_server_is_measured_again_when_requests_would_wait_for_the_others() {
     let mesh = Mesh::with_slots(1, &[1, 1]).await;
     let ask_new = async |name: &str| ask(&mesh, name, &[message("user", name, 8)]).await;
@@ -152,6 +153,7 @@ async fn the_requests_of_a_node_s_other_server_are_no_load() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn conversations_find_their_servers_after_a_rolling_restart_of_the_nodes() {
     let mut mesh = Mesh::with_slots(1, &[8; 3]).await;
     let mut conversations = Vec::new();

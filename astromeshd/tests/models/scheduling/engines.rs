@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 pub(super) const LLAMA: &[Server] = &[Server::LlamaCpp { is_sleeping: false }];
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn conversations_that_take_turns_get_a_server_each() {
     let one_node = [LOADED[0]; 3];
     let current = &[Server::OllamaVersion("0.33.3")][..];

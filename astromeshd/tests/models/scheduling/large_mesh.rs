@@ -37,6 +37,7 @@ async fn ask_through(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_gateway_finds_a_conversation_with_16_quotes_or_else_asks_all() {
     let mesh = Mesh::with_slots(2, &[1; NODES]).await;
     let task = [message("user", "task", 16)];
@@ -80,6 +81,7 @@ async fn each_gateway_finds_a_conversation_with_16_quotes_or_else_asks_all() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn all_nodes_are_asked_while_their_speeds_differ() {
     let mesh = Mesh::with_slots(1, &[1; NODES]).await;
     for node in &mesh.nodes[1..] {

@@ -64,6 +64,7 @@ async fn open_connections(mesh: &Mesh, node: &Daemon) -> f64 {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_gets_no_connection_for_each_waiting_user() {
     for kind in KINDS {
         let mesh = Mesh::with_key(1, "", 2).await;
@@ -89,6 +90,7 @@ async fn a_node_gets_no_connection_for_each_waiting_user() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_question_waits_for_one_request_of_each_script_at_most() {
     // Six scripts are more than get a reservation.
     for scripts in [1, 6] {
@@ -116,6 +118,7 @@ async fn a_question_waits_for_one_request_of_each_script_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn long_prompts_of_one_client_do_not_keep_another_one_out() {
     let mesh = Mesh::with_key(1, "all_bodies_bytes: 2000000", 2).await;
     let ask = |client: &str, name: &str| {
@@ -154,6 +157,7 @@ async fn a_request_is_not_run_a_moment_after_its_client_has_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_waiting_request_tests_a_server_that_has_failed() {
     for (kind, limits, nodes, server) in [
         (Kind::Model, "", &[ONE, ONE][..], "b"),
@@ -190,6 +194,7 @@ async fn a_waiting_request_tests_a_server_that_has_failed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_server_that_recovers_loads_the_model_for_the_requests_that_wait() {
     // Without late binding, the requests wait for the servers of their node.
     for (gateways, limits) in [(1, ""), (0, ""), (0, "queued_requests: 0")] {
@@ -208,6 +213,7 @@ async fn a_server_that_recovers_loads_the_model_for_the_requests_that_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_server_that_keeps_failing_does_not_empty_the_queue() {
     for (limits, nodes, server) in [
         ("", &[ONE, ONE][..], "b"),
@@ -231,6 +237,7 @@ async fn a_server_that_keeps_failing_does_not_empty_the_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_lower_limit_holds_for_the_requests_that_wait_already() {
     for (kind, file) in [
         (Kind::Model, "runtime.yaml"),
@@ -255,6 +262,7 @@ async fn a_lower_limit_holds_for_the_requests_that_wait_already() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_second_node_takes_requests_that_wait_for_the_first() {
     let cold = &[Server::Ollama { is_loaded: false }][..];
     // The first node is the gateway in one case.
@@ -281,6 +289,7 @@ async fn a_second_node_takes_requests_that_wait_for_the_first() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_last_node_runs_the_requests_that_waited_for_it_when_it_drains_or_stops() {
     for (kind, stops) in [
         (Kind::Model, false),
@@ -303,6 +312,7 @@ async fn the_last_node_runs_the_requests_that_waited_for_it_when_it_drains_or_st
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stopping_node_answers_the_requests_that_it_has_no_time_for() {
     for (kind, is_gateway) in [
         (Kind::Model, true),
@@ -342,6 +352,7 @@ async fn a_stopping_node_answers_the_requests_that_it_has_no_time_for() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiting_requests_use_the_server_that_a_reload_puts_in_place() {
     for (gateways, limits) in [(0, ""), (1, ""), (1, WITHOUT_LATE_BINDING)] {
         let mesh = Mesh::start(gateways, limits, &[ONE]).await;

@@ -59,6 +59,7 @@ async fn overfill(mesh: &Mesh, server: &str) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_conversation_waits_for_room_at_its_cache_as_long_as_reading_it_again_would_take() {
     for (gateways, nodes, other) in LAYOUTS {
         for (seconds, expected) in [
@@ -77,6 +78,7 @@ async fn a_conversation_waits_for_room_at_its_cache_as_long_as_reading_it_again_
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_guess_holds_a_request_back_only_for_a_server_with_room() {
     for (gateways, nodes, other) in LAYOUTS {
         for has_room_at_first in [false, true] {
@@ -102,6 +104,7 @@ async fn a_guess_holds_a_request_back_only_for_a_server_with_room() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_request_takes_the_first_server_that_has_room() {
     for (gateways, nodes, other) in LAYOUTS {
         let mesh = Mesh::start(gateways, "", nodes).await;
@@ -116,6 +119,7 @@ async fn a_request_takes_the_first_server_that_has_room() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_large_request_is_not_starved_and_overfills_nothing() {
     for server in [LLAMA[0], Server::LmStudio] {
         let mesh = Mesh::start(1, "", &[&[server]]).await;

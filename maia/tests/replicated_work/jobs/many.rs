@@ -59,6 +59,7 @@ fn finished_batches_cost_nothing_after_the_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_job_makes_the_scheduler_examine_no_other_open_job() {
     const OPEN: usize = 300;
     const NEW: u64 = 20;

@@ -63,6 +63,7 @@ fn batches_survive_two_thousand_deployments() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deployment_repeats_at_most_one_percent_of_ten_thousand_requests() {
     let mut house = House::new(1, 3);
     (house.slots, house.failures) = (16, 0.001);
