@@ -114,7 +114,7 @@ if [[ -x $daemon ]]; then
             inside = 0
             runtime = "apiVersion: astromesh/v1\nkind: RuntimeConfig\n"
             if (text ~ /^  (providers|mesh):/) text = runtime "spec:\n" text
-            gsub("/home/USER/maia", folder, text)
+            gsub("/home/<user>/maia", folder, text)
             if (text !~ /kind: (Agent|RuntimeConfig)/) next
             system("mkdir -p " path "/agents")
             if (text ~ /kind: Agent/) printf "%s", text > (path "/agents/example.agent.yaml")

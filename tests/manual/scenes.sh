@@ -209,7 +209,7 @@ two_vllm_machines() {
     mkdir maia
     cd maia || return
     block sh 'key new' | bash
-    block yaml 'kind: RuntimeConfig' | sed "s#/home/USER#$HOME#" >runtime.yaml
+    block yaml 'kind: RuntimeConfig' | sed "s#/home/<user>#$HOME#" >runtime.yaml
     add_addresses 10.0.0.{1,2}
     local number
     for number in 1 2; do

@@ -46,7 +46,7 @@ class Terminal:
             elif ready:
                 status = int(self.shell.stdout.readline())
             elif is_done:
-                return status, as_displayed(output.decode()).replace(self.home, "/home/USER")
+                return status, as_displayed(output.decode()).replace(self.home, "/home/<user>")
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{command} has not ended within {TIMEOUT} s:\n{output.decode()}")
 
