@@ -16,8 +16,9 @@ use std::mem::take;
 const OPENING: &str = "[The conversation begins.]";
 
 /// The message of the assistant after one of the user that got no answer. That may be an order
-/// which the user has stopped, so it must not become a part of the next question.
-const NO_ANSWER: &str = "[No answer was given.]";
+/// which the user has stopped, so it must not become a part of the next question. It may also be
+/// a document, and small models imitate a note which says that they have given no answer.
+const NO_ANSWER: &str = "[Waiting for the next message.]";
 
 /// The messages of a chat since the end of its last turn.
 #[derive(Default)]
