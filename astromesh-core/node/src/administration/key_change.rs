@@ -84,12 +84,11 @@ impl<'a> KeyStore<'a> {
     pub(crate) fn revoke(&self, revoked: &Keys) -> Result<(), String> {
         let _guard = self.app.key_change.lock();
         let all = self.folder.revoke(revoked).map_err(not_written)?;
-        self.tls.set_revoked(&all);
         log::info!(target: LOG, "revoked: {}", revoked.id_list());
         let keys = self.tls.keys();
         let is_valid = |key: &&Key| !all.iter().any(|revoked| revoked.id() == key.id());
         let valid: Vec<Key> = keys.iter().filter(is_valid).cloned().collect();
-        match Keys::new(valid) {
+        let replaced = match Keys::new(valid) {
             Some(valid) if valid.ids().eq(keys.ids()) => Ok(()),
             Some(valid) => self.replace_locked(&valid),
             None => {
@@ -98,7 +97,10 @@ impl<'a> KeyStore<'a> {
                 self.app.restart.notify_one();
                 Ok(())
             }
-        }
+        };
+        // This comes last: while the node still has a revoked key, it accepts new connections with that key and refuses their requests.
+        self.tls.set_revoked(&all);
+        replaced
     }
 }
 
