@@ -309,7 +309,7 @@ run_suite() {
 }
 
 # The commands of the manual run in a folder with a copy of the recipes.
-pages=("$root"/docs/{guides/kubernetes,operations/{kubernetes,upgrade}}.md)
+pages=("$root"/docs/{guides/kubernetes,operations/{kubernetes,upgrade-older}}.md)
 used_blocks=$CLUSTER/work/used
 rm -rf "$CLUSTER/work"
 mkdir "$CLUSTER/work"
