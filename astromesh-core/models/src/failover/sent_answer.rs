@@ -59,6 +59,8 @@ pub(super) struct SentAnswer {
     /// Whether thoughts have begun that their service signs or stores. Joined with those of another run, they would not match their
     /// signature or their id in the next turn.
     has_signed_thoughts: bool,
+    /// Whether the client has got `reasoning_details`. It joins them with those of the next run, whose signature would then not match.
+    has_reasoning_details: bool,
     end: End,
     /// Whether a call of a tool has begun: half of one cannot be continued.
     pub(super) has_call: bool,
@@ -94,8 +96,8 @@ struct Seam {
     /// How much larger the indices of blocks or items are for the client. `None` until the rest has one.
     shift: Option<u64>,
     has_thoughts: bool,
-    /// Whether the rest thinks anew after signed thoughts. A signature of its own would not match what the client has.
-    follows_signed_thoughts: bool,
+    /// Whether the rest thinks anew after thoughts that can have a signature. A signature of its own would not match what the client has.
+    rejects_signature: bool,
     /// Spaces at the end of the text before, which the rest may repeat.
     spaces: String,
     /// Events that the client gets when it is certain that they do not repeat the answer.
@@ -133,6 +135,7 @@ impl SentAnswer {
             thought_tokens: 0,
             limit: None,
             has_signed_thoughts: false,
+            has_reasoning_details: false,
             end: End::new(answer),
             has_call: false,
             has_media: false,
@@ -180,7 +183,7 @@ impl SentAnswer {
             spaces,
             held,
             before: self.tokens,
-            follows_signed_thoughts: self.has_signed_thoughts
+            rejects_signature: (self.has_signed_thoughts || self.has_reasoning_details)
                 && !self.thoughts.is_empty()
                 && !has_text,
             in_prompt: if self.text.is_empty() { 0 } else { self.tokens },
@@ -348,7 +351,7 @@ impl SentAnswer {
                 if self
                     .seam
                     .as_ref()
-                    .is_some_and(|seam| seam.follows_signed_thoughts)
+                    .is_some_and(|seam| seam.rejects_signature)
                     && has_signature(&event)
                 {
                     return Passed::Repetition;
@@ -462,7 +465,7 @@ impl SentAnswer {
 fn has_signature(event: &Value) -> bool {
     let details = event["choices"][0]["delta"]["reasoning_details"].as_array();
     let mut details = details.into_iter().flatten();
-    details.any(|it| has_value(&it["signature"]) || has_value(&it["data"]))
+    details.any(follow::is_signed_detail)
         || has_value(&event["delta"]["signature"])
         || has_value(&event["item"]["encrypted_content"])
 }

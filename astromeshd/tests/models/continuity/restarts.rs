@@ -296,6 +296,11 @@ async fn thoughts_of_two_runs_never_get_one_signature() {
             chat(json!({"signature": "SEAL"})),
         ),
         (
+            super::CHAT,
+            vec![chat(json!({"text": "Hm", "format": "unknown"}))],
+            chat(json!({"signature": "SEAL", "format": "unknown"})),
+        ),
+        (
             "/v1/messages",
             vec![
                 json!({"type": "content_block_start", "index": 0, "content_block": {"type": "thinking", "signature": ""}}),
@@ -322,6 +327,28 @@ async fn thoughts_of_two_runs_never_get_one_signature() {
                 "{got:?}"
             );
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn thoughts_from_openrouter_begin_again_only_if_they_are_plain_text() {
+    for (format, field, restarts) in [
+        ("unknown", "text", true),
+        ("unknown", "signature", false),
+        ("unknown", "data", false),
+        ("anthropic-claude-v1", "text", false),
+        ("google-gemini-v1", "text", false),
+        ("openai-responses-v1", "summary", false),
+    ] {
+        let details = json!([{"format": format, field: "Hm", "index": 0}]);
+        let delta = json!({"reasoning": "Hm", "reasoning_details": details});
+        let runs = Runs::new(vec![broken(&[super::event("a", &delta)]), rest()]);
+        let server = Mock::with(&["m"]).await;
+        server.respond_by(runs.clone());
+        let node = node(&[plain_provider("a", &server)], &[]).await;
+        let got = read(ask(&node, &json!({})).await).await;
+        let expected = (restarts, 1 + usize::from(restarts));
+        assert_eq!((got.is_complete, runs.count()), expected, "{got:?}");
     }
 }
 

@@ -16,6 +16,11 @@ pub(in crate::failover) fn has_value(value: &Value) -> bool {
     }
 }
 
+/// Whether an item of `reasoning_details` has a signature, or encrypted thoughts.
+pub(super) fn is_signed_detail(detail: &Value) -> bool {
+    has_value(&detail["signature"]) || has_value(&detail["data"])
+}
+
 impl SentAnswer {
     /// Follows an event, and changes it as the client needs it. Returns whether the client gets it.
     pub(super) fn follow(&mut self, event: &mut Value) -> bool {
@@ -82,8 +87,14 @@ impl SentAnswer {
                 "role" | "name" => {}
                 "tool_calls" | "function_call" => self.has_call = true,
                 "content" => self.has_media |= !value.is_string(),
-                // OpenRouter sends the signature last, and the pieces before it do not say whether one will come.
-                "reasoning_details" => self.has_signed_thoughts = true,
+                "reasoning_details" => {
+                    self.has_reasoning_details = true;
+                    // OpenRouter sends the signature last. The format of a model that signs nothing is "unknown".
+                    for detail in value.as_array().into_iter().flatten() {
+                        self.has_signed_thoughts |=
+                            detail["format"] != "unknown" || is_signed_detail(detail);
+                    }
+                }
                 thoughts if thoughts.starts_with("reasoning") || thoughts == "thinking" => {}
                 _ => self.has_media = true,
             }
