@@ -548,8 +548,8 @@ impl HealthRecord {
         });
     }
 
-    /// The client of a request that began at `start` has left before an answer. That is its own decision, and says nothing about the
-    /// server: only its next try goes elsewhere.
+    /// The client of a request that began at `start` has left before an answer, by its own decision or because the request is too large.
+    /// That says nothing about the health of the server: only its next try goes elsewhere.
     pub(crate) fn client_left(&self, try_id: u64, start: Instant, now: Instant) {
         let mut state = self.state.lock();
         if state.last_answer.is_some_and(|answered| answered >= start) {

@@ -10,7 +10,7 @@ use crate::request::continuation::has_tool_call;
 use crate::slots::Slot;
 use crate::slots::shared_context::ContextShare;
 use crate::stall::progress::ProgressReporter;
-use astromesh_core::model_api::answer_outcome::AnswerOutcome;
+use astromesh_core::model_api::answer_outcome::{AnswerOutcome, Objection};
 use astromesh_core::model_api::model_servers::Product;
 use maia::selector::Changes;
 use std::sync::Arc;
@@ -93,8 +93,19 @@ impl OpenRequest {
                 }
             }
             AnswerOutcome::Refused(_) => {
+                let mut waits_for_room = false;
                 if outcome.is_context_full() {
+                    waits_for_room = self.context().is_some_and(|it| !it.is_alone());
                     self.record_overflow();
+                }
+                if !self.is_over && !waits_for_room && outcome.objection() == Some(Objection::Size)
+                {
+                    // As after a refusal by status, the next attempt goes to another server, which may be a fallback.
+                    let now = Instant::now();
+                    self.provider
+                        .health
+                        .record
+                        .client_left(self.try_id, now, now);
                 }
                 self.is_over = true;
                 self.progress = None;

@@ -247,6 +247,11 @@ impl ContextShare {
         }
     }
 
+    /// Whether this is the only request in the context. After [`Self::record_overflow`], it is in no context.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.context.state.lock().requests.keys().eq([&self.id])
+    }
+
     /// The server has ended this request and all others, because its context is full.
     pub(crate) fn record_overflow(&self) {
         let mut state = self.context.state.lock();

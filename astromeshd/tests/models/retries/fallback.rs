@@ -1,16 +1,22 @@
-//! The attempt at a fallback provider, after a request has reached a limit of its failed runs.
+//! The attempt at a fallback provider, after a request has reached a limit of its failed runs, or was too large.
 
 use super::{ABORTED, ENGINE_DIED, GOOD, WHOLE, runs};
 use crate::models::tls::authority;
 use crate::program;
 use crate::support::{CHAT, eventually};
 use astromesh_core::api::ServerList;
-use lab::servers::raw::{Mock, Step, answer};
+use astromesh_core::model_api::ModelApi;
+use lab::servers::known_text::Refusal;
+use lab::servers::raw::{Mock, Step, answer, end, part, stream};
 use lab::{DaemonProcess, free_port, spec};
 use maia::Url;
 use tempfile::NamedTempFile;
 
 const LISTED: &str = "models: [m]";
+
+/// The responses of LM Studio for `/v1/models` and `/api/v1/models` in one object.
+const LM_STUDIO_LISTS: &str = r#"{"data":[{"id":"m","owned_by":"organization_owner"}],
+    "models":[{"loaded_instances":[{"id":"m","config":{"parallel":4,"context_length":8192}}]}]}"#;
 
 /// A local server that fails, and a paid service.
 struct Servers {
@@ -94,6 +100,47 @@ async fn a_fallback_gets_its_attempt_after_four_errors() {
     servers.local.respond_with(vec![answer(500, ENGINE_DIED)]);
     let node = servers.node("solo", [6, 1], LISTED, &[]).await;
     assert_eq!(servers.ask(&node).await, (200, 4, 1));
+}
+
+#[tokio::test]
+async fn a_prompt_that_an_event_refuses_for_its_size_goes_to_the_fallback() {
+    let request = r#"{"model":"m","stream":true,"messages":[{"role":"user","content":"long"}]}"#;
+    let event = r#"{"choices":[{"index":0,"delta":{"content":"paid"},"finish_reason":"stop"}]}"#;
+    let good = format!("data: {event}\n\ndata: [DONE]\n\n");
+    for (refusal, expected, expected_runs) in [
+        (Refusal::OpenAiSize, "paid", (1, 1)),
+        (Refusal::LmStudioSize, "paid", (1, 1)),
+        (Refusal::Guardrail, Refusal::Guardrail.message(), (2, 0)),
+    ] {
+        let servers = Servers::start(end()).await;
+        servers
+            .local
+            .respond_to_list_with(vec![answer(200, LM_STUDIO_LISTS)]);
+        let error = refusal.event(ModelApi::ChatCompletions, 0);
+        servers
+            .local
+            .respond_with(vec![stream(), part(&error), end()]);
+        servers
+            .paid
+            .respond_with(vec![stream(), part(&good), end()]);
+        let node = servers.node("solo", [1, 1], "", &[]).await;
+        eventually("the node knows the shared context", async || {
+            let list: ServerList = node.get("/v1/mesh/servers").await.json().unwrap();
+            list.nodes[0]
+                .models
+                .iter()
+                .any(|it| it.slots_known == Some(true))
+        })
+        .await;
+        let answer = node.post(CHAT, request).await;
+        let text = String::from_utf8_lossy(&answer.body);
+        assert!(text.contains(expected), "{refusal:?}: {text}");
+        assert_eq!(
+            (runs(&servers.local), runs(&servers.paid)),
+            expected_runs,
+            "{refusal:?}"
+        );
+    }
 }
 
 #[tokio::test]
