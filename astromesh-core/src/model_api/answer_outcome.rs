@@ -136,8 +136,11 @@ impl AnswerOutcome {
         {
             return Some(Objection::Size);
         }
-        // SGLang and older releases of vLLM give this type to any exception in a stream, also to that of a dead engine.
-        let is_unclear = error["type"] == "BadRequestError" && !is_verdict;
+        // SGLang and older releases of vLLM give this type to any exception in a stream, even if their engine has died.
+        let is_exception = error["type"] == "BadRequestError";
+        // Groq reports a malformed tool call of its model as an invalid request. Another run may succeed.
+        let is_bad_generation = error["failed_generation"].is_string();
+        let is_unclear = (is_exception || is_bad_generation) && !is_verdict;
         (is_refusal && !is_unclear).then_some(Objection::Content)
     }
 

@@ -1,7 +1,7 @@
 //! The events with which servers refuse a request or its answer after the status 200, and errors that only resemble them.
 //!
 //! The fields are those of LiteLLM 1.115 (`sse_error_payload`, `build_stream_error_items`, `responses_stream_errors.py`), of OpenAI's
-//! SDK 3.77 (`ResponseError`, `ResponseErrorEvent`), and of public reports about LM Studio.
+//! SDK 3.77 (`ResponseError`, `ResponseErrorEvent`), and of public reports about LM Studio and Groq.
 
 use super::events::write;
 use astromesh_core::model_api::ModelApi::{self, Messages, Responses};
@@ -31,6 +31,8 @@ pub enum Refusal {
     LiteLlmTimeout,
     /// Older releases of vLLM give each exception the status 400.
     VllmException,
+    /// Groq cannot parse the tool call that its model has generated.
+    GroqToolCall,
 }
 
 impl Refusal {
@@ -45,11 +47,12 @@ impl Refusal {
     ];
     pub const OF_SIZE: [Self; 2] = [Self::OpenAiSize, Self::LmStudioSize];
     /// The forms that do not clearly blame the request.
-    pub const UNCLEAR: [Self; 4] = [
+    pub const UNCLEAR: [Self; 5] = [
         Self::LmStudioTemplate,
         Self::OpenAiRateLimit,
         Self::LiteLlmTimeout,
         Self::VllmException,
+        Self::GroqToolCall,
     ];
 
     pub fn message(self) -> &'static str {
@@ -63,6 +66,7 @@ impl Refusal {
             Self::OpenAiRateLimit => "Too many tokens in this minute.",
             Self::LiteLlmTimeout => "The provider did not answer.",
             Self::VllmException => "EngineCore encountered an issue.",
+            Self::GroqToolCall => "Failed to call a function.",
         }
     }
 
@@ -108,6 +112,11 @@ impl Refusal {
             Self::OpenAiRateLimit => with_code("rate_limit_exceeded"),
             Self::LiteLlmTimeout => error(INVALID, "408".into()),
             Self::VllmException => error("BadRequestError", 400.into()),
+            Self::GroqToolCall => {
+                let mut event = error(INVALID, "tool_use_failed".into());
+                event["error"]["failed_generation"] = "<function=".into();
+                event
+            }
             Self::LmStudioSize | Self::LmStudioTemplate => {
                 let event = json!({"error": {"message": message}, "message": message});
                 return format!("event: error\n{}", write(api, &event));
