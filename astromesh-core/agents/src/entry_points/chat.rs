@@ -162,9 +162,17 @@ fn take_query(messages: &mut Vec<Value>) -> Result<Value, String> {
     Ok(query)
 }
 
-/// Whether a message has text of the assistant. Chat programs may send an empty one for the answer to come.
+/// Whether a message has an earlier answer of the assistant. Chat programs may send an empty message for the answer to come, and other
+/// programs prefill it with a bracket to get JSON.
 fn is_answer(message: &Value) -> bool {
-    message["role"] == "assistant" && !parse_text(message.get("content")).trim().is_empty()
+    if message["role"] != "assistant" {
+        return false;
+    }
+    let text = parse_text(message.get("content"));
+    !matches!(
+        text.trim().trim_start_matches("```json").trim(),
+        "" | "{" | "["
+    )
 }
 
 /// The form of the answer that the client prescribes. Fails if agents do not support it, because the client could read no other form.
@@ -246,6 +254,25 @@ mod tests {
             r#"{"messages":[{"role":"user"}]}"#,
         ] {
             read(bad.as_bytes()).expect_err(bad);
+        }
+    }
+
+    #[test]
+    fn a_prefill_for_json_keeps_the_question_as_the_query() {
+        for (last, expected) in [
+            ("{", "order"),
+            (" [\n", "order"),
+            ("```json", "order"),
+            ("```json\n{", "order"),
+            ("{}", CONTINUE),
+            ("{\"closed\":", CONTINUE),
+            ("✅", CONTINUE),
+        ] {
+            let mut messages = vec![
+                value!({"role": "user", "content": "order"}),
+                value!({"role": "assistant", "content": last}),
+            ];
+            assert_eq!(take_query(&mut messages), Ok(expected.into()), "{last}");
         }
     }
 
