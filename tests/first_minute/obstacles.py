@@ -267,6 +267,24 @@ def a_second_join_keeps_the_file(home):
 
 
 @case
+def only_the_first_key_adds_the_usual_settings(home):
+    _, code = home.invite()
+    home.serve_models("pc", *OLLAMA)
+    file = home.file("pc")
+    file.parent.mkdir()
+    for spec, models, status in [
+        ("{}", 1, 200),
+        ("{find_servers: false, api: {trust_local: false}}", 0, 401),
+        (f"{{api: {{key_file: {file.with_name('mesh.key')}}}}}", 0, 401),
+    ]:
+        file.write_text(f"{RUNTIME_CONFIG}spec: {spec}\n")
+        pc, _ = home.type("pc", f"./astromeshd --join {code}", "Joined mac")
+        assert pc.text.count("No model server here") == 1 - models, pc.text
+        home.type("pc", "curl -si localhost:8000/v1/models", f"HTTP/1.1 {status}")
+        home.stop(pc)
+
+
+@case
 def an_invalid_file_stops_a_join(home):
     _, code = home.invite()
     file, text = home.file("pc"), RUNTIME_CONFIG + "spec: {provider: []}\n"

@@ -52,10 +52,34 @@ impl FileEdit {
         if self.get(section, key) == value {
             return Ok(());
         }
+        self.set_in(&format!("spec.{section}"), key, value)
+    }
+
+    /// Sets `key` in the map `parent`, such as `spec` or `spec.api`, unless the file has a value for it.
+    ///
+    /// # Errors
+    /// If the parent is no map.
+    pub fn set_default(
+        &mut self,
+        parent: &str,
+        key: &str,
+        value: &Value,
+    ) -> Result<(), ConfigError> {
+        let map = parent
+            .split('.')
+            .fold(&self.content, |map, step| &map[step]);
+        if map[key].is_null() {
+            self.set_in(parent, key, value)?;
+        }
+        Ok(())
+    }
+
+    fn set_in(&mut self, parent: &str, key: &str, value: &Value) -> Result<(), ConfigError> {
+        let section = parent.rsplit('.').next().unwrap_or(parent);
         let mut place = &mut self.content;
-        for step in ["spec", section, key] {
+        for step in parent.split('.').chain([key]) {
             if !place.is_object() && !place.is_null() {
-                return Err(invalid(&self.path, &format!("spec.{section} is no map")));
+                return Err(invalid(&self.path, &format!("{parent} is no map")));
             }
             place = &mut place[step];
         }

@@ -111,6 +111,11 @@ impl OwnFolder {
     ) -> Result<FileEdit, ConfigError> {
         let mut edit = FileEdit::read(&self.file(CONFIGURATION))?;
         let path = |name| json!(self.file(name).to_string_lossy());
+        if edit.get("api", "key_file").is_null() {
+            // The first key must not lock out the programs of this machine. After that, the owner may remove these settings.
+            edit.set_default("spec.api", "trust_local", &json!(true))?;
+            edit.set_default("spec", "find_servers", &json!(true))?;
+        }
         // Other nodes may read a key file that the owner has chosen, so it is never written.
         let key_file = edit.get("api", "key_file").as_str();
         let present = key_file.and_then(|file| MeshKey::read(Path::new(file)).ok());
