@@ -66,6 +66,7 @@ part_tools() {
     fi
     step "the benchmark of the library's client" cargo run --locked --release -p client-cost --example client-cost -- --rounds 2 --requests 32
     if apt_tools haproxy; then
+        pip_tool smg==1.13.0 || not_run 'the processor time of SMG: it cannot be installed from PyPI'
         step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1 --turns 2 --rounds 1 --seconds 1 --rate 100 --threads 1
     else
         not_run 'the benchmark of the gateway: it needs haproxy'

@@ -32,11 +32,14 @@ class Results:
 
     def figure(self, contender: Contender, workload: str, gateways: int, key: str = "") -> float:
         """The figure with this key, or else the one that counts for the workload."""
-        return statistics.fmean(
+        return statistics.fmean(self.figures_by_seed(contender, workload, gateways, key))
+
+    def figures_by_seed(self, contender: Contender, workload: str, gateways: int, key: str = "") -> list[float]:
+        return [
             result.figures[key or WORKLOADS[workload].figure.key]
             for trial, result in self.trials
             if ((trial.label, trial.setting), trial.workload, trial.gateways) == (contender, workload, gateways)
-        )
+        ]
 
     def best(self, label: str, workload: str, gateways: int) -> tuple[float, str]:
         """The best figure of a product, and the settings that gave it."""
@@ -95,6 +98,18 @@ def all_settings(results: Results) -> str:
     return table(["settings", *(WORKLOADS[key].title for key in results.workloads)], rows)
 
 
+def ranges(results: Results) -> str:
+    def text(contender: Contender, key: str, gateways: int) -> str:
+        figures = results.figures_by_seed(contender, key, gateways)
+        return f"{number(WORKLOADS[key], min(figures))} to {number(WORKLOADS[key], max(figures))}"
+
+    rows = (
+        [name(contender), *(" / ".join(text(contender, key, count) for count in results.gateways) for key in results.workloads)]
+        for contender in results.contenders
+    )
+    return table(["settings", *(WORKLOADS[key].title for key in results.workloads)], rows)
+
+
 def wins_of_others(results: Results) -> str:
     lines = []
     for key in results.workloads:
@@ -136,6 +151,8 @@ def report(results: Results) -> str:
     parts += ["Each figure is that of the product's best settings for it.", best_settings(results)]
     if len(results.contenders) > len(results.labels):
         parts += ["The figures of all settings:", all_settings(results)]
+    if len({trial.seed for trial, _ in results.trials}) > 1:
+        parts += ["Their ranges over the seeds:", ranges(results)]
     for key in results.workloads:
         if WORKLOADS[key].is_accelerated or WORKLOADS[key].real_server:
             parts += [f"The times of the workload {key}:", times(results, key)]

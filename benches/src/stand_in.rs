@@ -136,6 +136,11 @@ async fn serve(listener: TcpListener, handler: Arc<StandInService>) {
 
 impl StandInService {
     async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+        if request.uri().path() == "/v1/models" {
+            return Response::new(full(
+                r#"{"object":"list","data":[{"id":"m","object":"model"}]}"#,
+            ));
+        }
         if request.method() == Method::GET {
             // A gateway asks for the state of its peers.
             return Response::new(full("{}"));

@@ -5,6 +5,7 @@
 
 use super::gateway::{Gateway, GatewayProcess};
 use super::http_client::HttpClient;
+use super::smg;
 use super::workloads::{SHORT_CHAT, STREAM, TOKEN_INTERVAL, TOKENS, WORKLOADS, Workload};
 use benches::stand_in::{Behaviour, StandIn};
 use benches::{machine, quantile};
@@ -39,10 +40,11 @@ struct Turn {
     first_byte_ms: Vec<f64>,
 }
 
-/// Measures HAProxy and each of the named `programs` in so many rounds. Returns Markdown tables. With `only`, it measures nothing but the
+/// Measures HAProxy, SMG and each of the named `programs` in so many rounds. Returns Markdown tables. With `only`, it measures nothing but the
 /// processor time of the workloads whose name has this text.
 pub(crate) fn measure(
     haproxy: &Path,
+    smg: Option<&Path>,
     programs: &[(&str, &Path)],
     rounds: usize,
     only: Option<&str>,
@@ -55,6 +57,9 @@ pub(crate) fn measure(
     let servers = [behaviour; 2].map(|behaviour| StandIn::start(0, behaviour));
     let servers = servers.each_ref().map(|server| server.address);
     let mut routes = vec![through_haproxy(haproxy, "HAProxy", &servers)];
+    if let Some(program) = smg {
+        routes.push(through_smg(program, &servers));
+    }
     for (build, program) in programs {
         routes.push(through_node(program, format!("a node{build}"), &servers));
         let node = through_node(program, String::new(), &servers);
@@ -217,6 +222,16 @@ fn through_haproxy(program: &Path, name: &str, servers: &[SocketAddr]) -> Route 
     }
 }
 
+fn through_smg(program: &Path, servers: &[SocketAddr]) -> Route {
+    let (address, process) = smg::start(program, THREADS, servers);
+    wait_for_model(address);
+    Route {
+        name: "SMG".to_owned(),
+        address,
+        proxies: vec![process],
+    }
+}
+
 fn through_node(program: &Path, name: String, servers: &[SocketAddr]) -> Route {
     let providers = servers.iter().map(|server| {
         let name = format!("server-{}", server.port());
@@ -256,6 +271,11 @@ fn start_member(program: &Path, seed: &str, section: &str) -> (SocketAddr, Gatew
         )
     };
     let (address, process) = ASTROMESHD.start_program(program, settings);
+    wait_for_model(address);
+    (address, process)
+}
+
+fn wait_for_model(address: SocketAddr) {
     runtime().block_on(async {
         let mut client =
             HttpClient::post(address, SHORT_CHAT.path, &(SHORT_CHAT.body)(0).to_string());
@@ -269,7 +289,6 @@ fn start_member(program: &Path, seed: &str, section: &str) -> (SocketAddr, Gatew
             sleep(Duration::from_millis(100)).await;
         }
     });
-    (address, process)
 }
 
 fn runtime() -> Runtime {

@@ -88,19 +88,7 @@ impl Gateway {
             Self::HaProxy { .. } => command.arg("-db").arg("-f").arg(file),
             _ => command.arg("--config").arg(folder.path()),
         };
-        let command = command.stdout(Stdio::null()).stderr(Stdio::null());
-        let child = command.spawn().expect("it is a program");
-        let process = GatewayProcess {
-            child,
-            _folder: folder,
-        };
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while TcpStream::connect(address).is_err() {
-            assert!(Instant::now() < deadline, "{self} does not listen");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        (address, process)
+        GatewayProcess::start(command, port, folder)
     }
 
     pub(crate) fn settings(self, port: u16, nodes: &[SocketAddr]) -> String {
@@ -158,6 +146,23 @@ const OUR_HEADERS: &str = "    unique-id-format %[uuid()]
 ";
 
 impl GatewayProcess {
+    /// Runs the `command`, and waits until it listens on the `port`. The `folder` is removed with the process.
+    pub(crate) fn start(mut command: Command, port: u16, folder: TempDir) -> (SocketAddr, Self) {
+        let command = command.stdout(Stdio::null()).stderr(Stdio::null());
+        let child = command.spawn().expect("it is a program");
+        let process = Self {
+            child,
+            _folder: folder,
+        };
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while TcpStream::connect(address).is_err() {
+            assert!(Instant::now() < deadline, "{command:?} does not listen");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        (address, process)
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }

@@ -1,4 +1,5 @@
 //! Compares `astromeshd` with HAProxy, each in front of the same stand-ins: for requests to models, and for runs of agents.
+//! Requests to models also go through SMG, if `smg` is on the `PATH`.
 //!
 //! It starts the `astromeshd` in its own folder, so run `cargo build --release --bins` first. It prints Markdown tables.
 #![expect(clippy::print_stdout, reason = "the program prints a table")]
@@ -8,6 +9,7 @@ mod chats;
 mod gateway;
 mod http_client;
 mod load_generator;
+mod smg;
 mod table;
 mod turns;
 mod workloads;
@@ -21,7 +23,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Compare astromeshd with HAProxy, in front of the same stand-ins.
+/// Compare astromeshd with HAProxy and SMG, in front of the same stand-ins.
 #[derive(FromArgs)]
 struct Options {
     /// measure only `chats`, or only `runs` of agents
@@ -105,6 +107,10 @@ fn main() -> ExitCode {
     }
     println!("{}\n", machine::heading());
     if options.only != Some(Part::Runs) {
+        let smg = smg::program();
+        if smg.is_none() {
+            eprintln!("SMG is left out, because it is not on the PATH: run `pip install smg`");
+        }
         let mut programs = vec![("", astromeshd.as_path())];
         programs.extend(
             options
@@ -116,6 +122,7 @@ fn main() -> ExitCode {
             "{}",
             chats::measure(
                 &haproxy,
+                smg.as_deref(),
                 &programs,
                 options.chat_rounds,
                 options.chat_request.as_deref()

@@ -60,7 +60,14 @@ fn conversation(seed: u64) -> Value {
     let mut rng = Rng::from_seed(seed);
     let turns = ["assistant", "tool"].into_iter().cycle();
     let roles = ["system", "user"].into_iter().chain(turns).take(100);
-    let messages = roles.map(|role| json!({"role": role, "content": code(&mut rng, 1_810)}));
+    let messages = roles.map(|role| {
+        let mut message = json!({"role": role, "content": code(&mut rng, 1_810)});
+        if role == "tool" {
+            // The API requires this field, and SMG checks it.
+            message["tool_call_id"] = "call".into();
+        }
+        message
+    });
     json!({"model": "m", "messages": messages.collect::<Vec<_>>()})
 }
 
