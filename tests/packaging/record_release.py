@@ -27,7 +27,7 @@ AGENT = """apiVersion: astromesh/v1
 kind: Agent
 metadata: {name: helper}
 spec:
-  model: {primary: {provider: openai, model: m}}
+  model: {primary: {model: m}}
   prompts: {system: Help.}
 """
 
@@ -61,8 +61,10 @@ class Model(BaseHTTPRequestHandler):
         pass
 
 
-def call(port, path, body=None, kind="application/json"):
+def call(port, path, body=None, kind="application/json", token=None):
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body and body.encode(), {"Content-Type": kind})
+    if token:
+        request.add_header("Authorization", f"Bearer {token}")
     with urllib.request.urlopen(request, timeout=30) as response:
         return response.read().decode()
 
@@ -104,6 +106,15 @@ def run_batch(prompts):
     wait_for("three answers of a batch", lambda: node(f"/v1/batches/{batch['id']}")["request_counts"]["completed"] == 3)
 
 
+def forget_a_client(programs, variables):
+    """Leaves a tombstone, and a deleted background response that has no owner."""
+    ctl = [programs / "astromeshctl"]
+    options = {"env": variables, "cwd": variables["HOME"], "text": True}
+    token = subprocess.check_output([*ctl, "key", "client", "guest", "--can", "models"], **options).strip()
+    call(NODE_PORT, "/v1/responses", json.dumps({"model": "m", "input": "hello", "background": True}), token=token)
+    subprocess.check_call([*ctl, "forget", "--client", "guest"], **options)
+
+
 def record_node(programs, home, recording):
     model = ThreadingHTTPServer(("127.0.0.1", 0), Model)
     threading.Thread(target=model.serve_forever, daemon=True).start()
@@ -116,6 +127,7 @@ def record_node(programs, home, recording):
         node("/v1/agents/helper/run", {"query": "my colour is green", "session_id": "kept-session"})
         background = node("/v1/responses", {"model": "m", "input": "hello", "background": True})
         wait_for("the background response", lambda: node(f"/v1/responses/{background['id']}")["status"] == "completed")
+        forget_a_client(programs, variables)
         run_batch(["first", "second", "third"])
         run_batch(["open 0", "open 1", "open 2", *UNANSWERED])
         token = subprocess.check_output([programs / "astromeshctl", "key", "client", "phone", "--can", "models"], env=variables, cwd=home)
