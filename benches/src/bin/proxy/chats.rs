@@ -40,7 +40,7 @@ struct Turn {
     first_byte_ms: Vec<f64>,
 }
 
-/// Measures HAProxy, SMG and each of the named `programs` in so many rounds. Returns Markdown tables. With `only`, it measures nothing but the
+/// Measures HAProxy, SMG and each of the named `programs` for the given number of `rounds`. Returns Markdown tables. With `only`, it measures just the
 /// processor time of the workloads whose name has this text.
 pub(crate) fn measure(
     haproxy: &Path,
