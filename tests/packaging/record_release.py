@@ -107,7 +107,7 @@ def run_batch(prompts):
 
 
 def forget_a_client(programs, variables):
-    """Leaves a tombstone, and a deleted background response that has no owner."""
+    """Leaves a deleted background response that has no owner."""
     ctl = [programs / "astromeshctl"]
     options = {"env": variables, "cwd": variables["HOME"], "text": True}
     token = subprocess.check_output([*ctl, "key", "client", "guest", "--can", "models"], **options).strip()
