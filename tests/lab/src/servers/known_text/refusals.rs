@@ -45,6 +45,13 @@ impl Refusal {
         Self::InvalidPrompt,
         Self::Policy,
     ];
+    /// The ones among them that name a guardrail or a policy. They are final even before any output.
+    pub const BLOCKS: [Self; 4] = [
+        Self::Guardrail,
+        Self::GuardrailScore,
+        Self::GuardrailForbids,
+        Self::Policy,
+    ];
     pub const OF_SIZE: [Self; 2] = [Self::OpenAiSize, Self::LmStudioSize];
     /// The forms that do not clearly blame the request.
     pub const UNCLEAR: [Self; 5] = [
