@@ -243,7 +243,6 @@ impl ModelCall {
             is_of_other_node,
             cost: OnceLock::new(),
             open: Mutex::default(),
-            unable: Mutex::default(),
             errors: Mutex::default(),
             recorder: self.recorder(),
             sends_tokens: origin.is_node() && self.head.headers.contains_key(TE),

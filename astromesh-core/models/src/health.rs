@@ -97,12 +97,6 @@ impl Health {
             .confirm_error(&self.endpoint.own_request(wanted));
     }
 
-    /// The server has refused a request that another one has answered.
-    pub(crate) fn lacks_ability(&self, wanted: &Wanted) {
-        let wanted = self.endpoint.own_request(wanted);
-        self.record.lacks_ability(&wanted, Instant::now());
-    }
-
     /// The server has refused such a request. Returns how many it has refused in a row.
     pub(crate) fn count_refusal(&self, wanted: &Wanted) -> u32 {
         self.record

@@ -202,7 +202,7 @@ pub struct ModelServer {
     /// releases only name models in `paused`, or say in `trouble` that all requests are concerned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pauses: Option<Vec<PauseScope>>,
-    /// What models have refused lately, and another server could do: `pictures`, `tools`.
+    /// What models have refused lately, and another server could do: `pictures`, `tools`. Only nodes up to 0.1.9 report that.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, BTreeSet<String>>,
     /// Why it gets no requests, or only if no other server is left. Absent if it is healthy.

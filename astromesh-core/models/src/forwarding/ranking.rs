@@ -5,7 +5,6 @@ use crate::fit::NodeFit;
 use crate::forwarding::target::ModelTarget;
 use crate::health::record::{Cause, NewPause, announce_pause};
 use crate::health::verdict;
-use crate::routing::providers::failed_attempts::may_lack_ability;
 use astromesh_core::api::{PROVIDER_HEADER, PauseScope, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::session_id;
@@ -78,9 +77,6 @@ impl Ranking for ModelTarget<'_> {
     fn record_rejection(&self, member: &NodeId, rejection: &Rejection) -> bool {
         *self.open.lock() = None;
         let has_server_error = rejection.headers.contains_key(SERVER_ERROR_HEADER);
-        if !has_server_error && may_lack_ability(&self.request, rejection.status) {
-            self.unable.lock().push(member.clone());
-        }
         let history = self.models.nodes.history(member);
         let headers = &rejection.headers;
         let pause = match rejection.status {
@@ -151,9 +147,6 @@ impl ModelTarget<'_> {
         let node = routed.answered_by()?;
         let (nodes, now) = (&self.models.nodes, Instant::now());
         nodes.history(node).answered(&self.wanted, now);
-        for unable in &*self.unable.lock() {
-            nodes.history(unable).lacks_ability(&self.wanted, now);
-        }
         for failed in &*self.errors.lock() {
             if *failed == self.models.context.node.id {
                 self.providers().confirm_errors(&self.wanted);

@@ -37,8 +37,6 @@ pub(super) struct ModelTarget<'a> {
     pub(super) cost: OnceLock<LowestCost>,
     /// The node that has the request now, and since when.
     pub(super) open: Mutex<Option<(NodeId, Instant)>>,
-    /// The nodes whose models may lack an ability that the request needs.
-    pub(super) unable: Mutex<Vec<NodeId>>,
     /// The nodes whose servers have failed the request in a way for which the request may be the reason.
     pub(super) errors: Mutex<Vec<NodeId>>,
     pub(super) recorder: Option<&'a Recorder>,

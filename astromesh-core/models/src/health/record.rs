@@ -9,7 +9,6 @@ use crate::request::{ModelRequest, Wanted};
 use astromesh_core::api::PauseScope;
 use maia::selector::Changes;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -140,8 +139,6 @@ struct LeftClient {
 #[derive(Debug)]
 struct Pause {
     scope: PauseScope,
-    /// Only requests that need all of these are concerned. Other nodes do not read it.
-    needs: Vec<String>,
     cause: Cause,
     lasts: Duration,
     /// When its cause happened.
@@ -214,7 +211,6 @@ impl Pause {
     fn new(new: NewPause, now: Instant) -> Self {
         Self {
             scope: new.scope,
-            needs: Vec::new(),
             cause: new.cause,
             lasts: new.lasts,
             since: now,
@@ -228,8 +224,7 @@ impl Pause {
     }
 
     fn covers(&self, wanted: &Wanted) -> bool {
-        let is_needed = |need| wanted.needs.contains(need);
-        covers(&self.scope, wanted) && self.needs.iter().all(is_needed)
+        covers(&self.scope, wanted)
     }
 
     /// How much longer a request waits that has no other server.
@@ -391,8 +386,7 @@ impl HealthRecord {
     pub(crate) fn pause(&self, mut new: NewPause, reason: String, now: Instant) -> bool {
         let mut state = self.state.lock();
         let was_failing = state.failure().is_some();
-        let is_same =
-            |old: &Pause| old.scope == new.scope && old.needs.is_empty() && !old.cause.is_stall();
+        let is_same = |old: &Pause| old.scope == new.scope && !old.cause.is_stall();
         let same = state.pauses.iter().position(is_same);
         let (mut refusals, mut first, mut backoff) = (0, now, None);
         let mut has_crashed = false;
@@ -455,7 +449,7 @@ impl HealthRecord {
     pub(crate) fn count_refusal(&self, wanted: &Wanted, now: Instant) -> u32 {
         let new = NewPause::of_api(wanted, Cause::Refusal, Duration::ZERO);
         let mut state = self.state.lock();
-        let is_same = |old: &&mut Pause| old.scope == new.scope && old.needs.is_empty();
+        let is_same = |old: &&mut Pause| old.scope == new.scope;
         if let Some(pause) = state.pauses.iter_mut().find(is_same) {
             pause.refusals = pause.refusals.saturating_add(1);
             return pause.refusals;
@@ -537,15 +531,6 @@ impl HealthRecord {
     /// Ends with the next sign of an outage after this call.
     pub(crate) fn next_outage(&self) -> Notified<'_> {
         self.outages.notified()
-    }
-
-    /// The server has refused a request that another one has answered: its model with this name lacks an ability.
-    pub(crate) fn lacks_ability(&self, wanted: &Wanted, now: Instant) {
-        let new = NewPause::of_model(wanted, Cause::Unfit, LONGEST);
-        self.state.lock().add(Pause {
-            needs: wanted.needs.clone(),
-            ..Pause::new(new, now)
-        });
     }
 
     /// The client of a request that began at `start` has left before an answer, by its own decision or because the request is too large.
@@ -649,20 +634,8 @@ impl HealthRecord {
     pub(crate) fn published(&self, now: Instant) -> Vec<PauseScope> {
         let state = self.state.lock();
         let pauses = state.pauses.iter();
-        let long = pauses.filter(|pause| {
-            pause.needs.is_empty() && pause.until > now && pause.lasts >= PUBLISHED
-        });
+        let long = pauses.filter(|pause| pause.until > now && pause.lasts >= PUBLISHED);
         long.map(|pause| pause.scope.clone()).collect()
-    }
-
-    /// What `model` lacks, as its refusals say. One of a request that needed several abilities does not say which.
-    pub(crate) fn refused(&self, model: &str) -> BTreeSet<String> {
-        let state = self.state.lock();
-        let pauses = state.pauses.iter().filter(|pause| {
-            let named = pause.scope.model.as_ref();
-            pause.needs.len() == 1 && named.is_some_and(|named| names::is_same(named, model))
-        });
-        pauses.flat_map(|pause| pause.needs.clone()).collect()
     }
 
     /// Whether the server takes no requests for `model` now.

@@ -77,17 +77,12 @@ impl Provider {
                 .record
                 .excludes_model(self.endpoint.own_name(name), now)
         };
-        let refused = |name: &String| {
-            let refused = self.health.record.refused(self.endpoint.own_name(name));
-            (!refused.is_empty()).then(|| (name.clone(), refused))
-        };
         let (parallel, is_known) = self.slot_count();
         let trouble = self.trouble(true);
         ModelServer {
             trouble_is_partial: (trouble.as_ref())
                 .is_some_and(|it| self.health.record.is_about_model(it)),
             health: Some(self.health.logs.reports(&server)),
-            refused: names.clone().filter_map(refused).collect(),
             paused: names.filter(is_paused).cloned().collect(),
             pauses: Some(self.published_pauses(now)),
             trouble,

@@ -68,15 +68,11 @@ impl FailedAttempts {
         Some((&attempt.provider, attempt.no_answer.reply()?))
     }
 
-    /// Records that the provider `name` has answered. Providers that failed or refused the same request are paused for requests of its kind.
+    /// Records that the provider `name` has answered. Providers that failed the same request, or keep refusing such requests, are paused.
+    /// A single refusal teaches nothing: servers use the same words for a missing ability and for a mistake in the request.
     pub(crate) fn answered_by(&self, name: &str, request: &ModelRequest, wanted: &Wanted) {
         for attempt in self.failed() {
             attempt.provider.health.confirm_error(wanted);
-        }
-        for attempt in self.with(NextStep::NextOrDeliver) {
-            if may_lack_ability(request, attempt.status()) {
-                attempt.provider.health.lacks_ability(wanted);
-            }
         }
         if let Some((provider, refusal)) = self.doubted_refusal() {
             provider.health.eject(request, refusal.status, name);
@@ -255,11 +251,6 @@ impl FailedAttempt {
             .insert(PROVIDER_HEADER, header_text(self.provider.name()));
         rejection
     }
-}
-
-/// Whether a refusal with this status can mean that the model lacks an ability.
-pub(crate) fn may_lack_ability(request: &ModelRequest, status: StatusCode) -> bool {
-    !request.needs.is_empty() && matches!(status.as_u16(), 400 | 415 | 422 | 500 | 501)
 }
 
 /// `response` with the name of the provider that gave it.
