@@ -14,7 +14,7 @@ pub mod model_servers;
 pub mod ollama;
 pub mod responses;
 pub mod row;
-pub mod size_refusal;
+pub mod server_error;
 mod table;
 pub mod token_counts;
 
@@ -22,33 +22,6 @@ pub use table::ModelApi;
 
 use hyper::Method;
 use row::{Completion, Dialect, TextRow, Work};
-
-/// Parts of the messages by which model servers say that a request is too long, in lower case.
-const TOO_LONG: [&str; 15] = [
-    "context length",
-    "context size",
-    "context window",
-    "context_length",
-    "input length",
-    "input token",
-    "max length",
-    "maximum context",
-    "model length",
-    "prompt length",
-    "reduce the length",
-    "token limit",
-    "too large for model",
-    "too long",
-    "too many tokens",
-];
-
-/// Whether the message of an error says that the request is too long for the model.
-pub fn is_too_long(message: &str) -> bool {
-    let message = message.to_lowercase();
-    // Such as `Invalid 'tools[3].function.description': string too long`.
-    let is_about_tool = message.contains("tools[");
-    !is_about_tool && TOO_LONG.iter().any(|part| message.contains(part))
-}
 
 /// The beginning of an answer that broke off, as far as the client has it. In the extensions of a request it asks for the rest, and in those
 /// of a response it says that this is the rest.

@@ -15,6 +15,7 @@ mod providers;
 mod retries;
 mod routing;
 mod scheduling;
+mod server_errors;
 mod server_routes;
 mod server_slots;
 mod servers;

@@ -2,7 +2,7 @@
 //! what it says.
 
 pub(crate) mod client;
-pub(crate) mod error_words;
+pub(crate) mod error_response;
 mod header_allowlist;
 pub(crate) mod hold;
 mod loop_mark;
@@ -13,7 +13,7 @@ pub(crate) mod properties;
 use crate::ModelRequest;
 use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage, without_option};
 use crate::endpoint::client::ProviderClient;
-use crate::endpoint::error_words::{error_message, retry_after};
+use crate::endpoint::error_response::{error_message, retry_after};
 use crate::endpoint::header_allowlist::{request_headers, response_headers};
 use crate::endpoint::loop_mark::LoopMark;
 use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};

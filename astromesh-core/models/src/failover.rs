@@ -7,9 +7,8 @@ mod sent_answer;
 
 use crate::answer::events::body_of;
 use crate::call::ModelCall;
-use crate::endpoint::error_words::error_message;
+use crate::endpoint::error_response::error_message;
 use crate::fit::ServerFit;
-use crate::health::crash::is_dead_gpu;
 use crate::names::NameMatch;
 use crate::request::Wanted;
 use crate::request::token_limits::lowest_limit;
@@ -26,6 +25,7 @@ use astromesh_core::model_api::SentText;
 use astromesh_core::model_api::answer_outcome::{AnswerOutcome, Objection};
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_core::text::excerpt;
 use astromesh_router::{
     BudgetExemption, FailedRuns, LostNode, RunFailure, StreamWatch, log_decision,
@@ -591,12 +591,14 @@ impl ContinuedAnswer {
         frame.or_else(|| Some(Ok(Frame::data(self.sent.end_of_last_event()?))))
     }
 
-    /// Whether the present server objects to the content after its model has worked, which it may have done in silence. Another server
-    /// would hide that verdict. Before any work, the server may only lack an ability that another one has.
+    /// Whether the present server has blocked the request, or objects to the content after its model has worked, which it may have done in
+    /// silence. Another server would hide that verdict. Any other refusal before the work may only mean a missing ability.
     fn is_refusal_final(&mut self) -> bool {
         self.sent.read();
         let has_worked = self.sent.tokens > 0 || !self.sent.can_restart() || self.has_timed_out;
-        has_worked && self.of_server.outcome().objection() == Some(Objection::Content)
+        let outcome = self.of_server.outcome();
+        outcome.subject() == Some(ErrorSubject::Blocked)
+            || has_worked && outcome.objection() == Some(Objection::Content)
     }
 
     /// Whether the present server has ended the answer only because its context is full, although the prompt fits into it.
@@ -637,7 +639,8 @@ impl ContinuedAnswer {
         if tokens > 0 {
             // A server has read the prompt and begun to answer, so the request did not cause the earlier failures.
             self.runs = FailedRuns::default();
-        } else if matches!(outcome, AnswerOutcome::Failed(_)) && !is_dead_gpu(&outcome.to_string())
+        } else if matches!(outcome, AnswerOutcome::Failed(_))
+            && outcome.subject() != Some(ErrorSubject::DeadGpu)
         {
             // An error event counts as a crash, but nobody has checked its server. That is too little to end the request.
             self.runs = self.runs.without_crashes();

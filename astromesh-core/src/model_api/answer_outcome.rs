@@ -3,7 +3,7 @@
 use super::error_reason::error_reason;
 use super::markers::{Markers, has_field};
 use super::row::Completion;
-use super::size_refusal;
+use super::server_error::{ErrorSubject, Excess, ServerError, named_status};
 use crate::json_tree;
 use hyper::StatusCode;
 use serde_json::Value;
@@ -16,9 +16,6 @@ const ABORTED: [&str; 3] = ["abort", "error", "insufficient_system_resource"];
 
 /// The status of a response of vLLM that it has aborted.
 const CANCELLED: &str = "cancelled";
-
-/// Guardrails and moderations name themselves with one of these, in a code, a type or a message.
-const VERDICT_WORDS: [&str; 3] = ["guardrail", "policy", "content_filter"];
 
 /// Each failure contains one of these.
 static FAILURE_MARKERS: LazyLock<Markers> =
@@ -103,9 +100,12 @@ impl AnswerOutcome {
     }
 
     fn of_error(error: &Value) -> Self {
-        let status = named_status(error).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        if matches!(status.as_u16(), 400 | 422)
-            || size_refusal::is_refused(status, &error.to_string().to_lowercase())
+        let read = ServerError::of_event(error);
+        if matches!(read.status.as_u16(), 400 | 422)
+            || matches!(
+                read.subject(),
+                ErrorSubject::Blocked | ErrorSubject::Size(_)
+            )
         {
             Self::Refused(error.clone())
         } else {
@@ -123,30 +123,25 @@ impl AnswerOutcome {
         Some((named_status(error).unwrap_or(usual), error))
     }
 
-    /// What the server objects to. `None` for a rate limit, a failure of the server, or an error of an unclear kind.
-    pub fn objection(&self) -> Option<Objection> {
-        let (status, error) = self.reported_error()?;
-        let text = error.to_string().to_lowercase();
-        let is_refusal = matches!(status.as_u16(), 400 | 403 | 422);
-        // A verdict may quote the answer or a score, with any words of size.
-        let is_verdict = is_refusal && VERDICT_WORDS.iter().any(|word| text.contains(word));
-        if matches!(self, Self::Refused(_))
-            && !is_verdict
-            && size_refusal::is_refused(status, &text)
-        {
-            return Some(Objection::Size);
-        }
-        // SGLang and older releases of vLLM give this type to any exception in a stream, even if their engine has died.
-        let is_exception = error["type"] == "BadRequestError";
-        // Groq reports a malformed tool call of its model as an invalid request. Another run may succeed.
-        let is_bad_generation = error["failed_generation"].is_string();
-        let is_unclear = (is_exception || is_bad_generation) && !is_verdict;
-        (is_refusal && !is_unclear).then_some(Objection::Content)
+    /// What the reported error is about.
+    pub fn subject(&self) -> Option<ErrorSubject> {
+        let (_, error) = self.reported_error()?;
+        Some(ServerError::of_event(error).subject())
     }
 
-    /// Whether the server has ended the answer because its requests together [need more context](size_refusal::is_context_full) than it has.
+    /// What the server objects to. `None` for a rate limit, a failure of the server, or an error of an unclear kind.
+    pub fn objection(&self) -> Option<Objection> {
+        let (status, _) = self.reported_error()?;
+        match self.subject()? {
+            ErrorSubject::Size(_) => Some(Objection::Size),
+            ErrorSubject::Generation => None,
+            _ => matches!(status.as_u16(), 400 | 403 | 422).then_some(Objection::Content),
+        }
+    }
+
+    /// Whether the server has ended the answer because its requests together need more context than it has.
     pub fn is_context_full(&self) -> bool {
-        matches!(self, Self::Refused(error) if size_refusal::is_context_full(error.to_string().as_bytes()))
+        self.subject() == Some(ErrorSubject::Size(Excess::SharedContext))
     }
 
     /// Whether the server will not complete the answer.
@@ -187,30 +182,6 @@ pub fn missing_end(body: &[u8], completion: Completion) -> Option<&'static str> 
 
 fn is_empty(error: &Value) -> bool {
     *error == "" || error.as_object().is_some_and(|fields| fields.is_empty())
-}
-
-fn named_status(error: &Value) -> Option<StatusCode> {
-    let code = &error["code"];
-    // LiteLLM writes the status as a text.
-    if let Some(status @ 400..=599) = code.as_u64().or_else(|| code.as_str()?.parse().ok()) {
-        return StatusCode::from_u16(status as u16).ok();
-    }
-    [code, &error["type"]]
-        .into_iter()
-        .find_map(|name| status_of_name(name.as_str()?))
-}
-
-/// The status for the code or the type of an error. The errors of Responses often have only a code, and those of Messages only a type.
-fn status_of_name(name: &str) -> Option<StatusCode> {
-    match name {
-        "rate_limit_exceeded" => Some(StatusCode::TOO_MANY_REQUESTS),
-        "permission_error" => Some(StatusCode::FORBIDDEN),
-        "invalid_request_error" | "invalid_prompt" | "image_generation_user_error" => {
-            Some(StatusCode::BAD_REQUEST)
-        }
-        _ if VERDICT_WORDS.iter().any(|word| name.contains(word)) => Some(StatusCode::BAD_REQUEST),
-        _ => None,
-    }
 }
 
 /// The message of the server's error, or what has happened. The text is not escaped.

@@ -12,6 +12,7 @@ use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::chat_completions::parse_text;
+use astromesh_core::model_api::server_error::{ErrorSubject, Excess};
 use astromesh_core::model_api::token_counts::TokenCounts;
 use astromesh_core::model_api::{ModelApi, SentText};
 use astromesh_core::streams::event_splitter::{Delimiter, EventSplitter};
@@ -59,16 +60,18 @@ fn failed(reason: impl std::fmt::Display) -> RunError {
     RunError::bad_gateway(format!("the model failed: {reason}"))
 }
 
-/// Some servers send the status 200 before they measure the request. The client has no text yet,
-/// so a shorter request can follow.
-fn failed_before_text(outcome: &AnswerOutcome) -> RunError {
-    let mut error = failed(outcome);
-    if let Some((status, reported)) = outcome.reported_error()
-        && ModelRejection::is_for_length(status, &reported.to_string())
-    {
-        error.rejection = Some(ModelRejection::TooLong);
+/// The error of an answer that began with the status 200. Some servers send that before they measure
+/// the request. A shorter request can then follow, unless the client `has_text`.
+fn unfinished(outcome: &AnswerOutcome, has_text: bool) -> RunError {
+    let rejection = match outcome.subject() {
+        Some(ErrorSubject::Blocked) => Some(ModelRejection::Blocked),
+        Some(ErrorSubject::Size(Excess::Prompt)) if !has_text => Some(ModelRejection::TooLong),
+        _ => None,
+    };
+    RunError {
+        rejection,
+        ..failed(outcome)
     }
-    error
 }
 
 /// Reads a successful response by what it is, whatever its `Content-Type` says. `events` get its
@@ -145,7 +148,7 @@ async fn read_whole(mut response: Response) -> Result<Completion, RunError> {
     let body = body.map_err(|error| invalid(chain(&error)))?;
     let mut response: Value = json_tree::parse_lossy(&body).map_err(invalid)?;
     if let Some(failure) = AnswerOutcome::failure_in(&response) {
-        return Err(failed_before_text(&failure));
+        return Err(unfinished(&failure, false));
     }
     if status.outcome().is_failure() {
         return Err(failed(status.outcome()));
@@ -274,7 +277,7 @@ async fn read_stream(
     );
     let mut answer = answer.await.map_err(|error| match error {
         StreamError::Unreadable(reason) => invalid(reason),
-        StreamError::Incomplete(outcome) if !has_text => failed_before_text(&outcome),
+        StreamError::Incomplete(outcome) => unfinished(&outcome, has_text),
         error => failed(error),
     })?;
     // Some models need all fields of the message back, such as `reasoning_content`.

@@ -9,8 +9,9 @@ use crate::run::nesting::number;
 use astromesh_core::api::{HOPS_HEADER, PROVIDER_HEADER};
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{Response, is_retry_forbidden};
+use astromesh_core::model_api::SentText;
 use astromesh_core::model_api::error_reason::error_reason;
-use astromesh_core::model_api::{SentText, is_too_long};
+use astromesh_core::model_api::server_error::{ErrorSubject, Excess, ServerError};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{HeaderValue, RETRY_AFTER};
@@ -68,30 +69,21 @@ async fn read_error(response: Response) -> RunError {
     RunError {
         retry_after: head.headers.get(RETRY_AFTER).cloned(),
         is_final: is_retry_forbidden(&head.headers),
-        rejection: rejection(head.status, &message),
+        rejection: rejection(&ServerError::of_response(head.status, &body), message),
         ..RunError::new(status, detail)
     }
 }
 
-fn rejection(status: StatusCode, message: &str) -> Option<ModelRejection> {
-    match status {
-        StatusCode::PAYLOAD_TOO_LARGE => Some(ModelRejection::TooLong),
-        StatusCode::TOO_MANY_REQUESTS => None,
-        _ if ModelRejection::is_for_length(status, message) => Some(ModelRejection::TooLong),
-        _ if is_too_long(message) => Some(ModelRejection::PerhapsTooLong),
-        StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => match message.trim() {
-            "" => Some(ModelRejection::Unexplained),
-            _ => Some(ModelRejection::Other(message.to_owned())),
-        },
+fn rejection(error: &ServerError, message: String) -> Option<ModelRejection> {
+    match (error.status.as_u16(), error.subject()) {
+        (_, ErrorSubject::Blocked) => Some(ModelRejection::Blocked),
+        (413, _) | (_, ErrorSubject::Size(Excess::Prompt)) => Some(ModelRejection::TooLong),
+        (429, _) => None,
+        _ if error.mentions_length() => Some(ModelRejection::PerhapsTooLong),
+        (400 | 422, _) if message.is_empty() => Some(ModelRejection::Unexplained),
+        (400 | 422, _) => Some(ModelRejection::Other(message)),
         // llama.cpp reports pictures that its model cannot see as its own failure.
-        _ if is_about_attachment(message) => Some(ModelRejection::Other(message.to_owned())),
+        _ if error.mentions_attachment() => Some(ModelRejection::Other(message)),
         _ => None,
     }
-}
-
-/// Whether the message of an error is about a picture, a sound or a video.
-fn is_about_attachment(message: &str) -> bool {
-    const WORDS: [&str; 5] = ["image", "multimodal", "mmproj", "audio", "video"];
-    let message = message.to_lowercase();
-    WORDS.iter().any(|word| message.contains(word))
 }

@@ -327,7 +327,7 @@ impl<'a> ToolLoop<'a> {
             // Some servers ignore `tool_choice`, such as Ollama.
             Ok(completion) => !completion.calls.is_empty(),
             // Some reject tools beside a form, such as Google's.
-            Err(error) => error.rejection.is_some() && self.form_for(tool_use).is_some(),
+            Err(error) => error.allows_other_request() && self.form_for(tool_use).is_some(),
         };
         match tool_use == ToolUse::Forbidden && must_leave_out_tools {
             true => self.complete(ToolUse::Impossible).await,

@@ -1,7 +1,6 @@
 //! Why a run failed, and the response that says so.
 
 use astromesh_core::http::response::{Response, forbid_retry, json};
-use astromesh_core::model_api::{is_too_long, size_refusal};
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, RETRY_AFTER};
 use serde::Serialize;
@@ -36,6 +35,8 @@ pub(crate) struct RunError {
 /// What a model server finds wrong with a request.
 #[derive(Debug)]
 pub(crate) enum ModelRejection {
+    /// A guardrail has blocked it, or its answer.
+    Blocked,
     /// It is too long.
     TooLong,
     /// The words are about a length, but the cause can be other requests, a quota or a timeout.
@@ -44,17 +45,6 @@ pub(crate) enum ModelRejection {
     Unexplained,
     /// Something else, such as a field that the server does not know: its message.
     Other(String),
-}
-
-impl ModelRejection {
-    /// Whether an error of a model server blames nothing but the length of this request.
-    pub(crate) fn is_for_length(status: StatusCode, message: &str) -> bool {
-        // Some servers report a request that is too long as their own failure.
-        matches!(status.as_u16(), 400 | 413 | 422 | 500)
-            && is_too_long(message)
-            && size_refusal::is_refused(status, &message.to_lowercase())
-            && !size_refusal::is_context_full(message.as_bytes())
-    }
 }
 
 impl RunError {
@@ -85,6 +75,11 @@ impl RunError {
         let detail =
             format!("no final answer within {limit:?} (spec.orchestration.timeout_seconds)");
         Self::new(StatusCode::GATEWAY_TIMEOUT, detail)
+    }
+
+    /// Whether the model server has rejected the request, and may get it in another form.
+    pub(crate) fn allows_other_request(&self) -> bool {
+        !matches!(self.rejection, None | Some(ModelRejection::Blocked))
     }
 
     /// The same error of a run that may have acted, if `condition` holds.

@@ -2,7 +2,7 @@
 //! take the request.
 
 use crate::endpoint::Endpoint;
-use crate::endpoint::error_words::error_message;
+use crate::endpoint::error_response::error_message;
 use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use astromesh_core::api::SERVER_ERROR_HEADER;
 use astromesh_core::http::response::{Response, is_stream};

@@ -1,10 +1,9 @@
 //! Why a model server has not answered a request. This stays a value until it is known that the client gets it.
 
-use crate::endpoint::error_words::ErrorWords;
 use astromesh_core::api::AttemptOutcome;
 use astromesh_core::http::full;
 use astromesh_core::http::response::Response;
-use astromesh_core::model_api::size_refusal;
+use astromesh_core::model_api::server_error::{ErrorSubject, ServerError};
 use hyper::body::Bytes;
 use hyper::{HeaderMap, StatusCode};
 use std::time::Duration;
@@ -81,17 +80,16 @@ impl NoAnswer {
         }
     }
 
-    /// Whether the server says that its running requests together have overfilled its context.
-    pub(crate) fn is_context_full(&self) -> bool {
-        self.reply()
-            .is_some_and(|reply| size_refusal::is_context_full(&reply.body))
+    /// What the error is about, if the server has sent one.
+    pub(crate) fn subject(&self) -> Option<ErrorSubject> {
+        Some(self.reply()?.error().subject())
     }
 
     /// Whether the client gets the reply if no server does better: a 500 with a message, a 400 for a failed load, or an incomplete answer.
     pub(crate) fn is_for_client(&self) -> bool {
         match &self.kind {
             NoAnswerKind::Error(reply) if reply.status == StatusCode::BAD_REQUEST => {
-                ErrorWords::read(&reply.body).is_load_failure(reply.status, &reply.body)
+                reply.error().subject() == ErrorSubject::Loading
             }
             NoAnswerKind::Error(reply) => {
                 reply.status == StatusCode::INTERNAL_SERVER_ERROR && reply.has_message()
@@ -113,8 +111,12 @@ impl NoAnswer {
 }
 
 impl ServerReply {
+    pub(crate) fn error(&self) -> ServerError {
+        ServerError::of_response(self.status, &self.body)
+    }
+
     pub(crate) fn has_message(&self) -> bool {
-        !ErrorWords::read(&self.body).message.is_empty()
+        !self.error().message.is_empty()
     }
 
     /// The response for the client.

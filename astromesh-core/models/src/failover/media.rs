@@ -8,6 +8,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_status::AnswerStatus;
+use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_router::{BudgetExemption, FailedRuns, StreamWatch};
 use futures_util::stream;
 use http_body_util::BodyExt;
@@ -61,6 +62,9 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
 
 /// Whether the server reports an error in the request, which another run would have too.
 fn is_refusal(outcome: &AnswerOutcome) -> bool {
+    if outcome.subject() == Some(ErrorSubject::Blocked) {
+        return true;
+    }
     outcome.reported_error().is_some_and(|(status, _)| {
         matches!(
             status,

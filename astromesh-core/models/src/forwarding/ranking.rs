@@ -1,6 +1,6 @@
 //! Ranks the nodes for a request to a model, and remembers how its attempts have ended.
 
-use crate::endpoint::error_words::retry_after;
+use crate::endpoint::error_response::retry_after;
 use crate::fit::NodeFit;
 use crate::forwarding::target::ModelTarget;
 use crate::health::record::{Cause, NewPause, announce_pause};

@@ -9,19 +9,13 @@
 use crate::catalog::model_list::ListError;
 use crate::endpoint::CHECK_TIMEOUT;
 use crate::endpoint::client::ProviderClient;
-use crate::endpoint::error_words::ErrorWords;
 use crate::endpoint::no_answer::NoAnswerKind;
 use crate::health::Health;
 use crate::request::Wanted;
+use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_router::RunFailure;
 use std::sync::atomic::Ordering;
 use tokio::time::timeout;
-
-/// Whether this is the message of a llama.cpp whose GPU has failed, for example after Metal has run out of memory. That server fails
-/// each request until its restart, and still passes its checks. (ggml-org/llama.cpp, issue 27309)
-pub(crate) fn is_dead_gpu(message: &str) -> bool {
-    message == "Compute error."
-}
 
 impl Health {
     /// Whether the server is known to be down for such requests, so that a new one cannot be the cause.
@@ -45,8 +39,8 @@ impl Health {
             // The periodic check has just failed.
             NoAnswerKind::Unavailable => true,
             NoAnswerKind::Error(reply) => {
-                let message = ErrorWords::read(&reply.body).message;
-                let is_down = is_dead_gpu(&message) || self.fails_check(client).await;
+                let has_dead_gpu = reply.error().subject() == ErrorSubject::DeadGpu;
+                let is_down = has_dead_gpu || self.fails_check(client).await;
                 self.record.set_crashed(&wanted, is_down);
                 is_down
             }

@@ -2,13 +2,12 @@
 //!
 //! An answer is about its own request, unless it says that it is about the account or the server.
 
-use crate::endpoint::error_words::ErrorWords;
 use crate::endpoint::no_answer::{NoAnswerKind, ServerReply};
 use crate::health::record::{Cause, LONGEST, NewPause};
 use crate::request::ModelRequest;
 use astromesh_core::api::PauseScope;
 use astromesh_core::json_tree;
-use astromesh_core::model_api::size_refusal;
+use astromesh_core::model_api::server_error::{ErrorSubject, RequestFacts};
 use hyper::StatusCode;
 use std::time::Duration;
 
@@ -86,29 +85,6 @@ pub(crate) enum NextStep {
     Acted,
 }
 
-/// What an error is about, by its own words.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ErrorSubject {
-    /// The key, the credit or the permissions of this node's account.
-    Account,
-    /// The model, which the server lacks.
-    Model,
-    /// The model, which the server could not load.
-    Loading,
-    /// An earlier response or conversation, or thoughts that only the account can read which they are of. Another server may.
-    Conversation,
-    /// The size of the request, or of the answer that it asks for. Another server may have higher limits.
-    Size,
-    /// Something that the request needs, such as eyes. Another server with the model may have it.
-    Ability,
-    /// The path of an extension, which the server or a proxy before it does not have.
-    Route,
-    /// Something else in the request.
-    Request,
-    /// The error has no words, as if the path does not exist.
-    Unknown,
-}
-
 impl Verdict {
     /// Judges how a request has ended.
     pub(crate) fn of(kind: &NoAnswerKind, request: &ModelRequest, facts: CallFacts) -> Self {
@@ -170,7 +146,12 @@ impl Verdict {
             }
         };
         let (status, wait) = (reply.status.as_u16(), reply.retry_after);
-        let subject = ErrorSubject::of(reply.status, &reply.body, request);
+        let subject = reply.error().subject_for(RequestFacts {
+            model: &request.model,
+            conversation: request.conversation.stored.as_deref(),
+            needs_ability: !request.needs.is_empty(),
+            is_extension: request.api.row().is_extension,
+        });
         let until = |cause| {
             (
                 wait.map_or(Cause::Failure, |_| cause),
@@ -179,6 +160,8 @@ impl Verdict {
         };
         let (next, pause, outcome) = match (status, subject) {
             (200..=299, _) => (Deliver, None, Answered),
+            // Another server may lack the guardrail.
+            (_, ErrorSubject::Blocked) => (Deliver, None, Refused),
             (_, ErrorSubject::Route) => {
                 (NextWithApi, pause(&same, Cause::Unfit, LONGEST), LacksApi)
             }
@@ -194,9 +177,9 @@ impl Verdict {
                 pause(&model, Cause::Unfit, FAILURE),
                 LacksModel,
             ),
-            (500.., ErrorSubject::Size) if request.has_acting_tools => (Acted, None, Refused),
-            (_, ErrorSubject::Size) if facts.has_overflowed => (WithRoom, None, Refused),
-            (_, ErrorSubject::Size | ErrorSubject::Conversation | ErrorSubject::Ability) => {
+            (500.., ErrorSubject::Size(_)) if request.has_acting_tools => (Acted, None, Refused),
+            (_, ErrorSubject::Size(_)) if facts.has_overflowed => (WithRoom, None, Refused),
+            (_, ErrorSubject::Size(_) | ErrorSubject::Conversation | ErrorSubject::Ability) => {
                 (NextOrDeliver, None, Refused)
             }
             // llama.cpp names the option that it lacks.
@@ -219,7 +202,7 @@ impl Verdict {
                 let (cause, lasts) = until(Cause::Overloaded);
                 let next = if !is_from_proxy(reply) {
                     Next
-                } else if names_broken_connection(reply) {
+                } else if subject == ErrorSubject::BrokenConnection {
                     failed_run
                 } else {
                     // Most often the proxy is full or has no server, but that is not certain.
@@ -262,96 +245,6 @@ fn is_from_proxy(reply: &ServerReply) -> bool {
     reply.status == StatusCode::SERVICE_UNAVAILABLE
         && reply.retry_after.is_none()
         && json_tree::outline(&reply.body).is_err()
-}
-
-/// Whether a 503 has Envoy's words for a server that broke off. nginx and HAProxy report that with 502.
-fn names_broken_connection(reply: &ServerReply) -> bool {
-    let text = String::from_utf8_lossy(&reply.body);
-    text.contains("connection termination") || text.contains("remote reset")
-}
-
-impl ErrorSubject {
-    fn of(status: StatusCode, body: &[u8], request: &ModelRequest) -> Self {
-        /// Words of a 403 about the account. Others are about the request, such as moderation or the licence of a model.
-        const ACCOUNT_WORDS: [&str; 13] = [
-            "account",
-            "balance",
-            "billing",
-            "country",
-            "credit",
-            "credits",
-            "key",
-            "organization",
-            "permission",
-            "permissions",
-            "project",
-            "quota",
-            "region",
-        ];
-        /// What Anthropic and Google report with the status 400. Google's reasons for a rejected key vary, and end with one of two
-        /// requests.
-        const ACCOUNT_PHRASES: [&str; 5] = [
-            "credit balance is too low",
-            "api usage limits",
-            "pass a valid api key",
-            "renew the api key",
-            "user location is not supported",
-        ];
-        let error = ErrorWords::read(body);
-        let text = error.message.to_lowercase();
-        let has_word = |word: &&str| {
-            let mut words = text.split(|letter: char| !letter.is_alphanumeric());
-            words.any(|found| found == *word)
-        };
-        let is_about_account = match status.as_u16() {
-            401 | 402 => true,
-            403 => text.is_empty() || ACCOUNT_WORDS.iter().any(has_word),
-            400 => ACCOUNT_PHRASES.iter().any(|phrase| text.contains(phrase)),
-            _ => false,
-        };
-        let mut conversation = request.conversation.stored.iter();
-        // Servers have many words for what they cannot do. With a 500, as llama.cpp says it, they must say it.
-        let is_about_ability = !request.needs.is_empty()
-            && match status.as_u16() {
-                400 | 415 | 422 => true,
-                500 | 501 => text.contains("not support"),
-                _ => false,
-            };
-        let lacks_route = request.api.row().is_extension
-            && match status.as_u16() {
-                // A proxy may allow only some paths, or lead all others to its web page.
-                300..=399 | 401 | 403 => true,
-                404 => {
-                    request.conversation.stored.is_none()
-                        && !error.lacks_model(status, &request.model)
-                }
-                // LM Studio says this with the status 200.
-                _ => text.starts_with("unexpected endpoint"),
-            };
-        if lacks_route {
-            Self::Route
-        } else if is_about_account {
-            Self::Account
-        } else if size_refusal::is_refused(status, &error.text(body)) {
-            Self::Size
-        } else if error.is_load_failure(status, body) {
-            Self::Loading
-        } else if is_about_ability && !error.lacks_model(status, &request.model) {
-            Self::Ability
-        } else if !matches!(status.as_u16(), 400 | 404) {
-            Self::Request
-        } else if error.lacks_model(status, &request.model) {
-            Self::Model
-        } else if conversation.any(|id| error.message.contains(id))
-            || error.codes[0] == "invalid_encrypted_content"
-        {
-            Self::Conversation
-        } else if matches!(text.as_str(), "" | "not found" | "file not found") {
-            Self::Unknown
-        } else {
-            Self::Request
-        }
-    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::model_api::model_servers::Queue;
 use astromesh_core::model_api::row::Work;
+use astromesh_core::model_api::server_error::{ErrorSubject, Excess};
 use astromesh_telemetry::usage::ModelUse;
 use hyper::header::HeaderMap;
 use maia::selector::RequestGuard;
@@ -168,10 +169,12 @@ impl Provider {
                 ))
             }
             Err(no_answer) => {
+                let is_context_full =
+                    no_answer.subject() == Some(ErrorSubject::Size(Excess::SharedContext));
                 let facts = CallFacts {
                     took: now.elapsed(),
                     is_listed,
-                    has_overflowed: no_answer.is_context_full() && open.record_overflow(),
+                    has_overflowed: is_context_full && open.record_overflow(),
                 };
                 let verdict = Verdict::of(&no_answer.kind, request, facts);
                 self.counters.count(verdict.outcome.name());

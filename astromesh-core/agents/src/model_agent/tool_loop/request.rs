@@ -87,7 +87,7 @@ impl ToolLoop<'_> {
                 self.sent = self.sent.take().or(sent);
                 continue;
             }
-            if !self.remove_rejected(&error) {
+            if !error.allows_other_request() || !self.remove_rejected(&error) {
                 return Err(self.advise(error, self.form_for(tool_use).is_some()));
             }
         };
@@ -244,7 +244,7 @@ impl ToolLoop<'_> {
                 self.halve(0, &error.detail)
             }
             ModelRejection::Unexplained => self.halve(LONG_BYTES, &error.detail),
-            ModelRejection::Other(_) => false,
+            ModelRejection::Blocked | ModelRejection::Other(_) => false,
         }
     }
 
@@ -274,18 +274,26 @@ impl ToolLoop<'_> {
         true
     }
 
+    fn has_called_tools(&self) -> bool {
+        !self.answers.is_empty() || self.log.begins_again
+    }
+
     /// Whether the client's text is to blame for a request that is too long even without a history.
     fn is_question_to_blame(&self) -> bool {
-        let has_called_tools = !self.answers.is_empty() || self.log.begins_again;
         let bytes = text_bytes([&self.question.message("")]) + self.question.instructions.len();
-        !has_called_tools && bytes > SHORT_QUESTION_BYTES
+        !self.has_called_tools() && bytes > SHORT_QUESTION_BYTES
     }
 
     /// Adds to an error what the user can do.
     fn advise(&self, error: RunError, has_form: bool) -> RunError {
         let turns = self.history.len();
         let (status, advice) = match error.rejection {
-            // This node has not failed, and should get the requests of others.
+            // With a 400, this node has not failed, and gets the requests of others.
+            Some(ModelRejection::Blocked) if !self.has_called_tools() => (
+                StatusCode::BAD_REQUEST,
+                "a guardrail has blocked it: change the question, or begin a new conversation"
+                    .to_owned(),
+            ),
             Some(_) if self.question.has_attachments() => (
                 StatusCode::BAD_REQUEST,
                 "the question has pictures, sounds or files, which the model may not take"

@@ -2,7 +2,7 @@
 
 use crate::ModelRequest;
 use crate::answer::response_id;
-use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};
 use crate::health::give_up::HasOtherServer;
 use crate::health::verdict::NextStep;
 use crate::names::NameMatch;
@@ -16,6 +16,7 @@ use crate::routing::providers::slot_wait::{Offer, SlotWait};
 use crate::slots::{Places, Slot};
 use astromesh_core::api::{RecordedChoice, SERVER_ERROR_HEADER};
 use astromesh_core::http::response::Response;
+use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
 use astromesh_router::{
     Admission, FailedRuns, Rejection, RunFailure, add_queue_time, candidate_costs, log_decision,
@@ -484,7 +485,7 @@ impl<'a> Dispatch<'a> {
         };
         if next == NextStep::Deliver
             && let Some(reply) = no_answer.reply()
-            && !self.doubts(provider, reply.status)
+            && !self.doubts(provider, reply)
         {
             return Some(self.deliver(server.id(), provider, reply.to_response()));
         }
@@ -547,15 +548,16 @@ impl<'a> Dispatch<'a> {
         }
     }
 
-    /// Counts a refusal with this status. Returns whether a second server should confirm it.
-    fn doubts(&self, provider: &Provider, status: StatusCode) -> bool {
+    /// Counts a refusal, unless it is the verdict of a guardrail. Returns whether a second server should confirm it.
+    fn doubts(&self, provider: &Provider, reply: &ServerReply) -> bool {
         let Choices {
             providers,
             worst,
             ref wanted,
             ..
         } = self.choices;
-        status.is_client_error()
+        reply.status.is_client_error()
+            && reply.error().subject() != ErrorSubject::Blocked
             && provider.health.count_refusal(wanted) >= DOUBTFUL_REFUSALS
             && self.failed.doubted_refusal().is_none()
             && providers.has_equal(provider, wanted, worst)

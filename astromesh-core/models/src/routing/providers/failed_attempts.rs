@@ -1,6 +1,5 @@
 //! The attempts of a request at the providers of this node that have not answered, and what its client gets if none does.
 
-use crate::endpoint::error_words::ErrorWords;
 use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};
 use crate::health::verdict::NextStep;
 use crate::names::NameMatch;
@@ -236,11 +235,8 @@ impl FailedAttempt {
     /// The refusal or the error of this provider, as the client would get it.
     fn rejection(&self) -> Rejection {
         let mut rejection = match self.no_answer.reply() {
-            Some(reply) => {
-                let message = ErrorWords::read(&reply.body).message;
-                Rejection::new(reply.status, message)
-                    .with_content(reply.headers.clone(), full(reply.body.clone()))
-            }
+            Some(reply) => Rejection::new(reply.status, reply.error().message)
+                .with_content(reply.headers.clone(), full(reply.body.clone())),
             None => Rejection::new(self.status(), self.no_answer.reason.clone()),
         };
         if let NoAnswerKind::TooManyRequests(wait) = self.no_answer.kind {

@@ -1,9 +1,26 @@
 //! Recognises errors which say that a request is too large for a server. No product has a status or a code for all its limits, so the
 //! words decide. A wrong guess costs one more refusal, and a missed one costs the answer.
 
-use crate::model_api::is_too_long;
 use hyper::StatusCode;
-use memchr::memmem;
+
+/// Parts of the messages by which model servers say that a request is too long, in lower case.
+const TOO_LONG: [&str; 15] = [
+    "context length",
+    "context size",
+    "context window",
+    "context_length",
+    "input length",
+    "input token",
+    "max length",
+    "maximum context",
+    "model length",
+    "prompt length",
+    "reduce the length",
+    "token limit",
+    "too large for model",
+    "too long",
+    "too many tokens",
+];
 
 /// Words that are about a size by themselves.
 const TOO_LARGE: [&str; 3] = ["too large", "too big", "too_large"];
@@ -41,7 +58,7 @@ const EXCESSES: [&str; 14] = [
 ];
 
 /// Whether an error with this status and this text, in lower case, refuses a request because of its size.
-pub fn is_refused(status: StatusCode, text: &str) -> bool {
+pub(super) fn is_refused(status: StatusCode, text: &str) -> bool {
     let has_any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     match status.as_u16() {
         413 => true,
@@ -57,8 +74,15 @@ pub fn is_refused(status: StatusCode, text: &str) -> bool {
 }
 
 /// Whether an error says that the running requests together have overfilled the context that they share. llama.cpp then ends all of them.
-pub fn is_context_full(error: &[u8]) -> bool {
-    memmem::find(error, b"Context size has been exceeded").is_some()
+pub(super) fn is_context_full(text: &str) -> bool {
+    text.contains("context size has been exceeded")
+}
+
+/// Whether a text in lower case says that the request is too long for the model.
+pub(super) fn is_too_long(text: &str) -> bool {
+    // Such as `Invalid 'tools[3].function.description': string too long`.
+    let is_about_tool = text.contains("tools[");
+    !is_about_tool && TOO_LONG.iter().any(|part| text.contains(part))
 }
 
 #[cfg(test)]

@@ -1,0 +1,33 @@
+//! What each known error of a server is about.
+
+use astromesh_core::model_api::server_error::{RequestFacts, ServerError};
+use hyper::StatusCode;
+use lab::servers::known_errors::KnownError;
+use serde_json::Value;
+
+#[test]
+fn each_response_has_the_subject_of_its_row() {
+    let request = RequestFacts {
+        model: "m",
+        ..RequestFacts::default()
+    };
+    for known in KnownError::all() {
+        let status = StatusCode::from_u16(known.status).unwrap();
+        let subject = ServerError::of_response(status, known.body.as_bytes()).subject_for(request);
+        assert_eq!(format!("{subject:?}"), known.subject, "{known:?}");
+    }
+}
+
+/// The other subjects depend on the status, which many events lack.
+#[test]
+fn an_event_agrees_with_its_response_on_blocks_sizes_and_broken_engines() {
+    for known in KnownError::all().filter(|it| it.event().is_some()) {
+        let body: Value = serde_json::from_str(known.body).unwrap();
+        let subject = format!("{:?}", ServerError::of_event(&body["error"]).subject());
+        for kind in ["Blocked", "Size", "Loading", "DeadGpu"] {
+            if subject.starts_with(kind) || known.subject.starts_with(kind) {
+                assert_eq!(subject, known.subject, "{known:?}");
+            }
+        }
+    }
+}
