@@ -219,7 +219,10 @@ impl Attempts<'_> {
                     .await;
                 match answer {
                     Ok(answer) => Ok(raw(&answer)),
-                    Err(NoResponse::Refused(status, error)) => return reported(status, &error),
+                    Err(NoResponse::Refused(status, error)) => {
+                        let (_, outcome) = reported(status, &error);
+                        return (Verdict::Final, outcome);
+                    }
                     Err(NoResponse::BrokenOff) => Err("the answer has broken off".to_owned()),
                 }
             }

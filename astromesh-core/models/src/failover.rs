@@ -500,7 +500,11 @@ impl ContinuedAnswer {
                     return self.lose(ending, "its server has refused it");
                 }
                 if self.sent.is_finished_with(&[]) {
-                    return self.finish();
+                    return match ending {
+                        Ending::Broken => self.finish(),
+                        // The exception of a guardrail looks like any other failure.
+                        Ending::Failed(_) => self.lose(ending, "an error has followed its end"),
+                    };
                 }
                 // Few answers get here, and the others need no memory for this.
                 match Box::pin(self.rest()).await {
@@ -664,7 +668,7 @@ impl ContinuedAnswer {
         .await
     }
 
-    /// Ends an answer whose server has failed after the reason of the end.
+    /// Ends an answer whose stream has broken off after the reason of the end.
     fn finish(&mut self) -> Option<Result<Frame<Bytes>, BoxError>> {
         self.is_over = true;
         self.of_client

@@ -113,9 +113,10 @@ pub(super) enum Passed {
     Events(Bytes),
     /// The server reports a failure with these events. The client gets them if no other one continues.
     Failure(Bytes),
-    /// The client gets the `events`, after which the server objects to the content with this `error`.
+    /// The client gets the `events`, after which the server objects to the content with this `error`. After the end, any error
+    /// may be such a verdict.
     Refusal { events: Bytes, error: Bytes },
-    /// The server has aborted the answer after these events, or has failed after its end.
+    /// The server has aborted the answer after these events.
     Stopped(Bytes),
     /// The server has begun the answer anew.
     Repetition,
@@ -239,12 +240,15 @@ impl SentAnswer {
         if outcome.is_failure() {
             stop = self.framing.start_of_failure(&whole);
         }
-        let mut refusal = None;
+        let mut last_error = None;
         if let Some(stop) = stop {
-            if outcome.objection() == Some(Objection::Content) {
-                refusal = Some(whole.slice(stop..));
-            } else if outcome.reported_error().is_some() && !self.is_finished_with(&whole[..stop]) {
-                return Passed::Failure(SplitEvents { long, whole }.joined());
+            if outcome.reported_error().is_some() {
+                if outcome.objection() != Some(Objection::Content)
+                    && !self.is_finished_with(&whole[..stop])
+                {
+                    return Passed::Failure(SplitEvents { long, whole }.joined());
+                }
+                last_error = Some(whole.slice(stop..));
             }
             whole.truncate(stop);
         }
@@ -263,7 +267,7 @@ impl SentAnswer {
             }
         }
         let events = SplitEvents { long, whole }.joined();
-        match refusal {
+        match last_error {
             Some(error) => Passed::Refusal { events, error },
             None if stop.is_some() => Passed::Stopped(events),
             None => Passed::Events(events),

@@ -1,4 +1,4 @@
-//! How much of the end of an answer the client has. After the reason of the end, no failure takes anything from the text, and another
+//! How much of the end of an answer the client has. After the reason of the end, a cut takes nothing from the text, and another
 //! server could only add a second end.
 
 use crate::answer::events::Framing;
