@@ -106,6 +106,18 @@ impl ServerFit {
         })
     }
 
+    /// Its place among the servers of its node. Less is better.
+    pub(crate) fn preference(&self) -> u8 {
+        match (self.pause, self.is_fallback) {
+            (PauseState::Ready, false) => 0,
+            (PauseState::AfterError, false) => 1,
+            (PauseState::Ready, true) => 2,
+            (PauseState::AfterError, true) => 3,
+            (PauseState::Paused | PauseState::Excluded, false) => 4,
+            (PauseState::Paused | PauseState::Excluded, true) => 5,
+        }
+    }
+
     /// Whether the server can answer now.
     pub(crate) fn is_ready(&self) -> bool {
         self.pause == PauseState::Ready

@@ -49,6 +49,10 @@ impl Health {
                 !was_down || self.fails_check(client).await
             }
         };
+        if is_down {
+            self.record.confirm_breakdown(&wanted);
+            client.changes.notify();
+        }
         match (was_down, is_down) {
             (true, true) => None,
             (false, true) => Some(RunFailure::Crash),

@@ -9,6 +9,7 @@ use crate::request::{ModelRequest, Wanted};
 use astromesh_core::api::PauseScope;
 use maia::selector::Changes;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -61,6 +62,8 @@ struct State {
     pauses: Vec<Pause>,
     /// Since when its port has been closed at each health check.
     closed_since: Option<Instant>,
+    /// How many streams of each model have broken since its last complete answer. A pause cannot say that: the next output ends it.
+    broken_streams: BTreeMap<String, u32>,
     /// When a model answered last.
     last_answer: Option<Instant>,
     /// The clients that have left without an answer since then.
@@ -77,6 +80,8 @@ struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PauseState {
     Ready,
+    /// After the other servers of its group, but before a fallback: one bad request must not make the owner pay for everybody's.
+    AfterError,
     /// Only if no other server can take the request.
     Paused,
     /// Not at all, because the server has said until when it wants no requests.
@@ -90,9 +95,11 @@ pub(crate) enum Cause {
     Unreachable,
     /// It failed, or is being tested.
     Failure,
-    /// It has answered with 500, or has not finished an answer. The request may be the reason, so other servers come first, but no request
+    /// It has answered with 500, or has sent an error event. The request may be the reason, so other servers come first, but no request
     /// waits for the end of the pause. See [`HealthRecord::confirm_error`] and [`HealthRecord::excuse_error`].
     Error,
+    /// The same with a sign that the server itself is broken, such as an unfinished answer, a failed load or a failed health check.
+    Breakdown,
     /// Its engine sends no tokens, and has not answered a probe yet.
     Silent,
     /// That has lasted so long that the engine counts as hanging.
@@ -198,7 +205,11 @@ impl Cause {
     }
 
     fn is_failure(self) -> bool {
-        matches!(self, Self::Failure | Self::Error) || self.excludes()
+        self == Self::Failure || self.is_error() || self.excludes()
+    }
+
+    fn is_error(self) -> bool {
+        matches!(self, Self::Error | Self::Breakdown)
     }
 
     /// Whether only the stall detector ends the pause. The front of a server begins an answer also without its engine.
@@ -233,7 +244,7 @@ impl Pause {
         if self.cause.excludes() {
             return left;
         }
-        if self.cause == Cause::Error {
+        if self.cause.is_error() {
             return Duration::ZERO;
         }
         left.saturating_sub(self.lasts.saturating_sub(GUESSED_WAIT))
@@ -246,6 +257,7 @@ impl Pause {
     fn state(&self, now: Instant) -> PauseState {
         match self.until > now {
             true if self.cause.excludes() => PauseState::Excluded,
+            true if self.cause == Cause::Error => PauseState::AfterError,
             true => PauseState::Paused,
             false => PauseState::Ready,
         }
@@ -337,6 +349,32 @@ impl HealthRecord {
         }
     }
 
+    /// The server has not survived its error with such a request.
+    pub(crate) fn confirm_breakdown(&self, wanted: &Wanted) {
+        for pause in self.state.lock().errors(wanted) {
+            pause.cause = Cause::Breakdown;
+        }
+    }
+
+    /// Adds `count` to the streams of `model` that have broken since its last complete answer, and returns the sum.
+    pub(crate) fn add_broken_streams(&self, model: &str, count: u32) -> u32 {
+        let broken = &mut self.state.lock().broken_streams;
+        if broken.len() >= MAX_PAUSES {
+            broken.retain(|name, _| name == model);
+        }
+        let sum = broken.entry(model.to_owned()).or_default();
+        *sum = sum.saturating_add(count);
+        *sum
+    }
+
+    /// The server has completed the answer to such a request.
+    pub(crate) fn completed(&self, wanted: &Wanted) {
+        if wanted.api.runs_model() {
+            let broken = &mut self.state.lock().broken_streams;
+            broken.retain(|name, _| !names::is_same(name, &wanted.model));
+        }
+    }
+
     /// Whether the server cannot be reached, or has crashed and has answered no such request since. The periodic check alone does not
     /// say that, because a server can list its models without an engine.
     pub(crate) fn is_down(&self, wanted: &Wanted) -> bool {
@@ -396,7 +434,7 @@ impl HealthRecord {
             if old.cause != Cause::Refusal {
                 first = old.first;
             }
-            if new.cause == Cause::Error {
+            if new.cause.is_error() {
                 backoff = old.backoff;
             }
         }
@@ -663,7 +701,7 @@ impl State {
     /// The pauses for errors of such requests.
     fn errors(&mut self, wanted: &Wanted) -> impl Iterator<Item = &mut Pause> {
         let pauses = self.pauses.iter_mut();
-        pauses.filter(|pause| pause.cause == Cause::Error && pause.covers(wanted))
+        pauses.filter(|pause| pause.cause.is_error() && pause.covers(wanted))
     }
 
     fn has_model(&self, model: &str) -> bool {

@@ -135,10 +135,10 @@ impl Verdict {
                 return Self::new(failed_run, pause, Failed);
             }
             NoAnswerKind::Incomplete(_) if request.has_acting_tools => {
-                return Self::new(Deliver, pause(&same, Cause::Error, ERROR), Failed);
+                return Self::new(Deliver, pause(&same, Cause::Breakdown, ERROR), Failed);
             }
             NoAnswerKind::Incomplete(_) | NoAnswerKind::Aborted => {
-                return Self::new(failed_run, pause(&same, Cause::Error, ERROR), Failed);
+                return Self::new(failed_run, pause(&same, Cause::Breakdown, ERROR), Failed);
             }
             NoAnswerKind::Late => {
                 let (next, pause, outcome) = late();
@@ -212,10 +212,12 @@ impl Verdict {
             }
             // The next one would take as long. Some servers answer 408 at once, for a connection that was idle.
             (504 | 524, _) | (408, _) if status != 408 || took > Duration::from_secs(1) => late(),
-            (400, ErrorSubject::Loading) => (Next, pause(&same, Cause::Error, ERROR), Failed),
-            (500.., ErrorSubject::Loading) => {
-                (after_run(Next), pause(&same, Cause::Error, ERROR), Failed)
-            }
+            (400, ErrorSubject::Loading) => (Next, pause(&same, Cause::Breakdown, ERROR), Failed),
+            (500.., ErrorSubject::Loading) => (
+                after_run(Next),
+                pause(&same, Cause::Breakdown, ERROR),
+                Failed,
+            ),
             // Ollama and llama.cpp answer so for bad requests, too.
             (500, _) => (failed_run, pause(&same, Cause::Error, ERROR), Failed),
             (502.., _) => (failed_run, pause(&same, Cause::Failure, ERROR), Failed),
@@ -426,12 +428,12 @@ mod tests {
             (
                 500,
                 error("model name=m failed to load"),
-                "Next failed, Error for 1s: responses m",
+                "Next failed, Breakdown for 1s: responses m",
             ),
             (
                 500,
                 error("llama-server process has terminated: cudaMalloc failed: out of memory"),
-                "Next failed, Error for 1s: responses m",
+                "Next failed, Breakdown for 1s: responses m",
             ),
             (502, String::new(), broken),
             (

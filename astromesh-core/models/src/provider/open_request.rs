@@ -12,6 +12,7 @@ use crate::slots::shared_context::ContextShare;
 use crate::stall::progress::ProgressReporter;
 use astromesh_core::model_api::answer_outcome::{AnswerOutcome, Objection};
 use astromesh_core::model_api::model_servers::Product;
+use astromesh_core::model_api::server_error::ErrorSubject;
 use maia::selector::Changes;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -30,6 +31,8 @@ pub(crate) struct OpenRequest {
     pub(crate) prefill: Option<Prefill>,
     pub(crate) changes: Changes,
     pub(crate) try_id: u64,
+    /// Whether it takes the place of a stream that has failed.
+    pub(crate) is_failover: bool,
     /// Keeps the server busy for its health checks.
     pub(crate) start: Arc<Instant>,
     /// `None` if it needs none.
@@ -88,6 +91,7 @@ impl OpenRequest {
             AnswerOutcome::Abandoned => {}
             AnswerOutcome::Complete => {
                 self.answered();
+                self.provider.health.record.completed(&self.wanted);
                 if let Some(progress) = self.progress.take() {
                     progress.finished();
                 }
@@ -111,15 +115,23 @@ impl OpenRequest {
                 self.progress = None;
             }
             AnswerOutcome::Failed(_) | AnswerOutcome::Aborted(_) | AnswerOutcome::CutOff(_) => {
-                self.broke_off();
+                self.broke_off(outcome);
             }
         }
     }
 
     /// The answer has ended early. The next requests for the model go elsewhere first, by each API: the rest may be asked for by another.
-    fn broke_off(&mut self) {
+    fn broke_off(&mut self, outcome: &AnswerOutcome) {
         (self.is_over, self.progress) = (true, None);
-        let pause = NewPause::of_model(&self.wanted, Cause::Error, verdict::FAILURE);
+        // The failover of a bad request breaks too, and says nothing new about the server.
+        let record = &self.provider.health.record;
+        let in_a_row = record.add_broken_streams(&self.wanted.model, u32::from(!self.is_failover));
+        let cause = match outcome.subject() {
+            None | Some(ErrorSubject::DeadGpu | ErrorSubject::Loading) => Cause::Breakdown,
+            Some(_) if in_a_row > 1 => Cause::Breakdown,
+            Some(_) => Cause::Error,
+        };
+        let pause = NewPause::of_model(&self.wanted, cause, verdict::FAILURE);
         self.provider
             .health
             .pause(pause, "broke off an answer".to_owned());

@@ -128,6 +128,7 @@ impl Provider {
             has_other_server: Arc::clone(&claim.has_other_server),
             changes: client.changes.clone(),
             try_id,
+            is_failover: request.is_failover(),
             start: self.health.busy.begin(now),
             slot: claim.slot.take(),
             is_over: false,

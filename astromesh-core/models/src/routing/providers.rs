@@ -38,6 +38,9 @@ use tokio::time::{Instant, timeout};
 /// How long `GET /v1/models` waits for providers that have never listed their models.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// More than any [`ServerFit::preference`].
+const WITHOUT_CONVERSATION: u8 = 8;
+
 /// All providers of this node.
 #[derive(Debug)]
 pub struct Providers {
@@ -195,19 +198,30 @@ impl Providers {
             return false;
         };
         let now = Instant::now();
-        let fit = provider.fit(wanted, now);
-        let Some(fit) = fit.filter(|fit| fit.name <= worst) else {
+        let fit = self.fit_of(provider, wanted, now);
+        let Some(mut fit) = fit.filter(|fit| fit.name <= worst) else {
             return false;
         };
-        let lacks_conversation = is_away || self.servers.lacks_conversation(request, server);
-        let is_ready = fit.is_ready() && !provider.health.record.has_left(request, now);
-        server.preference = 4 * u8::from(lacks_conversation)
-            + 2 * u8::from(!is_ready)
-            + u8::from(self.is_fallback(provider, fit.name));
+        let is_new_here = !provider.health.record.has_left(request, now);
+        let may_be_own_error = request.is_failover() && fit.pause == PauseState::AfterError;
+        if !is_new_here || may_be_own_error {
+            fit.pause = PauseState::Paused;
+        }
+        server.preference = fit.preference();
+        if is_away || self.servers.lacks_conversation(request, server) {
+            server.preference += WITHOUT_CONVERSATION;
+        }
         (server.warm_up, server.swap) = (fit.warm_up, fit.swap);
         server.servers = provider.slot_weight().count;
         server.slots = Some(server.servers).filter(|_| !provider.health.is_in_doubt(wanted));
         true
+    }
+
+    /// How well a provider fits a request, beside the others of this node.
+    fn fit_of(&self, provider: &Provider, wanted: &Wanted, now: Instant) -> Option<ServerFit> {
+        let mut fit = provider.fit(wanted, now)?;
+        fit.is_fallback = self.is_fallback(provider, fit.name);
+        Some(fit)
     }
 
     /// Paid services and local servers do not share the work. The kind of the first provider in the file gets it.
@@ -236,7 +250,8 @@ impl Providers {
     ) -> Option<&str> {
         let key = request.speaker(client)?;
         let names = self
-            .ready(wanted, worst)
+            .first_choice(wanted, worst)
+            .into_iter()
             .map(|(provider, _)| provider.name());
         names.max_by_key(|name| session_id::hash(name, key))
     }
@@ -297,6 +312,14 @@ impl Providers {
             .filter(|(_, fit)| fit.is_ready())
     }
 
+    /// The servers that get a new request first. None if all are paused for more than an error.
+    fn first_choice(&self, wanted: &Wanted, worst: NameMatch) -> Vec<(&Arc<Provider>, ServerFit)> {
+        let mut servers: Vec<_> = self.fitting(wanted, worst).collect();
+        let best = servers.iter().map(|(_, fit)| fit.preference()).min();
+        servers.retain(|(_, fit)| fit.pause < PauseState::Paused && Some(fit.preference()) == best);
+        servers
+    }
+
     /// The servers that have the model of a request.
     fn fitting(
         &self,
@@ -305,7 +328,7 @@ impl Providers {
     ) -> impl Iterator<Item = (&Arc<Provider>, ServerFit)> {
         let now = Instant::now();
         let providers = self.providers.iter();
-        let fits = providers.filter_map(move |it| Some((it, it.fit(wanted, now)?)));
+        let fits = providers.filter_map(move |it| Some((it, self.fit_of(it, wanted, now)?)));
         fits.filter(move |(_, fit)| fit.name <= worst)
     }
 
@@ -328,8 +351,7 @@ impl Providers {
         let now = Instant::now();
         let providers = self.providers.iter();
         let fits = providers.filter_map(|provider| {
-            let mut fit = provider.fit(wanted, now)?;
-            fit.is_fallback = self.is_fallback(provider, fit.name);
+            let fit = self.fit_of(provider, wanted, now)?;
             Some((fit, Some(provider.slot_weight())))
         });
         let echo = self.has_echo(wanted).then_some(ServerFit {

@@ -2,7 +2,6 @@
 
 use super::Providers;
 use crate::ModelRequest;
-use crate::fit::ServerFit;
 use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::request::Wanted;
@@ -40,19 +39,25 @@ impl Providers {
                 .health
                 .short_pause(&longest, self.client.first_byte_timeout)
         };
-        let mut servers: Vec<_> = self.ready(wanted, worst).collect();
-        if servers.is_empty() {
+        let mut servers = Vec::new();
+        if self.ready(wanted, worst).next().is_some() {
+            servers = self.first_choice(wanted, worst);
+        } else {
             servers.extend(
                 self.fitting(wanted, worst)
                     .filter(|(it, fit)| fit.is_ready() || pause(it).is_some()),
             );
         }
         let mut queues = SlotQueues::default();
-        let Some((is_fallback, least)) = servers.iter().map(|it| self.rank(it)).min() else {
+        let Some((is_fallback, least)) = servers
+            .iter()
+            .map(|(_, fit)| (fit.is_fallback, fit.warm_up))
+            .min()
+        else {
             return self.has_echo(wanted).then_some(queues);
         };
         for (provider, fit) in servers {
-            if self.is_fallback(provider, fit.name) == is_fallback
+            if fit.is_fallback == is_fallback
                 && let Some(places) =
                     provider.places(wanted.api, &wanted.model, model.many_texts, client)
             {
@@ -127,17 +132,12 @@ impl Providers {
         load
     }
 
-    /// The ready servers that get requests for `wanted` first: no fallback, and none that would have to load the model, if there are others.
+    /// The servers that get requests for `wanted` first: none that would have to load the model, if there are others.
     fn preferred(&self, wanted: &Wanted, worst: NameMatch) -> Vec<&Arc<Provider>> {
-        let ready: Vec<_> = self.ready(wanted, worst).collect();
-        let best = ready.iter().map(|it| self.rank(it)).min();
-        let preferred = ready.iter().filter(|it| Some(self.rank(it)) == best);
+        let servers = self.first_choice(wanted, worst);
+        let least = servers.iter().map(|(_, fit)| fit.warm_up).min();
+        let preferred = servers.iter().filter(|(_, fit)| Some(fit.warm_up) == least);
         preferred.map(|(provider, _)| *provider).collect()
-    }
-
-    /// Less is better.
-    fn rank(&self, (provider, fit): &(&Arc<Provider>, ServerFit)) -> (bool, u32) {
-        (self.is_fallback(provider, fit.name), fit.warm_up)
     }
 
     /// The cache-aware rule among the `available` servers, if there is a choice and the slots of one are known.
