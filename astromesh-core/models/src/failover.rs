@@ -628,7 +628,8 @@ impl ContinuedAnswer {
         let call = self.call.as_ref().ok_or(NO_MEMORY)?;
         let outcome = self.of_server.outcome();
         let mut request = continuing_request::request(&call.request, &self.sent)?;
-        if tokens == 0 && matches!(outcome, AnswerOutcome::Refused(_)) {
+        request.was_refused = matches!(outcome, AnswerOutcome::Refused(_));
+        if tokens == 0 && request.was_refused {
             // A refusal is no failed run.
             request.is_restart = false;
         }

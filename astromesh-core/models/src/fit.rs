@@ -26,6 +26,7 @@ pub(crate) struct ServerFit {
     pub(crate) warm_up: u32,
     /// What it may have to remove from its memory.
     pub(crate) swap: u8,
+    pub(crate) uses_tls: bool,
 }
 
 /// How well a node fits: as its best server does.
@@ -103,6 +104,10 @@ impl ServerFit {
                 false => 0,
             },
             swap: u8::from(may_swap),
+            uses_tls: server
+                .url
+                .as_ref()
+                .is_some_and(|url| url.starts_with("https:")),
         })
     }
 
@@ -116,6 +121,12 @@ impl ServerFit {
             (PauseState::Paused | PauseState::Excluded, false) => 4,
             (PauseState::Paused | PauseState::Excluded, true) => 5,
         }
+    }
+
+    /// Whether it is a paid service behind other servers of its node. An HTTP fallback is the owner's server, behind a service for
+    /// other models.
+    pub(crate) fn is_paid_fallback(&self) -> bool {
+        self.is_fallback && self.uses_tls && self.name != NameMatch::Unlisted
     }
 
     /// Whether the server can answer now.
@@ -202,6 +213,7 @@ impl NodeFit {
             is_fallback: false,
             warm_up: 0,
             swap: 0,
+            uses_tls: false,
         },
         servers: 1,
         slots: None,

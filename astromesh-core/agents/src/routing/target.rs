@@ -18,7 +18,7 @@ use astromesh_core::http::{Body, full};
 use astromesh_core::text::text_file::plain_json;
 use astromesh_router::{
     Admission, ErrorResponses, FailedRuns, FindQueues, Job, LocalRunner, Need, NotRun, Ranking,
-    Rejection, RequestOrigin, Routed, Session, Target, can_take_over,
+    Rejection, RequestOrigin, Routed, Session, Target, can_take_over, penalty,
 };
 use http_body_util::BodyExt;
 use hyper::header::HeaderValue;
@@ -31,9 +31,6 @@ use std::time::Duration;
 
 /// How long a run whose node died waits for the lists of agents of other nodes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Puts a replica behind all others, also if it has the session, which counts 1.
-const WITHOUT_TOOLS: u8 = 2;
 
 /// The id of a run whose client comes back for the answer.
 #[derive(Clone, Debug)]
@@ -209,7 +206,7 @@ impl<'a> AgentRun<'a> {
             .iter()
             .any(|node| can_take_over(&node) && self.has_replica(&node, is_better))
         {
-            member.preference += WITHOUT_TOOLS;
+            member.preference += penalty::WITHOUT_TOOLS;
         }
     }
 

@@ -6,13 +6,14 @@ use crate::forwarding::target::ModelTarget;
 use crate::health::record::{Cause, NewPause, announce_pause};
 use crate::health::verdict;
 use astromesh_core::api::{PROVIDER_HEADER, PauseScope, SERVER_ERROR_HEADER};
+use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::Response;
 use astromesh_core::identity::session_id;
 use astromesh_core::model_api::answer_status::AnswerStatus;
-use astromesh_router::{Ranking, Reason, Rejection, Routed, Session};
+use astromesh_router::{Ranking, Reason, Rejection, Routed, Session, can_take_over, penalty};
 use hyper::StatusCode;
 use maia::NodeId;
-use maia::selector::{Candidate, LowestCost, Selector};
+use maia::selector::{Candidate, Health, LowestCost, Selector};
 use std::cmp::Reverse;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -45,9 +46,12 @@ impl Ranking for ModelTarget<'_> {
         let Some(fit) = fit.filter(|fit| fit.best.name <= self.worst_name) else {
             return false;
         };
-        let history = self.models.nodes.history(member.id());
-        let is_ready = fit.best.is_ready() && !history.has_left(&self.request, Instant::now());
-        member.preference += u8::from(!is_ready);
+        if !self.is_ready(member.id(), &fit) {
+            member.preference += penalty::NOT_READY;
+        } else if fit.best.is_paid_fallback() && !self.request.was_refused && self.has_unpaid_node()
+        {
+            member.preference += penalty::PAID_FALLBACK;
+        }
         member.servers = fit.servers;
         member.slots = fit.slots.map(|slots| slots.count);
         (member.warm_up, member.swap) = (fit.best.warm_up, fit.best.swap);
@@ -115,6 +119,30 @@ impl ModelTarget<'_> {
         }
     }
 
+    fn is_ready(&self, node: &NodeId, fit: &NodeFit) -> bool {
+        let history = self.models.nodes.history(node);
+        fit.best.is_ready() && !history.has_left(&self.request, Instant::now())
+    }
+
+    /// Whether a healthy node is ready without a paid fallback. A penalty outranks health, so without such a node it would put suspect
+    /// and ejected nodes before the fallback.
+    fn has_unpaid_node(&self) -> bool {
+        let replicas = self.models.context.loads.replicas(&self.request.kind());
+        let nodes = self.models.router.network.nodes_with(Service::Inference);
+        nodes.with_replicas(replicas).iter().any(|node| {
+            let is_healthy = can_take_over(&node)
+                && !node.load.is_delayed()
+                && matches!(node.health(), Health::Healthy | Health::HalfOpen);
+            let Some(fit) = self
+                .fit(&node)
+                .filter(|fit| fit.best.name <= self.worst_name)
+            else {
+                return false;
+            };
+            is_healthy && !fit.best.is_paid_fallback() && self.is_ready(node.id(), &fit)
+        })
+    }
+
     /// The node that speaks with a voice to a client, as [`Providers`] choose the server.
     pub(super) fn speaker(&self, speaker: u64) -> Option<Session> {
         let (models, wanted) = (self.models, &self.wanted);
@@ -128,7 +156,7 @@ impl ModelTarget<'_> {
         let ready = others.chain(own).filter(|(_, fit)| fit.best.is_ready());
         let rank = |(id, fit): &(&NodeId, NodeFit)| {
             let hash = session_id::hash(id.as_str(), speaker);
-            (Reverse(fit.best.name), hash)
+            (Reverse(fit.best.name), !fit.best.is_paid_fallback(), hash)
         };
         let (node, _) = ready.max_by_key(rank)?;
         Some(Session {

@@ -360,6 +360,7 @@ impl Providers {
             is_fallback: false,
             warm_up: 0,
             swap: 0,
+            uses_tls: false,
         });
         NodeFit::of(fits.chain(echo.map(|fit| (fit, Some(SlotWeight::new(None, true))))))
     }

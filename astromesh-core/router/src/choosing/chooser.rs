@@ -13,7 +13,7 @@ use crate::queueing::send_ahead::Windows;
 use crate::request::admission::SlotRequest;
 use crate::request::outcome::Outcome;
 use crate::request::routed::Routed;
-use crate::request::target::{Job, Target};
+use crate::request::target::{Job, Target, penalty};
 use astromesh_mesh::{NodeContext, QUEUES_CLOSED};
 use hyper::StatusCode;
 use maia::selector::{Candidate, Candidates, RequestInfo, Selection, Selector};
@@ -117,7 +117,9 @@ impl<'a, S: Selector> Chooser<'a, S> {
                 .session
                 .as_ref()
                 .is_some_and(|session| !continues(session, node));
-            node.preference += u8::from(is_other);
+            if is_other {
+                node.preference += penalty::WITHOUT_SESSION;
+            }
             target.suits(node)
         };
         let mut grant = None;

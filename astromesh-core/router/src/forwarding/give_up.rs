@@ -7,7 +7,7 @@
 use crate::health::health_check::HealthChecks;
 use crate::network::Network;
 use crate::request::routed::LostNode;
-use crate::request::target::{Job, Ranking};
+use crate::request::target::{Job, Ranking, penalty};
 use astromesh_core::http::local_address::is_lost;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
@@ -249,7 +249,7 @@ pub(crate) fn has_other_node(
         is_other(node.id())
             && can_take_over(&node)
             && target.suits(&mut node)
-            && (node.preference == 0 || !network.has_mesh())
+            && (node.preference < penalty::NOT_READY || !network.has_mesh())
     })
 }
 

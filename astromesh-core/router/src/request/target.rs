@@ -17,6 +17,18 @@ use maia::view::Capability;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// What a reason against a member adds to its [preference](Candidate::preference). The lowest sum comes first.
+pub mod penalty {
+    /// It is ready, but its answer costs money, and another member is ready too.
+    pub const PAID_FALLBACK: u8 = 1;
+    /// Its servers are paused for the request.
+    pub const NOT_READY: u8 = 2;
+    /// Another member has the session.
+    pub const WITHOUT_SESSION: u8 = 2;
+    /// Its tool servers fail. That outweighs the session.
+    pub const WITHOUT_TOOLS: u8 = 4;
+}
+
 /// Says where a kind of request of a client would wait on this node now; `None` if this node cannot run it.
 pub type FindQueues = Box<dyn Fn(&SlotReservation) -> Option<SlotQueues> + Send + Sync>;
 
