@@ -25,6 +25,10 @@ impl Failures {
     /// Keeps what an attempt says, for the case that no later one succeeds.
     pub(crate) fn add(&mut self, end: AttemptEnd) {
         match end {
+            // The node is gone, and another one has its address. No client would retry that status.
+            AttemptEnd::Rejected(_, rejection, _) if rejection.is_misdirected() => {
+                self.add_unreachable(rejection.outcome().to_string());
+            }
             AttemptEnd::RejectedHere(rejection) | AttemptEnd::Rejected(_, rejection, _) => {
                 self.add_rejection(rejection);
             }
@@ -85,14 +89,16 @@ impl Failures {
     ) -> Routed {
         match end {
             AttemptEnd::Responded(routed) => routed,
-            AttemptEnd::Rejected(node, rejection, waited) => Routed {
-                node: Some(node),
-                waited,
-                ..Routed::rejected(
-                    response(*rejection, attempts.target),
-                    RouteOutcome::Forwarded,
-                )
-            },
+            AttemptEnd::Rejected(node, rejection, waited) if !rejection.is_misdirected() => {
+                Routed {
+                    node: Some(node),
+                    waited,
+                    ..Routed::rejected(
+                        response(*rejection, attempts.target),
+                        RouteOutcome::Forwarded,
+                    )
+                }
+            }
             end => {
                 self.add(end);
                 self.response(attempts, true)

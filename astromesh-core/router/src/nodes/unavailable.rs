@@ -95,9 +95,7 @@ impl Absences {
             members.any(|member| member.name().as_str() == name)
         };
         // The lists follow the view a little later.
-        let gone = lists
-            .lists()
-            .filter(|(id, list, _)| view.member(id).is_none() && !is_back(&list.node));
+        let gone = lists.lists().filter(|(id, ..)| view.member(id).is_none());
         let gone = gone.map(|(id, list, _)| (id.as_str(), list, 0));
         let removed = lists.former_lists().map(|list| {
             (

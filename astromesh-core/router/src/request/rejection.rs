@@ -103,6 +103,11 @@ impl Rejection {
         self.status == StatusCode::NOT_FOUND
     }
 
+    /// Whether it comes from another node than the one that was meant, and not from a model server.
+    pub(crate) fn is_misdirected(&self) -> bool {
+        self.status == StatusCode::MISDIRECTED_REQUEST && !self.is_refusal()
+    }
+
     /// The outcome of the attempt.
     pub(crate) fn outcome(&self) -> Outcome {
         let (status, reason) = (self.status, excerpt(&self.reason));
