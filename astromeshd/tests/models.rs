@@ -3,6 +3,7 @@
 mod abilities;
 mod answer_outcomes;
 pub(crate) mod batches;
+mod bystanders;
 mod canary;
 pub(crate) mod continuity;
 mod copies;

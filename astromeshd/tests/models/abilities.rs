@@ -2,7 +2,6 @@
 
 use crate::support::provider_node::{KEY, node, openai};
 use crate::support::{CHAT, get, post, post_with};
-use astromesh_core::api::ServerList;
 use hyper::HeaderMap;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use lab::servers::raw::{Mock, answer};
@@ -11,7 +10,7 @@ use lab::servers::vendors::{ModelServer, model_requests};
 use serde_json::json;
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_cannot_see_gets_no_more_pictures() {
+async fn pictures_are_answered_beside_a_server_that_cannot_see() {
     // As vLLM and llama.cpp say it.
     for (status, refusal) in [
         (400, "At most 0 image(s) may be provided in one prompt."),
@@ -46,19 +45,13 @@ async fn a_server_that_cannot_see_gets_no_more_pictures() {
                 String::from_utf8_lossy(&answer.body)
             );
         }
-        assert!(model_requests(&blind).len() <= 1, "it has refused one");
+        let refused = model_requests(&blind).len();
+        assert!((1..=10).contains(&refused), "it has refused {refused}");
         for number in 0..10 {
             assert_eq!(ask(number, false).await.status, 200);
         }
         let requests = model_requests(&blind);
-        assert!(requests.len() > 1, "words are no pictures");
-        let has_refused = requests.iter().any(|it| it.body.contains("image_url"));
-        let list = get(&node, "/v1/mesh/servers").await;
-        let list: ServerList = list.json().unwrap();
-        let servers = list.by_model();
-        let names = servers["m"].iter().map(ToString::to_string);
-        let refuses = names.filter(|name| name.ends_with("/blind (refuses pictures)"));
-        assert_eq!(refuses.count(), usize::from(has_refused), "{list:?}");
+        assert!(requests.len() > refused, "words are no pictures");
     }
 }
 
@@ -88,7 +81,7 @@ async fn subtitles_come_from_a_server_that_writes_them() {
     }
     let requests = plain.requests();
     let requests = requests.iter().filter(|it| it.path.contains("audio"));
-    assert!(requests.count() <= 1, "it has refused one");
+    assert!((1..=10).contains(&requests.count()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -118,6 +118,7 @@ pub(crate) async fn read_on(mut stream: Response<Body>, heard: String) -> Got {
         got.all += &part;
     }
     for data in got.all.split("data: ").skip(1) {
+        let data = data.trim_end_matches("event: error\n");
         let Ok(event) = serde_json::from_str::<Value>(data.trim()) else {
             got.is_complete |= data.trim() == "[DONE]";
             continue;

@@ -1,5 +1,6 @@
 //! Cuts each form of streamed answer at each place, in each way. One check judges all: the client assembles what it would have without
-//! the fault, or it gets an error that the manual announces. After output, a refusal of the content must be such an error.
+//! the fault, or it gets an error that the manual announces. A block, a refusal of the content after output, and any error event
+//! after the end must be such an error.
 //!
 //! `EXHAUSTIVE=1 cargo test --test astromeshd cuts:: -- --nocapture` runs all cuts, and prints the result of each.
 
@@ -132,6 +133,15 @@ impl Cut<'_> {
         Assembled::of(self.form.api, &self.events[..count].concat())
     }
 
+    /// Whether a client without a node would read an error event. None reads on after `[DONE]`.
+    fn has_readable_error(&self) -> bool {
+        let (Fault::Error | Fault::ErrorInChunk, Place::After(count)) = (self.fault, self.place)
+        else {
+            return false;
+        };
+        !self.events[..count].concat().contains("[DONE]")
+    }
+
     /// Whether the first word is in one chunk with an error, so that the node drops both.
     fn loses_first_word(&self) -> bool {
         self.fault == Fault::ErrorInChunk && self.sent().choices[&0].text == TEXT[0]
@@ -195,7 +205,11 @@ impl Cut<'_> {
             if form.api == ModelApi::Responses && got.error.is_some() && !got.has_failed_response {
                 return Err(format!("no response.failed: {got:?}"));
             }
-            if Refusal::OF_CONTENT.contains(&refusal) && (has_begun || !sent.thoughts.is_empty()) {
+            let has_output = has_begun || !sent.thoughts.is_empty();
+            if is_finished
+                || Refusal::BLOCKS.contains(&refusal)
+                || Refusal::OF_CONTENT.contains(&refusal) && has_output
+            {
                 if !got
                     .error
                     .as_ref()
@@ -208,6 +222,12 @@ impl Cut<'_> {
                 }
                 return Ok("error: refused".to_owned());
             }
+        }
+        if is_finished && self.has_readable_error() {
+            if got.error.is_none() || got.choices != sent.choices {
+                return Err(format!("hidden error: {got:?}"));
+            }
+            return Ok("error: after the end".to_owned());
         }
         if !got.signature.is_empty() && got.signature != got.thoughts && got.error.is_none() {
             return Err(format!("joined signed thoughts: {got:?}"));

@@ -3,6 +3,7 @@
 mod crashes;
 mod fallback;
 mod pauses;
+mod restart;
 mod table;
 
 use crate::support::{CHAT, STEADY, TestNode, eventually, post, settle};

@@ -17,11 +17,16 @@ const REQUEST: &str = r#"{"model":"m","messages":[{"role":"user","content":"hell
 
 /// The certificate of a new authority in a file, and a TLS acceptor with a certificate for `localhost` from that authority.
 pub(super) fn authority() -> (NamedTempFile, TlsAcceptor) {
+    authority_for("localhost")
+}
+
+/// The same for another host.
+pub(super) fn authority_for(host: &str) -> (NamedTempFile, TlsAcceptor) {
     let mut ca = CertificateParams::new(Vec::new()).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let issuer = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
     let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+    let certificate = CertificateParams::new(vec![host.to_owned()]).unwrap();
     let certificate = certificate.signed_by(&key, &issuer).unwrap();
     let file = NamedTempFile::new().unwrap();
     std::fs::write(file.path(), issuer.pem()).unwrap();

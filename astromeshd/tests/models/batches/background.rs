@@ -276,11 +276,11 @@ async fn a_refused_stream_fails_after_one_run_also_behind_its_last_event() {
     });
     let (mesh, home) = (Mesh::new(model.await), TempDir::new().unwrap());
     let node = mesh.start("desk", &home, &[]).await;
-    let mut scenes = vec![(Refusal::VllmException, 3, "completed")];
+    let mut scenes = Vec::from(Refusal::UNCLEAR.map(|refusal| (refusal, 3)));
     for refusal in Refusal::OF_CONTENT {
-        scenes.extend([(refusal, 3, "failed"), (refusal, 2, "failed")]);
+        scenes.extend([(refusal, 3), (refusal, 2)]);
     }
-    for (earlier, (refusal, count, expected)) in scenes.into_iter().enumerate() {
+    for (earlier, (refusal, count)) in scenes.into_iter().enumerate() {
         let input = events[..count].concat() + &refusal.event(ModelApi::Responses, count);
         let body = json!({"model": "m", "input": input, "background": true, "stream": true});
         let answer = post_with(
@@ -294,13 +294,9 @@ async fn a_refused_stream_fails_after_one_run_also_behind_its_last_event() {
         let scene = format!("{refusal:?} after {count} events: {text}");
         for end in ["completed", "failed"] {
             let found = text.matches(&format!("event: response.{end}")).count();
-            assert_eq!(found, usize::from(end == expected), "{scene}");
+            assert_eq!(found, usize::from(end == "failed"), "{scene}");
         }
-        assert_eq!(
-            text.contains(refusal.message()),
-            expected == "failed",
-            "{scene}"
-        );
+        assert!(text.contains(refusal.message()), "{scene}");
         let first = text.lines().find_map(|line| line.strip_prefix("data: "));
         let first: Value = serde_json::from_str(first.unwrap()).unwrap();
         let path = format!(
@@ -309,7 +305,7 @@ async fn a_refused_stream_fails_after_one_run_also_behind_its_last_event() {
         );
         assert_eq!(
             mesh.end_of(&node, &path).await["status"],
-            expected,
+            "failed",
             "{scene}"
         );
         let requests = mesh.model.requests();

@@ -25,7 +25,7 @@ fn refused(events: &[Step], refusal: Refusal) -> Vec<Step> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_refusal_of_the_content_fails_an_answer_after_its_end() {
+async fn each_error_event_fails_an_answer_after_its_end() {
     let last = json!({"choices": [{"delta": {"content": "One"}, "finish_reason": "stop"}]});
     for refusal in [
         &Refusal::UNCLEAR[..],
@@ -36,14 +36,9 @@ async fn only_a_refusal_of_the_content_fails_an_answer_after_its_end() {
     {
         let runs = vec![refused(&[event(&last)], refusal), rest()];
         let got = ask_only_server(CHAT, provider, runs).await;
-        let expected = if Refusal::OF_CONTENT.contains(&refusal) {
-            ("One", refusal.message(), false)
-        } else {
-            ("One", "", true)
-        };
         assert_eq!(
             (&*got.text, &*got.error, got.is_complete),
-            expected,
+            ("One", refusal.message(), false),
             "{refusal:?}"
         );
     }
@@ -56,6 +51,7 @@ async fn a_refused_prompt_runs_at_most_twice_and_waits_for_no_server() {
     for refusal in [
         Refusal::LmStudioSize,
         Refusal::OpenAiSize,
+        Refusal::Forwarded,
         Refusal::Guardrail,
     ] {
         for (continues, settings) in [plain_provider, provider].iter().enumerate() {
@@ -105,9 +101,9 @@ async fn a_request_outlasts_several_overflows_of_a_shared_context() {
 #[tokio::test(start_paused = true)]
 async fn a_refusal_of_the_content_after_a_long_silence_is_not_repeated() {
     let silence = Step::Wait(Duration::from_secs(28));
-    let runs = vec![refused(&[silence], Refusal::Policy), rest()];
+    let runs = vec![refused(&[silence], Refusal::Forwarded), rest()];
     let got = ask_only_server(CHAT, plain_provider, runs).await;
-    assert_eq!(got.error, Refusal::Policy.message());
+    assert_eq!(got.error, Refusal::Forwarded.message());
 }
 
 #[tokio::test(start_paused = true)]

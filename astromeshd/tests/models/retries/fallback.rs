@@ -110,7 +110,7 @@ async fn a_prompt_that_an_event_refuses_for_its_size_goes_to_the_fallback() {
     for (refusal, expected, expected_runs) in [
         (Refusal::OpenAiSize, "paid", (1, 1)),
         (Refusal::LmStudioSize, "paid", (1, 1)),
-        (Refusal::Guardrail, Refusal::Guardrail.message(), (2, 0)),
+        (Refusal::Guardrail, Refusal::Guardrail.message(), (1, 0)),
     ] {
         let servers = Servers::start(end()).await;
         servers

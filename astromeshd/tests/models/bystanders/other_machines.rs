@@ -1,0 +1,165 @@
+//! The fallback of one node, beside the server of another machine.
+
+use super::scene::{
+    Form, LUCKY, Place, Scene, Server, UNLUCKY, ask, ask_many, mesh, with_trusted_tls,
+};
+use crate::support::{Reports, TestNode, eventually, header_map, post_json, post_with, settle};
+use lab::Link;
+use lab::servers::known_errors::KnownError;
+use lab::servers::raw::Step;
+use serde_json::json;
+use std::slice::from_ref;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_rustls::TlsAcceptor;
+
+/// The providers of a node whose first server lacks the model.
+async fn with_fallback(paid: &Server) -> [String; 2] {
+    [
+        Server::local("empty").await.without_model(),
+        paid.provider.clone(),
+    ]
+}
+
+/// A gateway, a node with only the fallback for the model, and a node with its server.
+async fn start(tls: &TlsAcceptor) -> Scene {
+    let (own, second) = (Server::local("own").await, Server::paid(tls).await);
+    let nodes = mesh(&[&[], &with_fallback(&second).await, from_ref(&own.provider)]).await;
+    Scene { nodes, own, second }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_wait_for_the_other_machine_until_it_is_gone() {
+    with_trusted_tls(async |tls| {
+        let mut scene = start(tls).await;
+        for node in &scene.nodes {
+            assert_eq!(
+                ask_many(node, LUCKY, Form::Plain, 6).await,
+                ["own"; 6],
+                "{}",
+                node.name()
+            );
+        }
+        scene.nodes.pop().unwrap().kill().await;
+        for node in &scene.nodes {
+            assert_eq!(
+                ask_many(node, LUCKY, Form::Plain, 6).await,
+                ["paid"; 6],
+                "{}",
+                node.name()
+            );
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_fallback_answers_what_the_other_machine_fails() {
+    with_trusted_tls(async |tls| {
+        let mut troubles = vec![vec![Step::Cut]];
+        for words in [
+            "Failed to parse input",
+            "context window",
+            "does not support tools",
+        ] {
+            for place in [Place::Status, Place::FirstEvent] {
+                troubles.extend(place.steps(KnownError::with(words)));
+            }
+        }
+        for (number, trouble) in troubles.into_iter().enumerate() {
+            let scene = start(tls).await;
+            scene.own.set_trouble(trouble);
+            for node in &scene.nodes {
+                assert_eq!(
+                    ask(node, UNLUCKY, Form::Tools).await,
+                    "paid",
+                    "{number}, {}",
+                    node.name()
+                );
+            }
+            scene.stop().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_fallback_answers_for_a_silent_machine() {
+    with_trusted_tls(async |tls| {
+        let (own, paid) = (Server::local("own").await, Server::paid(tls).await);
+        let desk = mesh(&[&with_fallback(&paid).await]).await.remove(0);
+        let (link, address) = (
+            Link::new(Duration::from_millis(1), 1_000),
+            lab::free_address(),
+        );
+        let mini = TestNode::new("mini").seed(&desk).provider(&own.provider);
+        let mini = mini.host(&address.ip().to_string()).port(address.port());
+        let mini = mini
+            .advertise(&format!("http://{}", link.relay_to(address)))
+            .start()
+            .await;
+        settle(&[&desk, &mini]).await;
+        ask(&desk, LUCKY, Form::Plain).await;
+
+        link.pause(Duration::from_secs(600));
+        mini.kill().await;
+        let start = Instant::now();
+        assert_eq!(ask_many(&desk, LUCKY, Form::Plain, 3).await, ["paid"; 3]);
+        assert!(start.elapsed().as_secs() < 10, "{:?}", start.elapsed());
+        eventually("the machine is suspect", async || {
+            desk.get_text("/v1/mesh/state")
+                .await
+                .contains("\"suspect\"")
+        })
+        .await;
+        let start = Instant::now();
+        assert_eq!(ask(&desk, LUCKY, Form::Plain).await, "paid");
+        assert!(start.elapsed().as_millis() < 200, "{:?}", start.elapsed());
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_http_fallback_and_a_node_with_only_a_paid_service_keep_their_shares() {
+    with_trusted_tls(async |tls| {
+        let (own, other) = (Server::local("own").await, Server::local("other").await);
+        let paid = Server::paid(tls).await;
+        let behind_service = [paid.without_model(), other.provider];
+        let nodes = mesh(&[&[own.provider], &behind_service, &[paid.provider]]).await;
+        let mut got = ask_many(&nodes[0], LUCKY, Form::Plain, 12).await;
+        got.sort();
+        got.dedup();
+        assert_eq!(got, ["other", "own", "paid"]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_the_fallback_has_stored_is_continued_there() {
+    with_trusted_tls(async |tls| {
+        let scene = start(tls).await;
+        let (gateway, path) = (&scene.nodes[0], "/v1/responses");
+        let only_paid = header_map(&[("x-astromesh-provider", "paid")]);
+        post_with(&gateway.url(), path, r#"{"model":"m","input":"hi"}"#, only_paid).await;
+        for turn in 0..10 {
+            let body = json!({"model": "m", "input": turn.to_string(), "previous_response_id": "resp_paid"});
+            let answer = post_json(gateway, path, &body).await;
+            assert_eq!(answer.headers["x-astromesh-provider"], "paid");
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_voice_has_its_home_at_a_fallback() {
+    with_trusted_tls(async |tls| {
+        let (own, paid) = (Server::local("own").await, Server::paid(tls).await);
+        let nodes = mesh(&[&with_fallback(&paid).await, &[own.provider, paid.provider]]).await;
+        for voice in 0..12 {
+            let body = json!({"model": "m", "input": "Hello.", "voice": format!("v{voice}")});
+            let answer = post_json(&nodes[0], "/v1/audio/speech", &body).await;
+            assert_eq!(answer.headers["x-astromesh-provider"], "own");
+        }
+    })
+    .await;
+}
