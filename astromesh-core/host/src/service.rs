@@ -85,6 +85,7 @@ pub fn install() -> Result<Installation, ServiceError> {
     let program =
         env::current_exe().map_err(|error| failed("find", Path::new("itself"), &error))?;
     let programs = program.parent().unwrap_or(Path::new("."));
+    run_all(&plan.prepare, &mut ThisSystem).map_err(ServiceError)?;
     if !plan.is_packaged() {
         for name in plan.programs {
             copy_program(&programs.join(name), &plan.program_folder.join(name))?;

@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 /// The service of the Debian package. The node may use little, and writes only into the folder that it gets.
 const SYSTEMD: &str = include_str!("../../../../recipes/package/astromeshd.service");
 
+/// The script of the Debian package that adds the user of the service.
+const ADD_USER: &str = include_str!("../../../../recipes/package/preinst");
+
 /// What systemd needs so that the machine can sleep in a mesh: the files that tell it to the mesh, and the permission for the node.
 const SLEEP_FILES: [(&str, &str); 3] = [
     (
@@ -47,6 +50,8 @@ pub(super) struct Plan {
     pub(super) sleep_files: &'static [(&'static str, &'static str)],
     /// The same file of a package, which brings programs, too.
     pub(super) package_file: Option<PathBuf>,
+    /// Makes sure that this system can run the service, before anything is copied, stopped or moved.
+    pub(super) prepare: Vec<Step>,
     /// Closes the folder of the service to other users, where a mode does not do that.
     pub(super) protect: Vec<Step>,
     /// Stops the service until `install` starts it. It may not exist.
@@ -87,20 +92,19 @@ impl Plan {
             definition: SYSTEMD.replace(start, "ExecStart=/usr/local/bin/astromeshd"),
             sleep_files: &SLEEP_FILES,
             package_file: Some("/usr/lib/systemd/system/astromeshd.service".into()),
+            prepare: vec![
+                Step::prerequisite(
+                    &["systemctl", "show", "--property=Version"],
+                    "systemctl cannot reach systemd, so nothing was changed; without systemd, start astromeshd yourself or from your init system",
+                ),
+                Step::prerequisite(
+                    &["/bin/sh", "-c", ADD_USER, "sh", "install"],
+                    "the service needs its own user",
+                ),
+            ],
             protect: Vec::new(),
             stop: vec![Step::optional(&["systemctl", "stop", "astromeshd"])],
             install: vec![
-                // As in `recipes/package/postinst`. It fails if the user exists.
-                Step::optional(&[
-                    "env",
-                    "SYSTEMD_NSS_DYNAMIC_BYPASS=1",
-                    "useradd",
-                    "--system",
-                    "--user-group",
-                    "--home-dir=/nonexistent",
-                    "--shell=/usr/sbin/nologin",
-                    "astromeshd",
-                ]),
                 Step::required(&["systemctl", "daemon-reload"]),
                 Step::required(&["systemctl", "enable", "astromeshd"]),
                 Step::required(&["systemctl", "restart", "astromeshd"]),
@@ -130,6 +134,7 @@ impl Plan {
             state_folder,
             sleep_files: &[],
             package_file: None,
+            prepare: Vec::new(),
             protect: Vec::new(),
             stop: vec![
                 Step::optional(&["launchctl", "bootout", "system/astromeshd"]),
@@ -174,6 +179,7 @@ impl Plan {
         Self {
             programs: ["astromeshd.exe", "astromeshctl.exe"],
             machine_file: state_folder.with_file_name("runtime.yaml"),
+            prepare: Vec::new(),
             protect: vec![
                 // By their numbers, because their names are translated: the system, administrators, and the account of the service.
                 Step::required(&[

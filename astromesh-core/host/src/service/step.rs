@@ -22,6 +22,8 @@ pub(super) struct Step {
 #[derive(Debug)]
 enum Kind {
     Required,
+    /// Required, with what its failure means.
+    Prerequisite(&'static str),
     Optional,
     Retried,
     UntilFailure,
@@ -60,6 +62,11 @@ impl Step {
         Self::new(Kind::Required, words)
     }
 
+    /// A command that has to succeed. Its error begins with `failure` instead of its words.
+    pub(super) fn prerequisite(words: &[&str], failure: &'static str) -> Self {
+        Self::new(Kind::Prerequisite(failure), words)
+    }
+
     /// A command that fails if there is nothing to do.
     pub(super) fn optional(words: &[&str]) -> Self {
         Self::new(Kind::Optional, words)
@@ -82,7 +89,7 @@ impl Step {
 
     fn run(&self, system: &mut impl System) -> Result<(), String> {
         match self.kind {
-            Kind::Required => system.run(&self.words),
+            Kind::Required | Kind::Prerequisite(_) => system.run(&self.words),
             Kind::Optional => system.run(&self.words).or(Ok(())),
             Kind::Retried => retry(system, MAX_ATTEMPTS, |system| system.run(&self.words)),
             Kind::UntilFailure => {
@@ -97,10 +104,13 @@ impl Step {
     }
 }
 
-/// Runs the steps in their order, until one fails. The error names its command.
+/// Runs the steps in their order, until one fails. The error names that step.
 pub(super) fn run_all(steps: &[Step], system: &mut impl System) -> Result<(), String> {
     steps.iter().try_for_each(|step| {
-        let failed = |why| format!("{}: {why}", step.words.join(" "));
+        let failed = |why| match step.kind {
+            Kind::Prerequisite(failure) => format!("{failure}\n{why}"),
+            _ => format!("{}: {why}", step.words.join(" ")),
+        };
         step.run(system).map_err(failed)
     })
 }

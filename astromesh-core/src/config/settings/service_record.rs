@@ -20,7 +20,7 @@ pub struct ServiceRecord {
 impl ServiceRecord {
     /// Reads the record of the service with this folder. `None` if there is none, or if the folder was deleted.
     pub fn read(service_folder: &Path) -> Option<Self> {
-        // Under systemd, it is a link into a folder that only root can open.
+        // With the unit of 0.1.9 or earlier, it is a link into a folder that only root can open.
         fs::symlink_metadata(service_folder).ok()?;
         serde_json::from_slice(&fs::read(Self::file(service_folder)).ok()?).ok()
     }
