@@ -8,6 +8,7 @@ mod error;
 mod folder_move;
 mod home;
 mod node_lock;
+mod package;
 mod plan;
 mod programs;
 mod revocations;
@@ -48,6 +49,8 @@ pub struct Installation {
     pub left_behind: Vec<PathBuf>,
     /// The folders of other nodes in the home folder. The files that these nodes share have stayed there too.
     pub other_nodes: Vec<PathBuf>,
+    /// The folder of the running program, if the service runs those of a package instead.
+    pub unused_programs: Option<PathBuf>,
     /// The command of this system that shows the status of the service.
     pub status_command: &'static str,
     /// Why the files that let this machine sleep in a mesh could not be written. The service runs without them.
@@ -86,7 +89,9 @@ pub fn install() -> Result<Installation, ServiceError> {
         env::current_exe().map_err(|error| failed("find", Path::new("itself"), &error))?;
     let programs = program.parent().unwrap_or(Path::new("."));
     run_all(&plan.prepare, &mut ThisSystem).map_err(ServiceError)?;
-    if !plan.is_packaged() {
+    if plan.is_packaged() {
+        package::check_not_hidden(&plan)?;
+    } else {
         for name in plan.programs {
             copy_program(&programs.join(name), &plan.program_folder.join(name))?;
         }
@@ -94,6 +99,9 @@ pub fn install() -> Result<Installation, ServiceError> {
     let home = HomeNode::of_this_user(&plan.state_folder);
     let mut installation = set_up(&plan, home.as_ref(), &Disk::default(), &mut ThisSystem)?;
     installation.review_configurations(env::current_dir().ok().as_deref());
+    if plan.is_packaged() && programs != Path::new(package::PROGRAM_FOLDER) {
+        installation.unused_programs = Some(programs.to_owned());
+    }
     Ok(installation)
 }
 
@@ -115,6 +123,7 @@ fn set_up(
         moved_from: None,
         left_behind: Vec::new(),
         other_nodes: Vec::new(),
+        unused_programs: None,
         status_command: plan.status,
         sleep_error: None,
     };

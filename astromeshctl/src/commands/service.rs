@@ -105,6 +105,12 @@ fn install() -> CommandResult {
             one_line(&file.to_string_lossy())
         ));
     }
+    if let Some(folder) = &installation.unused_programs {
+        lines.push(format!(
+            "The service runs the programs of the Debian package, not those in {}. To update it, install a newer package.",
+            one_line(&folder.to_string_lossy())
+        ));
+    }
     lines.push(format!(
         "{} shows how the service is",
         installation.status_command
