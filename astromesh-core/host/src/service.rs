@@ -51,6 +51,8 @@ pub struct Installation {
     pub other_nodes: Vec<PathBuf>,
     /// The folder of the running program, if the service runs those of a package instead.
     pub unused_programs: Option<PathBuf>,
+    /// Says where the variables of the service go, if this system has a file for them.
+    pub variables_advice: Option<String>,
     /// The command of this system that shows the status of the service.
     pub status_command: &'static str,
     /// Why the files that let this machine sleep in a mesh could not be written. The service runs without them.
@@ -124,6 +126,7 @@ fn set_up(
         left_behind: Vec::new(),
         other_nodes: Vec::new(),
         unused_programs: None,
+        variables_advice: plan.variables_file.as_deref().map(variables_advice),
         status_command: plan.status,
         sleep_error: None,
     };
@@ -154,13 +157,30 @@ fn set_up(
             }
         }
     }
+    if let Some(file) = plan
+        .variables_file
+        .as_ref()
+        .filter(|file| file.symlink_metadata().is_err())
+    {
+        // An editor would create a file whose API keys all users can read.
+        write(file, "")?;
+    }
     run_all(&plan.install, system).map_err(|why| {
+        let advice = installation.variables_advice.as_ref();
+        let advice = advice.map_or_else(String::new, |advice| format!(". {advice}"));
         let (status, folder) = (plan.status, folder.display());
         ServiceError(format!(
-            "{why}; {status} shows the cause, such as another node on the same port. The data of the node is in {folder}"
+            "{why}; {status} shows the cause, such as a missing variable, or another node on the same port. The data of the node is in {folder}{advice}"
         ))
     })?;
     Ok(installation)
+}
+
+fn variables_advice(file: &Path) -> String {
+    format!(
+        "The service gets no variables from your shell: put API keys and other variables into {}, and restart it",
+        file.display()
+    )
 }
 
 /// Makes the folder of the service if it is missing, and closes it to other users.

@@ -111,6 +111,9 @@ fn install() -> CommandResult {
             one_line(&folder.to_string_lossy())
         ));
     }
+    if let Some(advice) = &installation.variables_advice {
+        lines.push(format!("{advice}."));
+    }
     lines.push(format!(
         "{} shows how the service is",
         installation.status_command

@@ -43,6 +43,8 @@ pub(super) struct Plan {
     pub(super) state_folder: PathBuf,
     /// The configuration file that a node looks for first.
     pub(super) machine_file: PathBuf,
+    /// The file from which the service gets its variables, if this system has one.
+    pub(super) variables_file: Option<PathBuf>,
     /// The file that defines the service, and its text.
     pub(super) definition_file: PathBuf,
     pub(super) definition: String,
@@ -88,6 +90,7 @@ impl Plan {
             program_folder: "/usr/local/bin".into(),
             state_folder,
             machine_file: MACHINE_FILE.into(),
+            variables_file: Some("/etc/default/astromeshd".into()),
             definition_file: "/etc/systemd/system/astromeshd.service".into(),
             definition: SYSTEMD.replace(start, "ExecStart=/usr/local/bin/astromeshd"),
             sleep_files: &SLEEP_FILES,
@@ -129,6 +132,7 @@ impl Plan {
             programs: ["astromeshd", "astromeshctl"],
             program_folder: "/usr/local/bin".into(),
             machine_file: MACHINE_FILE.into(),
+            variables_file: None,
             definition_file: file.into(),
             definition: LAUNCHD.replace("<key>RunAtLoad</key>", &variables),
             state_folder,
@@ -179,6 +183,7 @@ impl Plan {
         Self {
             programs: ["astromeshd.exe", "astromeshctl.exe"],
             machine_file: state_folder.with_file_name("runtime.yaml"),
+            variables_file: None,
             prepare: Vec::new(),
             protect: vec![
                 // By their numbers, because their names are translated: the system, administrators, and the account of the service.

@@ -76,6 +76,7 @@ impl Machine {
         let machine = Self {
             plan: Plan {
                 definition_file: root.path().join("definition"),
+                variables_file: Some(root.path().join("variables")),
                 sleep_files: &[],
                 package_file: None,
                 ..plan(folder.clone())
