@@ -921,6 +921,33 @@ fn the_mesh_of_a_node_replaces_the_unchanged_file_of_its_package() {
 }
 
 #[test]
+fn agents_from_before_the_package_are_read_or_named() {
+    let [package, own] = [(); 2].map(|()| folder("  api: {port: 9001}\n"));
+    let file = package.path().join("runtime.yaml");
+    fs::write(&file, include_str!("../../recipes/package/runtime.yaml")).expect("it is written");
+    let environment = Environment::empty()
+        .searching([file])
+        .with_own_file(own.path().join("runtime.yaml"));
+    let [package, own] = [&package, &own].map(|it| it.path().join("agents"));
+    for (agents, name, is_hidden) in [
+        (&own, "helper", false),
+        (&package, "other", true),
+        (&package, "helper", false),
+    ] {
+        fs::create_dir_all(agents).expect("it can be made");
+        fs::write(agents.join(format!("{name}.agent.yaml")), "").expect("it is written");
+        let settings = load(&Flags::default(), &environment);
+        assert_eq!(settings.agents_dir.as_ref(), Some(agents));
+        let warnings = settings.warnings.concat();
+        assert_eq!(
+            warnings.contains("helper.agent.yaml is ignored"),
+            is_hidden,
+            "{warnings}"
+        );
+    }
+}
+
+#[test]
 fn only_a_node_without_configuration_looks_for_model_servers() {
     let looks = |environment: Environment, host: Option<&str>| {
         let host = host.map(str::to_owned);

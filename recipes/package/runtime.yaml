@@ -1,6 +1,6 @@
 # The configuration of this node. /usr/share/doc/astromesh/runtime.yaml explains each key, and /usr/share/astromesh/profiles has other
 # examples. After a change, run astromeshd --config /etc/astromesh --check, then systemctl restart astromeshd.
-# Agent files are in /etc/astromesh/agents.
+# Agent files are in the folder that astromeshctl status names, by default /etc/astromesh/agents.
 apiVersion: astromesh/v1
 kind: RuntimeConfig
 metadata:

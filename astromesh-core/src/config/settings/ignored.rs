@@ -2,15 +2,13 @@
 //! them.
 
 use super::channels::Signed;
-use super::layers::Origin;
+use super::layers::{Origin, agent_files};
 use super::memory::PASSWORD;
 use super::profile::PROFILES;
 use super::{ProviderKind, Service, Settings};
-use crate::config::agent::FILE_SUFFIX;
 use crate::config::config_file::ConfigFile;
 use figment::value::Value;
 use maia::Host;
-use std::fs;
 
 /// The keys of `spec.mesh` that matter without a mesh, too. Sessions in `spec.memory` are stored under the name of the mesh.
 const USED_WITHOUT_MESH: [&str; 4] = ["enabled", "node_name", "name", "bind"];
@@ -27,6 +25,7 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     let mut ignored = Ignored { settings, warnings };
     ignored.of_models();
     ignored.of_agents();
+    ignored.of_hidden_agents();
     ignored.of_channels();
     ignored.of_mesh();
     ignored.of_clients();
@@ -71,6 +70,27 @@ impl Ignored<'_> {
                 "no server for sessions is named: set spec.memory.url (ASTROMESH_MEMORY_URL)",
             );
         }
+    }
+
+    /// The folder of a package hides the agents that the node had before. A file that was copied there is not missed.
+    fn of_hidden_agents(&mut self) {
+        let settings = self.settings;
+        let own = settings
+            .environment
+            .beside_own_file(&settings.origin, "agents");
+        let (Some(own), Some(used)) = (own, &settings.agents_dir) else {
+            return;
+        };
+        let hidden = &agent_files(&own) - &agent_files(used);
+        let paths: Vec<_> = hidden
+            .iter()
+            .map(|name| own.join(name).display().to_string())
+            .collect();
+        let reason = format!(
+            "the node reads only the agents in {}: move each file there, let the user of the node read it, and restart the node",
+            used.display()
+        );
+        self.warn(&paths, &reason);
     }
 
     fn of_channels(&mut self) {
@@ -196,9 +216,7 @@ impl Ignored<'_> {
             return None;
         };
         let folder = self.settings.environment.agents_dir(origin)?;
-        let mut files = fs::read_dir(&folder).ok()?.flatten();
-        let has_agents =
-            files.any(|file| file.file_name().to_string_lossy().ends_with(FILE_SUFFIX));
+        let has_agents = !agent_files(&folder).is_empty();
         has_agents.then(|| format!("the folder {}", folder.display()))
     }
 

@@ -3,13 +3,14 @@
 use super::own_folder;
 use super::profile::PROFILES;
 use super::source_files::SourceFiles;
+use crate::config::agent::FILE_SUFFIX;
 use crate::config::config_file::ConfigFile;
 use crate::config::error::ConfigError;
 use crate::text::suggest::{near_miss, nearest, quote};
 use figment::value::Value;
 use maia::Invalid;
 use secrecy::{ExposeSecret, SecretString};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::fmt;
 use std::fs;
@@ -110,12 +111,16 @@ impl Environment {
     }
 
     /// The folder `agents` beside the configuration file. Without a file, it is beside the last one of those to look for. People who use a
-    /// package have their agents beside its file.
+    /// package have their agents beside its file, unless they had agents before the package and have not made that folder.
     pub(super) fn agents_dir(&self, origin: &Origin) -> Option<PathBuf> {
         let file = match origin {
             Origin::File(path) if self.own_file.as_ref() == Some(path) => {
-                let mut searched = self.search.iter();
-                searched.find(|path| path.exists()).unwrap_or(path)
+                let of_package = self.search.iter().find(|path| path.exists());
+                let is_used = |file: &&PathBuf| {
+                    file.with_file_name("agents").exists()
+                        || agent_files(&path.with_file_name("agents")).is_empty()
+                };
+                of_package.filter(is_used).unwrap_or(path)
             }
             Origin::File(path) => path,
             Origin::BuiltIn(_) => self.search.last()?,
@@ -215,6 +220,13 @@ impl Environment {
         });
         Ok(value?.unwrap_or(default))
     }
+}
+
+/// The names of the agent files in a folder.
+pub(super) fn agent_files(folder: &Path) -> BTreeSet<String> {
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    let names = files.map(|file| file.file_name().to_string_lossy().into_owned());
+    names.filter(|name| name.ends_with(FILE_SUFFIX)).collect()
 }
 
 /// Where a configuration file may be: in the folder of the system, on Windows also beside the program, and in the working folder.
