@@ -7,7 +7,7 @@ use crate::output::CommandError;
 use astromesh_client::client::{Credentials, DaemonClient};
 use astromesh_client::daemon_url::DaemonUrl;
 use astromesh_core::config::error::ConfigError;
-use astromesh_core::config::settings::{MeshKey, Settings};
+use astromesh_core::config::settings::{LocalApi, MeshKey};
 use astromesh_core::http::chain;
 use astromesh_core::http::tls::Authorities;
 use astromesh_core::text::one_line;
@@ -101,11 +101,13 @@ impl Context {
             return read_url("ASTROMESH_URL", text);
         }
         let port = environment.port.as_deref().map(read_port).transpose()?;
-        let local = environment.local.as_ref().map(|settings| &settings.api);
-        let host = local.map(|api| api.host).filter(|ip| !ip.is_unspecified());
+        let local = environment.local.as_ref().map(|api| api.address);
+        let host = local
+            .map(|address| address.ip())
+            .filter(|ip| !ip.is_unspecified());
         let url = Url::from_parts(
             Host::Ip(host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))),
-            port.or(local.map(|api| api.port)).unwrap_or(PORT),
+            port.or(local.map(|address| address.port())).unwrap_or(PORT),
         );
         Ok(url.into())
     }
@@ -124,8 +126,8 @@ pub(crate) struct Environment {
     pub(crate) token: Option<String>,
     /// `ASTROMESH_CA_CERT`: the file with the authorities for HTTPS.
     pub(crate) ca_cert: Option<String>,
-    /// The settings that a daemon would have with this environment. `None` if they are not valid.
-    pub(crate) local: Option<Settings>,
+    /// The API that a daemon would have with this environment. `None` if its file cannot be read.
+    pub(crate) local: Option<LocalApi>,
 }
 
 impl Environment {
@@ -138,10 +140,10 @@ impl Environment {
         let flags = daemon_flags::of_container();
         let (mut key, mut local) = (
             MeshKey::load(&flags, &daemons),
-            Settings::load(&flags, &daemons).ok(),
+            LocalApi::load(&flags, &daemons).ok(),
         );
         if let (Some(moved), Some(local)) = (moved, &mut local) {
-            moved.apply(local, &mut key).await;
+            moved.apply(&daemons, local, &mut key).await;
         }
         Self {
             url: read("ASTROMESH_URL"),

@@ -387,11 +387,25 @@ def a_wrong_key_is_named_while_a_command_waits(home):
     source = f"this command uses the key in {home.file('mac', '.astromesh/mesh.key')}"
     for key, cause in [("", "it has no key"), ("$(./astromeshctl key new)", "another key")]:
         mac, _ = home.type("mac", f"ASTROMESH_KEY={key} ASTROMESH_MESH_ENABLED=true ./astromeshd", "listens on")
-        expect(home.ctl("mac", "status", 3), source)
+        error = home.ctl("mac", "status", 3)
+        expect(error, source)
+        expect(error, "--url")
         waiting, _ = home.type("mac", "./astromeshctl status --wait 1 --timeout 600", f"{cause}.*{re.escape(source)}")
         home.stop(mac)
     home.type("mac", "./astromeshd", "listens on")
     home.see(waiting, "1 alive")
+
+
+@case
+def commands_find_the_node_without_its_variables(home):
+    home.stop(home.invite("--port 8005 --host", ADDRESSES["mac"])[0])
+    file = home.file("mac")
+    file.write_text(file.read_text() + "  providers: [{name: paid, base_url: 'http://127.0.0.1:9000/v1', api_key_env: PAID_API_KEY}]\n")
+    home.type("mac", "PAID_API_KEY=invented ./astromeshd", "listens on")
+    expect(home.ctl("mac", "status"), "1 alive")
+    home.type("mac", "./astromeshd --check; echo exit $?", r"(?s)neither PAID_API_KEY.*exit 2")
+    file.write_text(file.read_text().replace("find_servers", "find_srevers"))
+    home.type("mac", "until ./astromeshctl doctor 2>&1 | grep find_srevers; do sleep 0.2; done", "unknown key")
 
 
 @case

@@ -20,7 +20,7 @@ pub enum ClientError {
     },
     /// The daemon has another key than this program, or none.
     #[error(
-        "cannot reach {url}: {why}; this command uses the key in {key_source} (ASTROMESH_KEY_FILE names another, and ASTROMESH_PLAIN=accepted allows a node without a key)"
+        "cannot reach {url}: {why}; this command uses the key in {key_source} (ASTROMESH_KEY_FILE names another, and ASTROMESH_PLAIN=accepted allows a node without a key); if the node has another address, name it with --url or ASTROMESH_URL"
     )]
     WrongKey {
         /// The daemon.

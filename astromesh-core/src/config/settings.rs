@@ -22,6 +22,7 @@ mod ignored;
 mod key;
 mod layers;
 mod limits;
+mod local_api;
 mod memory;
 mod memory_share;
 mod own_folder;
@@ -42,6 +43,7 @@ pub use failure_detection::FailureDetectorKind;
 pub use key::{MeshKey, PlainNodes};
 pub use layers::{Environment, Flags, Origin};
 pub use limits::HttpLimits;
+pub use local_api::LocalApi;
 pub use memory::SessionStoreSettings;
 pub use own_folder::{
     STOP_REQUEST, is_of_package, lock_folder, node_folder, node_folder_name, record_for_services,

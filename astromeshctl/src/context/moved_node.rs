@@ -4,7 +4,7 @@ use astromesh_client::client::{Credentials, DaemonClient};
 use astromesh_client::error::ClientError;
 use astromesh_core::config::error::ConfigError;
 use astromesh_core::config::settings::{
-    Environment, MeshKey, Origin, ServiceRecord, Settings, service_folder,
+    Environment, LocalApi, MeshKey, ServiceRecord, service_folder,
 };
 use maia::{Host, Url};
 use std::fs::File;
@@ -45,18 +45,17 @@ impl MovedNode {
     /// Sets the address of the service and the user's copy of the key, unless another file or a variable has chosen them.
     pub(super) async fn apply(
         &self,
-        local: &mut Settings,
+        environment: &Environment,
+        local: &mut LocalApi,
         key: &mut Result<Option<MeshKey>, ConfigError>,
     ) {
-        let is_other_file =
-            matches!(&local.origin, Origin::File(path) if !path.starts_with(&self.home_folder));
-        if is_other_file && !local.is_new() {
+        if matches!(&local.configured_by, Some(file) if !file.starts_with(&self.home_folder)) {
             return;
         }
-        (local.api.host, local.api.port) = (self.address.ip(), self.address.port());
+        local.address = self.address;
         let file = self.home_folder.join("mesh.key");
-        let has_other_key = local.environment.get("ASTROMESH_KEY").is_some()
-            || local.api.key_file.as_ref().is_some_and(|it| *it != file);
+        let has_other_key = environment.get("ASTROMESH_KEY").is_some()
+            || local.key_file.as_ref().is_some_and(|it| *it != file);
         if has_other_key {
             return;
         }
