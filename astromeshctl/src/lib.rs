@@ -17,6 +17,7 @@ use crate::hints::hint;
 use crate::output::{CommandError, CommandOutput, CommandResult, Exit, print_output};
 use astromesh_client::error::ClientError;
 use astromesh_core::config::arguments::{self, Parsed};
+use astromesh_core::config::settings::sudo_advice;
 use astromesh_core::text::printable;
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -55,13 +56,19 @@ fn run() -> CommandResult {
         environment: runtime.block_on(Environment::of_process()),
     };
     // The command gets a `DaemonClient` from the context, which sends its requests with `hyper`.
-    let result = runtime.block_on(commands::run(&line.command, &context));
+    let mut result = runtime.block_on(commands::run(&line.command, &context));
     // A pending name resolution must not delay the exit beyond --timeout.
     runtime.shutdown_background();
 
     // The daemon rejects callers without the key. If the key cannot be read, that is the cause.
-    if let Err(CommandError::Client(ClientError::Refused { status: 401, .. })) = result {
-        context.environment.keys()?;
+    if let Err(CommandError::Client(ClientError::Refused {
+        status: 401,
+        detail,
+        ..
+    })) = &mut result
+        && context.environment.keys()?.is_none()
+    {
+        detail.push_str(sudo_advice());
     }
     let mut output = result?;
     if context.json {

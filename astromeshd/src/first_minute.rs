@@ -2,10 +2,11 @@
 //!
 //! Both write a configuration into the home folder of the user, and use it from then on.
 
+use crate::installed_service;
 use astromesh_core::api::{
     BeginAnswer, BeginRequest, HealthReport, JoinCode, NodeStatus, SystemStatus,
 };
-use astromesh_core::config::settings::{Environment, Flags, MeshKey, Settings};
+use astromesh_core::config::settings::{Environment, Flags, MeshKey, Settings, sudo_advice};
 use astromesh_core::http::{CallError, Client};
 use astromesh_core::text::one_line;
 use astromeshd::Daemon;
@@ -15,7 +16,7 @@ use maia::tokio::Tls;
 use maia::{Host, Url};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -47,6 +48,11 @@ pub(crate) async fn prepare(
     flags: &Flags,
     environment: &Environment,
 ) -> Result<Option<FirstMinute>, String> {
+    if let Some(address) = installed_service::address(flags, environment) {
+        return begin_in_service(&start, address, flags, environment)
+            .await
+            .map(|()| None);
+    }
     let settings = Settings::load(flags, environment);
     let settings = settings.map_err(|error| astromesh_core::http::chain(&error))?;
     let port = match settings.is_new() && flags.port.is_none() {
@@ -55,7 +61,9 @@ pub(crate) async fn prepare(
     };
     if is_node(port).await {
         let key = settings.key.as_ref().map(MeshKey::tls);
-        return begin_there(&start, port, key).await.map(|()| None);
+        return begin_there(&start, loopback(port), key)
+            .await
+            .map(|()| None);
     }
     let membership = own_mesh::begin(&start, &settings, flags, environment, port).await?;
     if environment.get("SUDO_USER").is_some()
@@ -69,9 +77,28 @@ pub(crate) async fn prepare(
     Ok(Some(FirstMinute { membership }))
 }
 
+/// Loads no other settings than the key, because only the service has the variables of its providers.
+async fn begin_in_service(
+    start: &Start,
+    address: SocketAddr,
+    flags: &Flags,
+    environment: &Environment,
+) -> Result<(), String> {
+    let url = match address.ip().is_unspecified() {
+        true => loopback(address.port()),
+        false => Url::from_parts(Host::Ip(address.ip()), address.port()),
+    };
+    if !is_node_at(&url, REACHED_WITHIN).await {
+        return Err(installed_service::not_answering(address));
+    }
+    let key =
+        MeshKey::load(flags, environment).map_err(|error| astromesh_core::http::chain(&error))?;
+    begin_there(start, url, key.as_ref().map(MeshKey::tls)).await
+}
+
 /// Has the node that runs on this machine make a mesh, or join one. Without a mesh, it may have a key of its own.
-async fn begin_there(start: &Start, port: u16, key: Option<Tls>) -> Result<(), String> {
-    let url = Url::from_parts(Host::Ip(Ipv4Addr::LOCALHOST.into()), port);
+async fn begin_there(start: &Start, url: Url, key: Option<Tls>) -> Result<(), String> {
+    let (port, sudo) = (url.port(), sudo_advice());
     let request = BeginRequest {
         code: match start {
             Start::Invite => None,
@@ -92,6 +119,7 @@ async fn begin_there(start: &Start, port: u16, key: Option<Tls>) -> Result<(), S
         (_, Start::Invite) => format!(
             "a node runs on this machine already, on port {port}: astromeshctl mesh invite shows a code"
         ),
+        _ if !sudo.is_empty() => format!("a node runs on this machine already, on port {port}{sudo}"),
         _ => format!("a node runs on this machine already, on port {port}: stop it first"),
     })?;
     let keys: Keys = key.parse().map_err(|_| "the node has sent no key")?;
@@ -206,10 +234,17 @@ async fn free_port() -> Result<u16, String> {
 
 /// Whether a node of ours listens there.
 async fn is_node(port: u16) -> bool {
-    let client = Client::new(Duration::from_millis(500));
-    let url = Url::from_parts(Host::Ip(Ipv4Addr::LOCALHOST.into()), port);
-    let health = client.get::<HealthReport>(&url, "/v1/health").await;
+    is_node_at(&loopback(port), Duration::from_millis(500)).await
+}
+
+async fn is_node_at(url: &Url, timeout: Duration) -> bool {
+    let client = Client::new(timeout);
+    let health = client.get::<HealthReport>(url, "/v1/health").await;
     health.is_ok()
+}
+
+fn loopback(port: u16) -> Url {
+    Url::from_parts(Host::Ip(Ipv4Addr::LOCALHOST.into()), port)
 }
 
 impl FirstMinute {

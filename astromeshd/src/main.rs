@@ -25,6 +25,7 @@ use tokio::sync::mpsc::UnboundedSender;
 mod exit;
 mod first_minute;
 mod handover;
+mod installed_service;
 mod report;
 mod system;
 
@@ -76,6 +77,9 @@ fn execute(options: &Options) -> Result<(), ExitError> {
         message,
         code: FAILED,
     };
+    if !options.check {
+        installed_service::keep_folder_readable(&environment);
+    }
     let mut first_minute = None;
     match options.start().map_err(ExitError::configuration)? {
         Some(start) if !options.check => {
@@ -108,6 +112,8 @@ fn execute(options: &Options) -> Result<(), ExitError> {
     let result = runtime.block_on(supervise(settings, first_minute, load, apply));
     // A name server or a network drive may never answer. The process does not wait for the threads that do.
     runtime.shutdown_background();
+    // The service may have tried to start meanwhile.
+    installed_service::keep_folder_readable(&environment);
     result
 }
 

@@ -16,7 +16,7 @@ mod step;
 
 pub use error::ServiceError;
 
-use astromesh_core::config::settings::{ServiceRecord, is_of_package};
+use astromesh_core::config::settings::{ServiceRecord, is_of_package, return_files_to_service};
 use astromesh_core::text::text_file;
 use configuration::Configuration;
 use error::failed;
@@ -165,6 +165,7 @@ fn set_up(
         // An editor would create a file whose API keys all users can read.
         write(file, "")?;
     }
+    return_files_to_service(folder);
     run_all(&plan.install, system).map_err(|why| {
         let advice = installation.variables_advice.as_ref();
         let advice = advice.map_or_else(String::new, |advice| format!(". {advice}"));

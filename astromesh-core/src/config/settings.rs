@@ -29,6 +29,7 @@ mod own_folder;
 mod profile;
 mod providers;
 pub(crate) mod secrets;
+mod service_access;
 mod service_record;
 mod source_files;
 mod storage;
@@ -50,6 +51,7 @@ pub use own_folder::{
     service_folder,
 };
 pub use providers::{ProviderKind, ProviderSettings};
+pub use service_access::{return_files_to_service, sudo_advice};
 pub use service_record::ServiceRecord;
 
 use crate::config::agent::Orchestration;

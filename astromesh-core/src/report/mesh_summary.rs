@@ -116,7 +116,7 @@ pub fn problems(mesh: &MeshStatus) -> Vec<Problem> {
     // Codes are for meshes with a key.
     let has_key = mesh.members.iter().any(|member| !member.keys.is_empty());
     let moved = (has_key && !mesh.configured && is_alone(mesh)).then(|| {
-        warning("if the other machines have new addresses and are not found within two minutes, end this node, and type a new code here: astromeshd --join CODE; astromeshctl mesh invite shows one there".to_owned())
+        warning("if the other machines have new addresses and are not found within two minutes, end this node unless it is a service, and type a new code here: astromeshd --join CODE; astromeshctl mesh invite shows one there".to_owned())
     });
     let others = seeds.map(seed_problem).chain(moved);
     let others = others.chain(service_problems(unhealthy)).chain(members);

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::output::{CommandError, CommandOutput, CommandResult};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::clock;
-use astromesh_core::config::settings::parse_seconds;
+use astromesh_core::config::settings::{parse_seconds, sudo_advice};
 use maia::key::{Key, Scope};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -100,7 +100,10 @@ async fn new_token(client: &KeyClientOptions, context: &Context) -> CommandResul
         .keys()?
         .ok_or_else(|| CommandError::Setting {
             name: "ASTROMESH_KEY",
-            why: "is not set; set it or ASTROMESH_KEY_FILE as on the nodes".to_owned(),
+            why: format!(
+                "is not set; set it or ASTROMESH_KEY_FILE as on the nodes{}",
+                sudo_advice()
+            ),
         })?;
     let (scopes, end) = (
         client.can.iter().copied(),

@@ -5,7 +5,7 @@ use crate::Daemon;
 use crate::api::call::{Call, HandlerResult, conflict};
 use crate::app::App;
 use astromesh_core::api::{BeginAnswer, BeginRequest};
-use astromesh_core::config::settings::{Flags, MeshSettings};
+use astromesh_core::config::settings::{Flags, MeshSettings, Settings};
 use astromesh_core::http::response::json;
 use astromesh_mesh::joining::own_mesh::{self, Membership, Start};
 use astromesh_mesh::{OwnFolder, is_own};
@@ -26,6 +26,8 @@ async fn begin(app: &App, code: Option<&str>) -> Result<BeginAnswer, String> {
     let may_change = settings.is_new() || code.is_some() && is_alone(app);
     if !may_change {
         return Err(match is_own(settings) {
+            // Beside a stopped service, the next try would be about another node.
+            true if settings.environment.has_service_folder() => advice_for_service(settings),
             // The next try without the node says how to leave its mesh.
             true => "stop it first".to_owned(),
             false => format!("it is configured by {} already", settings.origin),
@@ -52,6 +54,24 @@ async fn begin(app: &App, code: Option<&str>) -> Result<BeginAnswer, String> {
         },
         key: folder.keys()?.expose(),
     })
+}
+
+/// The service keeps the seeds of its start until the next one, also after `mesh leave`.
+fn advice_for_service(settings: &Settings) -> String {
+    let commands = match std::env::consts::OS {
+        "linux" => "sudo astromeshctl mesh leave && sudo systemctl restart astromeshd",
+        "windows" => "astromeshctl mesh leave, and then astromeshctl service install",
+        _ => "sudo astromeshctl mesh leave && sudo astromeshctl service install",
+    };
+    let mut seeds = settings
+        .mesh
+        .iter()
+        .flat_map(MeshSettings::configured_seeds);
+    let first = match seeds.next() {
+        Some(_) => "remove spec.mesh.seeds and ASTROMESH_SEEDS, and ",
+        None => "",
+    };
+    format!("it has a mesh. Before it can take a code, {first}let it leave and restart: {commands}")
 }
 
 /// Whether the mesh of this node has never had another member, and nobody has configured it.

@@ -65,6 +65,7 @@ impl MeshKey {
             api.plain = PlainNodes::Accepted;
         }
         Self::new(&api, &file, environment)
+            .map_err(|error| error.if_denied("run this command with sudo, or as an administrator"))
     }
 
     pub(super) fn new(

@@ -110,6 +110,11 @@ impl Environment {
         self.own_file.as_deref()
     }
 
+    /// Whether the node's own folder is that of the system service. An administrator's commands have that folder too.
+    pub fn has_service_folder(&self) -> bool {
+        self.own_file().and_then(Path::parent) == Some(&own_folder::service_folder())
+    }
+
     /// The folder `agents` beside the configuration file. Without a file, it is beside the last one of those to look for. People who use a
     /// package have their agents beside its file, unless they had agents before the package and have not made that folder.
     pub(super) fn agents_dir(&self, origin: &Origin) -> Option<PathBuf> {

@@ -6,6 +6,7 @@ use crate::terminal::text::list;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::mesh_of;
+use astromesh_core::config::settings::sudo_advice;
 use astromesh_core::report::mesh_summary::shell_word;
 use astromesh_core::text::one_line;
 use maia::Url;
@@ -43,7 +44,10 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
     if keys.is_none() && has_key {
         return Err(CommandError::Setting {
             name: "ASTROMESH_KEY",
-            why: "is not set, and the new node needs the key of this mesh; set it or ASTROMESH_KEY_FILE as on the nodes".to_owned(),
+            why: format!(
+                "is not set, and the new node needs the key of this mesh; set it or ASTROMESH_KEY_FILE as on the nodes{}",
+                sudo_advice()
+            ),
         });
     }
     // The URL becomes part of a shell command, so it must be nothing else.
