@@ -409,6 +409,32 @@ def commands_find_the_node_without_its_variables(home):
 
 
 @case
+def a_token_stays_revoked_with_a_new_host_name(home):
+    def expect_status(status):
+        header = '-H "Authorization: Bearer $(cat token)" -H "X-Forwarded-For: 192.168.1.30"'
+        _, found = home.type("mac", f"curl -si {header} localhost:8000/v1/models", r"HTTP/1.1 (\d+) ")
+        assert int(found[1]) == status, found.string
+
+    mac, _ = home.invite()
+    home.ctl("mac", "key client guest --can models >token")
+    home.ctl("mac", "key revoke guest")
+    home.stop(mac)
+    for name, text in [("damaged", "{"), ("other-mesh", '{"guest": {"at_ms": 9000000000000, "revoked": false}}')]:
+        home.file("mac", f".astromesh/node-{name}").mkdir()
+        home.file("mac", f".astromesh/node-{name}/revoked.json").write_text(text)
+    mac, _ = home.type("mac", "hostname studio && ./astromeshd", "listens on")
+    expect_status(401)
+    for part in ["node-damaged, node-mac, node-other-mesh", "spec.mesh.node_name", "node-damaged/revoked.json"]:
+        expect(mac.text, part)
+    home.ctl("mac", "doctor")
+    home.stop(mac)
+    home.file("mac", ".astromesh/node-studio/revoked.json").unlink()
+    mac, _ = home.type("mac", "./astromeshd", "listens on")
+    expect_status(200)
+    assert "node-mac" not in mac.text, mac.text
+
+
+@case
 def a_second_invite_advises_a_code_only_if_the_node_can_make_one(home):
     home.invite()
     home.type("mac", "./astromeshd --invite", "astromeshctl mesh invite shows a code")

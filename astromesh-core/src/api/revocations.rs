@@ -93,6 +93,13 @@ impl Revocations {
         self.iter().filter(|(_, revocation)| revocation.revoked)
     }
 
+    /// The list without the clients whose tokens are accepted again.
+    #[must_use]
+    pub fn without_undone(mut self) -> Self {
+        self.0.retain(|_, decision| decision.revoked);
+        self
+    }
+
     /// All decisions.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Revocation)> {
         self.0
