@@ -913,6 +913,7 @@ fn a_code_for_an_old_release_has_a_warning() {
         code: "K7QM-2XRD-5F4T".to_owned(),
         others: Vec::new(),
         seconds: 600,
+        warning: None,
     };
     let daemon = FakeDaemon::with_response(200, json!(code).to_string());
     let output = daemon.run_cli("mesh invite --old");

@@ -184,6 +184,9 @@ fn show_code(code: &JoinCode) {
     if !code.others.is_empty() {
         say(&format!("If that fails: {}\n", code.others.join(", ")));
     }
+    if let Some(warning) = &code.warning {
+        say(&format!("! {}\n", one_line(warning)));
+    }
 }
 
 /// Has a node that has its mesh from `--invite` or `--join` take the next free port if another program has its own. After a restart of the
@@ -272,8 +275,12 @@ impl FirstMinute {
             Membership::Invites => match daemon.invite().await {
                 Ok(code) => {
                     show_code(&code);
+                    let others = match code.warning {
+                        Some(_) => "",
+                        None => " Nobody else can.",
+                    };
                     say(&format!(
-                        "They can use the models of this machine, and it can use theirs. Nobody else can. {page}"
+                        "They can use the models of this machine, and it can use theirs.{others} {page}"
                     ));
                 }
                 Err(reason) => say(&reason),

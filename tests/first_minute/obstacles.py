@@ -435,6 +435,27 @@ def a_token_stays_revoked_with_a_new_host_name(home):
 
 
 @case
+def a_code_for_the_key_of_a_former_mesh_has_a_warning(home):
+    def leave_and_invite(node):
+        home.ctl("pc", "mesh leave")
+        home.stop(node)
+        node, _ = home.type("pc", "./astromeshd --invite", "Page: ")
+        assert "Nobody else can" not in node.text, node.text
+        for text in [node.text, home.ctl("pc", "mesh invite")]:
+            expect(text, f"replace the key in {key} with one from astromeshctl key new")
+        assert key.read_text() == home.file("mac", ".astromesh/mesh.key").read_text()
+        home.stop(node)
+
+    key = home.file("pc", ".astromesh/mesh.key")
+    join = f"./astromeshd --join {home.invite()[1]}"
+    leave_and_invite(home.type("pc", join, "Joined mac")[0])
+    pc, _ = home.type("pc", join, "Joined mac")
+    assert "has left" not in home.ctl("pc", "mesh invite")
+    leave_and_invite(pc)
+    home.type("pc", f"./astromeshctl key new >{key} && ./astromeshd --invite", "Nobody else can")
+
+
+@case
 def a_second_invite_advises_a_code_only_if_the_node_can_make_one(home):
     home.invite()
     home.type("mac", "./astromeshd --invite", "astromeshctl mesh invite shows a code")

@@ -22,6 +22,9 @@ pub struct JoinCode {
     pub others: Vec<String>,
     /// How long it is valid.
     pub seconds: u64,
+    /// Says that the code hands out the key of a mesh that the node has left. Absent if it does not, and in older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// `POST /v1/mesh/spake2`, for machines that have a code. Both sides derive a temporary key from the code and the two messages.

@@ -8,6 +8,7 @@ use crate::{LOG, Membership, OwnFolder};
 use astromesh_core::config::settings::{MeshSettings, Settings};
 use astromesh_core::text::text_file;
 use log::Level;
+use maia::key::Keys;
 use maia::view::{Member, Status, View};
 use maia::{FormerMember, Name, NodeId, Url};
 use parking_lot::Mutex;
@@ -50,6 +51,9 @@ struct Stored {
     members: Vec<Entry>,
     /// The members at the time of `mesh leave`.
     left_behind: Vec<Entry>,
+    /// The ids of the keys at that time, until the node returns to these members.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    former_keys: Vec<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -88,6 +92,8 @@ impl FormerMembers {
         let path = OwnFolder::former_members_file(settings);
         let text = path.as_deref().and_then(|path| text_file::read(path).ok());
         let last: Option<Stored> = text.and_then(|text| serde_json::from_str(&text).ok());
+        // The key stays the same with another port.
+        let former_keys = last.iter().flat_map(|it| it.former_keys.clone()).collect();
         let last = last.filter(|last| last.port == settings.api.port);
         let last = last.unwrap_or_default();
         let mut stored = Stored {
@@ -96,6 +102,7 @@ impl FormerMembers {
             seeds: mesh.configured_seeds().map(ToString::to_string).collect(),
             members: mesh.stored_seeds.iter().map(Entry::at).collect(),
             left_behind: last.left_behind,
+            former_keys,
         };
         if mesh.seeds_file.is_none() && (&last.mesh, &last.seeds) == (&stored.mesh, &stored.seeds) {
             stored.members = last.members;
@@ -105,6 +112,13 @@ impl FormerMembers {
             own: path.map(|path| File::new(path, stored.json())),
             seeds: (mesh.seeds_file.clone()).map(|path| File::new(path, stored.addresses())),
         };
+        // Releases until 0.1.9 stored no ids. A node that has had no member since it left still has that key.
+        if stored.former_keys.is_empty()
+            && stored.members.is_empty()
+            && !stored.left_behind.is_empty()
+        {
+            stored.former_keys = key_ids(settings.key.as_ref().map(|key| &key.keys));
+        }
         Self {
             stored: Mutex::new(stored),
             retention: (mesh.seeds_file.is_none()).then_some(mesh.config.limits.remember_for),
@@ -179,6 +193,7 @@ impl Stored {
             let is_alive = matches!(member.status, Status::Alive | Status::Suspect);
             !member.is_local && member.confirmed && is_alive
         };
+        let count_left_behind = self.left_behind.len();
         // After `mesh join`, the node calls the members that it had left behind.
         let is_called =
             |entry: &Entry| view.seeds.iter().any(|seed| seed.url.as_str() == entry.url);
@@ -212,6 +227,9 @@ impl Stored {
                 None => self.members.insert(0, entry),
             }
             has_others = true;
+        }
+        if self.left_behind.len() < count_left_behind {
+            self.former_keys.clear();
         }
         self.members.retain(|entry| {
             let mut present = view.members.iter().filter(is_present);
@@ -327,7 +345,7 @@ impl Membership {
 
     /// Sets the members aside, after this node has left the mesh for good. With the addresses of the old mesh and the seeds of a new one,
     /// its next start would merge the two.
-    pub async fn leave_members_behind(&self) {
+    pub async fn leave_members_behind(&self, keys: Option<&Keys>) {
         {
             let mut stored = self.former.stored.lock();
             let view = self.view();
@@ -337,6 +355,7 @@ impl Membership {
             }
             if !stored.members.is_empty() {
                 stored.left_behind = std::mem::take(&mut stored.members);
+                stored.former_keys = key_ids(keys);
             }
         }
         if let Some(file) = &mut self.former.files.lock().seeds {
@@ -357,5 +376,18 @@ impl Membership {
         let mut stored = self.former.stored.lock();
         let members = std::mem::take(&mut stored.left_behind);
         stored.add_absent(members);
+        stored.former_keys.clear();
     }
+
+    /// Whether one of `keys` belongs to the mesh that this node has left.
+    pub fn has_former_key(&self, keys: &Keys) -> bool {
+        let stored = self.former.stored.lock();
+        keys.ids()
+            .any(|id| stored.former_keys.contains(&id.to_string()))
+    }
+}
+
+fn key_ids(keys: Option<&Keys>) -> Vec<String> {
+    let ids = keys.into_iter().flat_map(Keys::ids);
+    ids.map(|id| id.to_string()).collect()
 }

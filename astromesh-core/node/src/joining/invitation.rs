@@ -57,6 +57,17 @@ impl MeshOverview {
 }
 
 impl App {
+    /// The node keeps its key when it leaves, because `mesh join` and the tokens of its owner need it.
+    fn former_key_warning(&self) -> Option<String> {
+        let keys = self.context.node.tls.as_ref()?.keys();
+        let source = &self.settings.key.as_ref()?.source;
+        self.mesh.as_ref()?.has_former_key(&keys).then(|| {
+            format!(
+                "this code hands out the key of the mesh that this machine has left, so the machines and tokens of both meshes can use each other. For a separate mesh, first replace the key in {source} with one from astromeshctl key new, and restart the node"
+            )
+        })
+    }
+
     /// Makes a new code, or one for release 0.1.2.
     async fn invite(&self, old: bool) -> Result<JoinCode, String> {
         if self.mesh.is_none() || !self.settings.requires_key() {
@@ -91,6 +102,7 @@ impl App {
             code: code.to_string(),
             others: others.map(|host| code.with_host(&host)).collect(),
             seconds: LASTS.as_secs(),
+            warning: self.former_key_warning(),
         })
     }
 }

@@ -86,7 +86,8 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
     }
     lifecycle.enter(Phase::Left);
     if departure == Departure::ForGood {
-        mesh.leave_members_behind().await;
+        let keys = app.context.node.tls.as_ref().map(|tls| tls.keys());
+        mesh.leave_members_behind(keys.as_ref()).await;
     }
     Some(())
 }

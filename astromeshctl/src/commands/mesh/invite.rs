@@ -104,6 +104,9 @@ async fn new_code(daemon: &DaemonClient, old: bool) -> Result<Option<CommandOutp
     if !code.others.is_empty() {
         text += &format!("\n\nIf that fails: {}", list(&code.others, ", "));
     }
+    if let Some(warning) = &code.warning {
+        text += &format!("\n\n! {}", one_line(warning));
+    }
     let output = CommandOutput::done(text);
     Ok(Some(match old {
         true => output.remarking(
