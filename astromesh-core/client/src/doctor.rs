@@ -171,7 +171,8 @@ async fn ready(daemon: &DaemonClient) -> Result<Check, ClientError> {
 fn source(seen: &StatusResponse) -> Option<Check> {
     let node = &seen.status.node;
     let mut result = node.describe_sources()?;
-    if let Some(note) = &node.settings_note {
+    let notes = [node.generated_file_note(), node.settings_note.as_deref()];
+    for note in notes.into_iter().flatten() {
         result = format!("{result}. Note: {note}");
     }
     Some(Check {

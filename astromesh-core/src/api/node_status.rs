@@ -119,6 +119,9 @@ pub struct NodeStatus {
     /// The absolute path of its configuration file, or `built-in profile NAME`. Absent in older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_source: Option<String>,
+    /// Whether a container generates that file at each start, so that edits are lost. Absent if it does not, and in older releases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub settings_generated: bool,
     /// Says that this source hides the file that `--invite` or `--join` wrote. Absent if it does not, and in older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_note: Option<String>,
@@ -158,6 +161,12 @@ impl NodeStatus {
     /// The same as the line that the programs print, and that the manual refers to.
     pub fn settings_line(&self) -> Option<String> {
         Some(format!("Settings  {}", one_line(&self.describe_sources()?)))
+    }
+
+    /// Warns against edits of a generated file.
+    pub fn generated_file_note(&self) -> Option<&'static str> {
+        self.settings_generated
+            .then_some("the file is generated at each start, so edits are lost: mount your own")
     }
 }
 

@@ -90,6 +90,8 @@ const REMOVED: &str = "this machine is in no mesh any more, because its key is r
 pub struct Settings {
     /// The file or the profile that they are based on.
     pub origin: Origin,
+    /// Whether a container generates that file at each start.
+    pub is_generated: bool,
     /// Says that `origin` hides the file of `--invite` or `--join`. It is no warning, because a second node on a machine does so on purpose.
     pub hidden_file_note: Option<String>,
     /// Settings without effect and likely mistakes, to be logged at the start.
@@ -585,6 +587,7 @@ impl Settings {
             .usage_file
             .or_else(|| usage_file::default(environment, &origin, &node_name));
         let mut settings = Self {
+            is_generated: origin.is_generated(),
             hidden_file_note: environment.hidden_file_note(&origin),
             warnings,
             system_warnings: Vec::new(),

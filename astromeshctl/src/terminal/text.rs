@@ -35,9 +35,12 @@ pub(crate) fn styled(style: Style, text: &str) -> String {
 
 /// Says where a node has its settings. If the terminal is too narrow for both paths, the folder of the agents gets its own line.
 pub(crate) fn settings_lines(node: &NodeStatus) -> Option<String> {
-    let line = node.settings_line()?;
+    let mut line = node.settings_line()?;
     if terminal_width().is_some_and(|width| line.chars().count() > width) {
-        return Some(line.replacen("; agents in ", ";\n          agents in ", 1));
+        line = line.replacen("; agents in ", ";\n          agents in ", 1);
+    }
+    if let Some(note) = node.generated_file_note() {
+        line = format!("{line}\n          {note}");
     }
     Some(line)
 }

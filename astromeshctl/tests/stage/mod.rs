@@ -292,6 +292,7 @@ pub fn seen_by_gateway(members: Vec<MemberStatus>) -> SystemStatus {
             withheld: Vec::new(),
             rejected_files: Vec::new(),
             settings_source: None,
+            settings_generated: false,
             settings_note: None,
             agents_dir: None,
             sessions: SessionStatus::default(),

@@ -6,7 +6,8 @@ declare -g id image mark # from docker.sh
 configuration_part() {
     local each
     for each in the_generated_file_is_not_on_the_volume the_generated_file_of_an_earlier_release_is_replaced \
-        an_edited_copy_is_used_and_kept a_file_can_be_copied_into_an_image a_node_can_begin_a_mesh the_health_check_follows_the_flags; do
+        an_edited_copy_is_used_and_kept a_file_can_be_copied_into_an_image a_node_can_begin_a_mesh the_health_check_follows_the_flags \
+        status_warns_only_of_a_generated_file; do
         run_test "configuration $each" "$each"
     done
 }
@@ -90,4 +91,18 @@ the_health_check_follows_the_flags() {
         within 30 ctl "$id" healthcheck
         discard "$id"
     done
+}
+
+status_warns_only_of_a_generated_file() {
+    start --network none "$image"
+    within 30 ctl "$id" status
+    expect "$(ctl "$id" status)" 'generated at each start'
+    expect "$(ctl "$id" doctor)" 'generated at each start'
+    expect "$(ctl "$id" --json status)" '"settings_source":"/etc/astromesh/runtime.yaml"'
+    discard "$id"
+    save_edited_copy
+    start --network none -v "$folder/runtime.yaml:/etc/astromesh/runtime.yaml" "$image"
+    within 30 ctl "$id" status
+    [[ $(ctl "$id" status) != *generated* ]] || fail 'status calls a mounted file generated'
+    discard "$id"
 }

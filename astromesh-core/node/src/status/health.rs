@@ -281,6 +281,7 @@ pub(crate) fn node(app: &App) -> NodeStatus {
         withheld: agents.unavailable(),
         rejected_files: app.agents.rejected_files(),
         settings_source: Some(app.settings.origin.absolute().to_string()),
+        settings_generated: app.settings.is_generated,
         settings_note: app.settings.hidden_file_note.clone(),
         agents_dir: (app.settings.agents_dir.as_ref()).map(|dir| dir.display().to_string()),
         sessions: app.agents.hosted.session_status(),

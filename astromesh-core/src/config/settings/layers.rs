@@ -274,6 +274,22 @@ pub enum Origin {
 }
 
 impl Origin {
+    /// Whether the entrypoint of the image writes this file at each start. It gives such a file a second name. The text does not tell,
+    /// because people mount edited copies.
+    #[cfg(unix)]
+    pub(super) fn is_generated(&self) -> bool {
+        use std::os::unix::fs::MetadataExt;
+        let Self::File(path) = self else { return false };
+        let identity = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+        let second_name = fs::canonicalize(path).map(|it| it.with_extension("yaml.generated"));
+        second_name.is_ok_and(|it| it.exists() && identity(&it) == identity(path))
+    }
+
+    #[cfg(not(unix))]
+    pub(super) fn is_generated(&self) -> bool {
+        false
+    }
+
     /// The same with an absolute path, for readers who do not know the working folder of the node.
     #[must_use]
     pub fn absolute(&self) -> Self {
