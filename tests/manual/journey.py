@@ -86,7 +86,7 @@ class Installation:
         self.token = self.desk.run(find_command("docs/operations/tokens.md", "key client my-app") + '; printf %s "$token"')
 
     def join(self, page, invitation):
-        command = re.sub(JOIN, expect(f"astromeshd ({JOIN})", invitation)[1], find_command(page, JOIN))
+        command = re.sub(JOIN, expect(f"astromeshd ({JOIN})", invitation)[1], find_command(page, rf"^\S*astromeshd {JOIN}"))
         self.mini.start_node(command, until="^Joined desk")
 
 
@@ -207,7 +207,7 @@ def a_new_key(home):
 
 def a_rejoin(home):
     page = "docs/operations/maintenance.md"
-    home.mini.run(find_command(page, "mesh leave"))
+    home.mini.run(find_command(page, "^astromeshctl mesh leave"))
     stop(home.mini.node)
     # The command shows a code only on a terminal.
     home.join(page, type_command(home.desk.terminal(), Command(find_command(page, "mesh invite"))))
