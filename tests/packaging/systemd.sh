@@ -6,41 +6,11 @@
 set -euo pipefail
 package=$(realpath "${1:?usage: tests/packaging/systemd.sh PACKAGE}")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-source tests/support/runner.sh
-
-if [ "$(id -u)" -ne 0 ] || ! command -v mmdebstrap >/dev/null || ! docker info >/dev/null 2>&1; then
-    echo 'systemd.sh: the test needs root, Docker and mmdebstrap.' >&2
-    exit 3
-fi
-
-packages=systemd,libnss-systemd,dbus,sudo,curl,openssl
-image=astromesh-test-systemd:$(cksum <<<"$packages" | cut -d ' ' -f 1)
-container=astromesh-systemd-$$
-scratch=$(mktemp -d)
-trap 'docker rm --force "$container" >/dev/null 2>&1; rm -rf "$scratch"' EXIT
-if ! docker image inspect "$image" >/dev/null 2>&1; then
-    mmdebstrap --quiet --variant=minbase --include="$packages" bookworm "$scratch/root.tar"
-    docker import "$scratch/root.tar" "$image" >/dev/null
-fi
+source tests/packaging/machine.sh
 
 state=/var/lib/astromesh
 # Not the default, so that the commands must find it.
 port=8005
-
-as_root() {
-    timeout 150 docker exec "$container" bash -euo pipefail -c "$1"
-}
-
-as_user() {
-    timeout 150 docker exec --user ana "$container" bash -euo pipefail -c "cd; PATH=\$PATH:/opt/usr/bin; $1"
-}
-
-# says TEXT COMMAND...: the command prints this text, whatever its exit code is.
-says() {
-    local output
-    output=$("${@:2}" 2>&1) || true
-    [[ $output == *"$1"* ]] || { echo "expected \"$1\" from ${*:2}, found: $output" >&2; return 1; }
-}
 
 # gets STATUS CLIENT [SCHEME]: calls as through a proxy, because programs on the machine itself need no token.
 gets() {
@@ -52,20 +22,6 @@ gets() {
 add_agent() {
     echo "mkdir -p $1; echo '{apiVersion: astromesh/v1, kind: Agent, metadata: {name: $2},
         spec: {model: {primary: {provider: echo, model: echo}}}}' >$1/$2.agent.yaml"
-}
-
-boot() {
-    docker rm --force "$container" >/dev/null 2>&1 || true
-    # systemd mounts the control groups of the container again, to write to them.
-    docker run --detach --name "$container" --hostname desk --add-host desk:127.0.0.1 --network none --cap-add SYS_ADMIN \
-        --cgroupns private --tmpfs /run --tmpfs /run/lock --env container=docker --stop-signal SIGRTMIN+3 "$image" \
-        sh -c 'umount --recursive /sys/fs/cgroup && exec /lib/systemd/systemd'
-    within 60 as_root 'systemctl is-active multi-user.target'
-    docker cp "$package" "$container:/astromesh.deb"
-    as_root "dpkg --extract /astromesh.deb /opt; useradd --create-home ana; echo 'ana ALL=NOPASSWD: ALL' >/etc/sudoers.d/ana"
-    # In a container, systemd cannot apply this option together with PrivateUsers.
-    as_root "mkdir /etc/systemd/system/astromeshd.service.d
-        printf '[Service]\nProtectProc=default\n' >/etc/systemd/system/astromeshd.service.d/container.conf"
 }
 
 install_service() {
