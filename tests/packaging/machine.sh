@@ -9,7 +9,7 @@ if [ "$(id -u)" -ne 0 ] || ! command -v mmdebstrap >/dev/null || ! docker info >
     exit 3
 fi
 
-packages=systemd,libnss-systemd,dbus,sudo,curl,openssl
+packages=systemd,libnss-systemd,dbus,sudo,curl,openssl,python3
 image=astromesh-test-systemd:$(cksum <<<"$packages" | cut -d ' ' -f 1)
 container=astromesh-systemd-$$
 scratch=$(mktemp -d)
@@ -34,10 +34,11 @@ says() {
     [[ $output == *"$1"* ]] || { echo "expected \"$1\" from ${*:2}, found: $output" >&2; return 1; }
 }
 
+# boot [NETWORK]
 boot() {
     docker rm --force "$container" >/dev/null 2>&1 || true
     # systemd mounts the control groups of the container again, to write to them.
-    docker run --detach --name "$container" --hostname desk --add-host desk:127.0.0.1 --network none --cap-add SYS_ADMIN \
+    docker run --detach --name "$container" --hostname desk --add-host desk:127.0.0.1 --network "${1:-none}" --cap-add SYS_ADMIN \
         --cgroupns private --tmpfs /run --tmpfs /run/lock --env container=docker --stop-signal SIGRTMIN+3 "$image" \
         sh -c 'umount --recursive /sys/fs/cgroup && exec /lib/systemd/systemd'
     within 60 as_root 'systemctl is-active multi-user.target'
@@ -46,4 +47,12 @@ boot() {
     # In a container, systemd cannot apply this option together with PrivateUsers.
     as_root "mkdir /etc/systemd/system/astromeshd.service.d
         printf '[Service]\nProtectProc=default\n' >/etc/systemd/system/astromeshd.service.d/container.conf"
+}
+
+# Stands in for a package until 0.1.9, in /earlier.deb: its unit has a dynamic user, and its programs are other files.
+make_earlier_package() {
+    as_root "dpkg-deb --raw-extract /astromesh.deb /earlier; cd /earlier
+        sed -i 's/^User=.*/DynamicUser=yes/' usr/lib/systemd/system/astromeshd.service
+        echo earlier | tee -a usr/bin/astromeshd usr/bin/astromeshctl
+        dpkg-deb -Znone --build /earlier /earlier.deb"
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds, installs, runs, upgrades and purges the Debian package on this machine. It needs root and dpkg, and Astromesh must not
 # be installed. If systemd is running, it starts the unit. Otherwise the test starts the command of the unit, and receives the
-# messages for systemd on a socket. Then it runs tests/packaging/systemd.sh. Exits with 3 if this machine cannot run the test.
+# messages for systemd on a socket. Then it runs systemd.sh and journey.sh. Exits with 3 if this machine cannot run the test.
 #
 #   tests/packaging/package.sh [PACKAGE]     without PACKAGE, recipes/package/build.sh builds it
 set -euo pipefail
@@ -180,6 +180,6 @@ run_test 'purge removes all files' purge_removes_all_files
 conclude
 
 code=0
-tests/packaging/systemd.sh "$package" || code=$?
+tests/packaging/systemd.sh "$package" && tests/packaging/journey.sh "$package" || code=$?
 ((code == 3)) || exit "$code"
 not_run 'the service under systemd in a container: it needs Docker and mmdebstrap'

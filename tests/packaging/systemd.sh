@@ -113,13 +113,45 @@ a_replaced_key_does_not_return() {
     gets 200 eve
 }
 
+a_second_node_keeps_its_own_mesh() {
+    local flags
+    for flags in '--port 8009' ''; do
+        as_user "astromeshd --invite $flags >log 2>&1 & echo \$! >pid"
+        within 60 says 'Page: http://localhost:8009' as_user 'cat log'
+        as_user 'start-stop-daemon --stop --retry 90 --pidfile pid; rm log'
+    done
+}
+
 # Earlier packages added no user.
 the_package_replaces_a_dynamic_user() {
-    as_root 'dpkg --install /astromesh.deb; userdel astromeshd; systemctl enable --now astromeshd'
+    make_earlier_package
+    as_root 'dpkg --install /earlier.deb; userdel astromeshd; systemctl enable --now astromeshd'
     as_user 'touch eve.token; echo hello >questions.txt; astromeshctl batch questions.txt --model echo'
     as_root 'dpkg --install /astromesh.deb; grep ^astromeshd: /etc/group; systemctl restart astromeshd'
     says completed as_user 'astromeshctl batch'
     says "$(as_root 'grep ^astromeshd: /etc/passwd | cut -d : -f 3')" as_root 'systemctl show --property UID astromeshd'
+}
+
+# changes_nothing ERROR COMMAND: the installer fails, and the node keeps running in the home folder.
+changes_nothing() {
+    says "$1" as_user "if $2 >output 2>&1; then echo succeeded; else cat output; fi"
+    as_user "astromeshctl status; test -e .astromesh/runtime.yaml
+        test ! -e $state; test ! -e /usr/local/bin/astromeshd; test ! -e /usr/bin/astromeshd"
+}
+
+an_installer_that_cannot_finish_moves_nothing() {
+    local install='/opt/usr/bin/astromeshctl service install'
+    as_user 'astromeshd --invite >log 2>&1 &'
+    within 60 as_user 'astromeshctl status'
+    changes_nothing sudo "$install"
+    changes_nothing 'cannot reach systemd' "sudo unshare --mount sh -c 'mount -t tmpfs none /run; $install'"
+    as_root 'mount --bind /bin/false /usr/sbin/useradd'
+    changes_nothing 'cannot add the user' "sudo $install"
+    changes_nothing 'cannot add the user' 'sudo dpkg --install /astromesh.deb'
+    # The group may be left from a user that was deleted.
+    as_root 'umount /usr/sbin/useradd; groupadd --system astromeshd'
+    says /etc/default/astromeshd install_service
+    as_root 'systemctl is-active astromeshd'
 }
 
 run_test 'systemd starts' boot
@@ -131,8 +163,11 @@ run_test 'an update changes nothing' an_update_changes_nothing
 run_test 'a reboot changes nothing' a_reboot_changes_nothing
 run_test 'an uninstalled service keeps its data' an_uninstalled_service_keeps_its_data
 run_test 'a replaced key does not return' a_replaced_key_does_not_return
+run_test 'a second node keeps its own mesh' a_second_node_keeps_its_own_mesh
 port=8000
 run_test 'systemd starts on a new machine' boot
 run_test 'an upgrade of the package replaces a dynamic user' the_package_replaces_a_dynamic_user
 run_test 'HTTPS works with the package' https_works /etc/astromesh/runtime.yaml
+run_test 'systemd starts on a third machine' boot
+run_test 'an installer that cannot finish moves nothing' an_installer_that_cannot_finish_moves_nothing
 conclude
