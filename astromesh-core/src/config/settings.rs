@@ -15,6 +15,7 @@
 //! ```
 
 pub(crate) mod address;
+mod agents_folder;
 mod certificate;
 mod channels;
 mod failure_detection;

@@ -1,8 +1,9 @@
 //! Settings that are valid, and have no effect beside the others. They are warnings and no errors, because earlier releases started with
 //! them.
 
+use super::agents_folder::agent_files;
 use super::channels::Signed;
-use super::layers::{Origin, agent_files};
+use super::layers::Origin;
 use super::memory::PASSWORD;
 use super::profile::PROFILES;
 use super::{ProviderKind, Service, Settings};

@@ -3,14 +3,13 @@
 use super::own_folder;
 use super::profile::PROFILES;
 use super::source_files::SourceFiles;
-use crate::config::agent::FILE_SUFFIX;
 use crate::config::config_file::ConfigFile;
 use crate::config::error::ConfigError;
 use crate::text::suggest::{near_miss, nearest, quote};
 use figment::value::Value;
 use maia::Invalid;
 use secrecy::{ExposeSecret, SecretString};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::env;
 use std::fmt;
 use std::fs;
@@ -37,7 +36,7 @@ pub struct Environment {
     /// Any variable may be a secret.
     variables: BTreeMap<String, SecretString>,
     hostname: String,
-    search: Vec<PathBuf>,
+    pub(super) search: Vec<PathBuf>,
     /// The file in the node's own folder, which `--invite` and `--join` write. It is looked for last.
     own_file: Option<PathBuf>,
     /// The files that were read for the settings.
@@ -113,25 +112,6 @@ impl Environment {
     /// Whether the node's own folder is that of the system service. An administrator's commands have that folder too.
     pub fn has_service_folder(&self) -> bool {
         self.own_file().and_then(Path::parent) == Some(&own_folder::service_folder())
-    }
-
-    /// The folder `agents` beside the configuration file. Without a file, it is beside the last one of those to look for. People who use a
-    /// package have their agents beside its file, unless they had agents before the package and have not made that folder.
-    pub(super) fn agents_dir(&self, origin: &Origin) -> Option<PathBuf> {
-        let file = match origin {
-            Origin::File(path) if self.own_file.as_ref() == Some(path) => {
-                let of_package = self.search.iter().find(|path| path.exists());
-                let is_used = |file: &&PathBuf| {
-                    file.with_file_name("agents").exists()
-                        || agent_files(&path.with_file_name("agents")).is_empty()
-                };
-                of_package.filter(is_used).unwrap_or(path)
-            }
-            Origin::File(path) => path,
-            Origin::BuiltIn(_) => self.search.last()?,
-        };
-        let dir = file.with_file_name("agents");
-        Some(path::absolute(&dir).unwrap_or(dir))
     }
 
     /// The value of a variable, without white space and quotes around it. An empty one counts as not set, because Compose files
@@ -225,13 +205,6 @@ impl Environment {
         });
         Ok(value?.unwrap_or(default))
     }
-}
-
-/// The names of the agent files in a folder.
-pub(super) fn agent_files(folder: &Path) -> BTreeSet<String> {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
-    let names = files.map(|file| file.file_name().to_string_lossy().into_owned());
-    names.filter(|name| name.ends_with(FILE_SUFFIX)).collect()
 }
 
 /// Where a configuration file may be: in the folder of the system, on Windows also beside the program, and in the working folder.
