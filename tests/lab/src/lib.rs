@@ -34,7 +34,7 @@ pub use members::{all_alive, final_leader, is_one_mesh, member, one_leader, wait
 pub use ollama::{Ollama, OllamaLibrary};
 pub use request_load::{FinishedRequest, RequestLoad, RequestResults};
 pub use seed::{seed_nodes, seed_scene};
-pub use sockets::{connect, free_address, free_port, listen, listen_at};
+pub use sockets::{CHILD_TEST, connect, free_address, free_port, listen, listen_at};
 pub use virtual_network::VirtualNetwork;
 pub use virtual_time::{follow_test_clock, is_paused};
 pub use wait::{

@@ -5,16 +5,23 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, ToSocketAddrs};
 
+/// The variable for a test that runs in a process of its own, one at a time. It takes other ports than the tests of its parent.
+pub const CHILD_TEST: &str = "CHILD_TEST";
+
 /// A port that is free at all these IP addresses. Each call returns another one. The ports are below the range for outgoing
 /// connections, so no other program takes them before the daemon does.
 pub fn free_port(hosts: &[&str]) -> u16 {
-    const FIRST: u32 = 18_000;
-    const COUNT: u32 = 14_000;
     static CALLS: AtomicU32 = AtomicU32::new(0);
+    let is_child = std::env::var_os(CHILD_TEST).is_some();
+    let (first, count) = if is_child {
+        (12_000, 6_000)
+    } else {
+        (18_000, 14_000)
+    };
     let offset = std::process::id().wrapping_mul(61);
-    for _ in 0..COUNT {
+    for _ in 0..count {
         let call = CALLS.fetch_add(1, Ordering::Relaxed);
-        let port = FIRST + offset.wrapping_add(call) % COUNT;
+        let port = first + offset.wrapping_add(call) % count;
         let port = u16::try_from(port).expect("below 32,000");
         let is_free = |host: &&str| bind(SocketAddr::new(host.parse().unwrap(), port)).is_ok();
         if hosts.iter().all(is_free) {

@@ -28,12 +28,13 @@ pub(super) const WORK: Duration = Duration::from_millis(50);
 /// Runs `test` with the TLS of a paid service. Nodes read their trusted certificates from the
 /// environment, so the test starts again in a process of its own. It keeps its paused clock there.
 pub(super) async fn with_trusted_tls(test: impl AsyncFnOnce(&TlsAcceptor)) {
-    const FILE: &str = "TEST_AUTHORITY_FILE";
-    if let Some(trusted) = env::var_os(FILE) {
+    static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    if let Some(trusted) = env::var_os(lab::CHILD_TEST) {
         let (authority, tls) = authority_for("127.0.0.1");
         fs::copy(authority.path(), trusted).unwrap();
         return Box::pin(test(&tls)).await;
     }
+    let _turn = ONE_AT_A_TIME.lock().await;
     let trusted = NamedTempFile::new().unwrap();
     let output = Command::new(env::current_exe().unwrap())
         .args([
@@ -41,7 +42,10 @@ pub(super) async fn with_trusted_tls(test: impl AsyncFnOnce(&TlsAcceptor)) {
             "--include-ignored",
             thread::current().name().unwrap(),
         ])
-        .envs([(FILE, trusted.path()), ("SSL_CERT_FILE", trusted.path())])
+        .envs([
+            (lab::CHILD_TEST, trusted.path()),
+            ("SSL_CERT_FILE", trusted.path()),
+        ])
         .env_remove("SSL_CERT_DIR")
         .output()
         .unwrap();
