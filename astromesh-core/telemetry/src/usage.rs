@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,10 +50,18 @@ pub struct UsageTable {
     rows: Mutex<Rows>,
     /// Where they outlive the process.
     file: Option<PathBuf>,
-    /// The tombstones in the file. It is locked while the file is written.
-    stored: Mutex<Tombstones>,
+    /// It is locked while the file is written.
+    stored: Mutex<Stored>,
     /// Why the last write of rows has failed.
     warning: Mutex<Option<String>>,
+}
+
+/// What the file contains.
+#[derive(Debug, Default)]
+struct Stored {
+    deleted: Tombstones,
+    /// The hash of its text, if the last write has succeeded.
+    hash: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -245,11 +254,11 @@ impl UsageTable {
         }
         rows.last_days = LastDays::load(last_days);
         rows.deleted.clone_from(&deleted);
-        *self.stored.lock() = deleted;
+        self.stored.lock().deleted = deleted;
         Ok(())
     }
 
-    /// Replaces the file, if there is to be one. This may take as long as the disk needs.
+    /// Replaces the file, if there is to be one and the usage has changed. This may take as long as the disk needs.
     pub fn save(&self) {
         // It has logged the error.
         drop(self.write(&mut self.stored.lock()));
@@ -266,13 +275,13 @@ impl UsageTable {
     /// If the file may still have them.
     pub fn save_deletions(&self) -> io::Result<()> {
         let mut stored = self.stored.lock();
-        if *stored == self.deleted() {
+        if stored.deleted == self.deleted() {
             return Ok(());
         }
         self.write(&mut stored)
     }
 
-    fn write(&self, stored: &mut Tombstones) -> io::Result<()> {
+    fn write(&self, stored: &mut Stored) -> io::Result<()> {
         let Some(file) = &self.file else {
             return Ok(());
         };
@@ -291,10 +300,15 @@ impl UsageTable {
             deleted,
         };
         let text = serde_json::to_string(&saved).expect("text and finite numbers make JSON");
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&text);
+        if stored.hash == Some(hash) && file.is_file() {
+            return Ok(());
+        }
         let replaced = text_file::replace_with(file, |file| {
             file.write_all(text.as_bytes())?;
             spare_space::append(file)
         });
+        stored.hash = replaced.is_ok().then_some(hash);
         let warning = match &replaced {
             Err(error) if !saved.usage.rows.is_empty() => {
                 Some(text_file::write_warning("usage", file, error))
@@ -306,11 +320,11 @@ impl UsageTable {
             if earlier.is_none() {
                 log::warn!("cannot keep the usage in {}: {error}", file.display());
             }
-            if *stored != saved.deleted && file.exists() {
+            if stored.deleted != saved.deleted && file.exists() {
                 spare_space::overwrite(file, text.as_bytes())?;
             }
         }
-        *stored = saved.deleted;
+        stored.deleted = saved.deleted;
         Ok(())
     }
 }
@@ -456,6 +470,30 @@ mod tests {
         table(Some(&path)).save();
         let kept = std::fs::read_to_string(&path).expect("it is there");
         assert_eq!(kept, "something else", "somebody may want it back");
+    }
+
+    #[test]
+    fn only_a_change_or_a_failure_causes_another_write() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("usage.json");
+        let used = table(Some(&path));
+        let writes = || {
+            std::fs::write(&path, "earlier").expect("it is written");
+            used.save();
+            std::fs::read(&path).expect("it is there") != b"earlier"
+        };
+        for _ in 0..2 {
+            ask(&used, "ana", "m", 1);
+            assert_eq!([writes(), writes()], [true, false]);
+        }
+
+        std::fs::remove_file(&path).expect("it is there");
+        std::fs::create_dir(&path).expect("an obstacle");
+        used.save();
+        assert!(used.write_warning().is_some());
+        std::fs::remove_dir(&path).expect("it is empty");
+        assert_eq!([writes(), writes()], [true, false]);
+        assert_eq!(used.write_warning(), None);
     }
 
     #[test]
