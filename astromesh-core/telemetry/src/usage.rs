@@ -156,6 +156,7 @@ impl UsageTable {
             _ => OTHERS,
         };
         let mut rows = self.rows.lock();
+        rows.make_room(today);
         let key = rows
             .days
             .key((today, client.clone(), model.into()), MAX_ROWS);
@@ -340,18 +341,38 @@ fn first_day(today: Date, days: u32) -> Date {
 }
 
 impl Rows {
-    fn add_old_days_to_months(&mut self) {
-        while self.days.len() > KEPT_DAYS {
-            for ((day, client, model), row) in self.days.remove_first() {
-                if row.requests > 0 {
-                    let key = (day.first_of_month(), client, model);
-                    let key = self.months.key(key, MAX_ROWS_OF_MONTHS);
-                    self.months.row(key).add(&row);
+    /// In a full table, days before the last 31 become part of their months, so that today's requests keep their names.
+    fn make_room(&mut self, today: Date) {
+        // By a wrong clock all days look old, so their number counts too.
+        while self.days.rows.len() >= MAX_ROWS && self.days.len() > SINGLE_DAYS as usize {
+            let recent = first_day(today, SINGLE_DAYS)..=today;
+            let rows = self.days.remove_first(|day| !recent.contains(day));
+            self.add_to_months(rows);
+        }
+    }
+
+    fn add_to_months(&mut self, days: Vec<(Key, Row)>) {
+        for ((day, client, model), row) in days {
+            if row.requests > 0 {
+                let key = (day.first_of_month(), client, model);
+                if self.months.rows.len() >= MAX_ROWS_OF_MONTHS
+                    && !self.months.rows.contains_key(&key)
+                {
+                    self.months.drop_names_before(key.0);
                 }
+                let key = self.months.key(key, MAX_ROWS_OF_MONTHS);
+                self.months.row(key).add(&row);
             }
         }
+    }
+
+    fn add_old_days_to_months(&mut self) {
+        while self.days.len() > KEPT_DAYS {
+            let rows = self.days.remove_first(|_| true);
+            self.add_to_months(rows);
+        }
         while self.months.len() > KEPT_MONTHS {
-            self.months.remove_first();
+            self.months.remove_first(|_| true);
         }
     }
 
@@ -629,6 +650,34 @@ mod tests {
         assert_eq!(requests, 2 * (30 + 31 + 366), "from November 2027");
         assert_eq!(used.read_on(last, SINGLE_DAYS).rows.len(), 2 * 31);
         assert!(used.rows.lock().months.len() <= KEPT_MONTHS);
+    }
+
+    #[test]
+    fn a_full_table_keeps_the_latest_names_and_all_totals() {
+        const DAILY: usize = 1_290;
+        let (table, first) = (table(None), Date::constant(2026, 1, 1));
+        // New names on each day also fill the rows of months, with the first day of February.
+        let days: Vec<_> = (15..63).map(|number| first + number.days()).collect();
+        for (number, day) in days.iter().enumerate() {
+            if number == 30 {
+                let wrong = Date::constant(1970, 1, 1);
+                table.begin_on(wrong, "ana".into(), "m").answered(1, 1);
+            }
+            for model in 0..DAILY {
+                table
+                    .begin_on(*day, "ana".into(), &format!("{number}-{model}"))
+                    .answered(1, 1);
+            }
+        }
+        let rows = table.read_on(days[days.len() - 1], MAX_DAYS).rows;
+        let requests: u64 = rows.iter().map(|row| row.requests).sum();
+        assert_eq!(requests as usize, days.len() * DAILY);
+        let named = |month: bool| {
+            rows.iter()
+                .filter(|row| row.month == month && row.client == "ana")
+                .count()
+        };
+        assert_eq!((named(false), named(true)), (31 * DAILY, DAILY));
     }
 
     #[test]

@@ -64,11 +64,26 @@ impl Periods {
         self.rows.entry(key).or_default()
     }
 
-    /// Removes the period that was counted first. Returns its rows.
-    pub(super) fn remove_first(&mut self) -> Vec<(Key, Row)> {
-        let first = self.order.pop_front();
+    /// Removes the period that was counted first, among those that `is_old` accepts. Returns its rows.
+    pub(super) fn remove_first(&mut self, is_old: impl Fn(&Date) -> bool) -> Vec<(Key, Row)> {
+        let place = self.order.iter().position(is_old);
+        let first = place.and_then(|place| self.order.remove(place));
         let removed = self.rows.extract_if(.., |(day, ..), _| Some(*day) == first);
         removed.collect()
+    }
+
+    /// Keeps only the total of the first period with several rows, if that was counted before the period `present`.
+    pub(super) fn drop_names_before(&mut self, present: Date) {
+        let mut earlier = self.order.iter().copied().take_while(|day| *day != present);
+        let Some(first) = earlier.find(|day| self.between(*day, *day).nth(1).is_some()) else {
+            return;
+        };
+        let mut total = Row::default();
+        for (_, row) in self.rows.extract_if(.., |(day, ..), _| *day == first) {
+            total.add(&row);
+        }
+        self.rows
+            .insert((first, OTHERS.into(), OTHERS.into()), total);
     }
 
     /// Deletes the rows of these clients. Returns how many requests they had.
