@@ -1,9 +1,10 @@
 //! The model of an agent gets the history of a chat as it gets that of a session.
 
 use super::protocol::{WITH_MODEL, last_post, node, server};
-use crate::support::post;
+use crate::models::continuity::read;
+use crate::support::{CHAT, open, post};
 use astromeshd::Daemon;
-use lab::servers::scripted::{MockServer, reply_json, text_response};
+use lab::servers::scripted::{MockServer, reply_json, stream_response, text_response};
 use serde_json::{Value, json};
 
 fn message(role: &str, text: &str) -> Value {
@@ -185,4 +186,40 @@ async fn a_message_without_an_answer_stays_a_turn_of_its_own() {
         assert_eq!(chat(&node, &model, &messages).await, expected);
         messages.extend([message("assistant", "yes"), message("user", "Why?")]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_texts_around_a_tool_call_are_paragraphs_of_a_streamed_chat() {
+    let model = server(|request| {
+        let body = request.json();
+        match body["messages"].as_array()?.len() {
+            1 => stream_response("I will look.", &[("datetime_now", json!({}))]),
+            3 => stream_response("", &[("datetime_now", json!({}))]),
+            _ => stream_response("[1, 2]", &[]),
+        }
+    })
+    .await;
+    let spec = format!("{WITH_MODEL}\n  tools: [{{name: datetime_now}}]");
+    let node = node(&model, &[("ana", &spec)], &[]).await;
+    for (form, expected) in [
+        ("text", "I will look.\n\n[1, 2]"),
+        ("json_object", "[1, 2]"),
+    ] {
+        let body = json!({"model": "agent/ana", "stream": true, "response_format": {"type": form}, "messages": [message("user", "When?")]});
+        assert_eq!(
+            read(open(&node, CHAT, &body.to_string()).await).await.text,
+            expected
+        );
+    }
+    let run = post(
+        &node,
+        "/v1/agents/ana/run",
+        r#"{"query":"When?","stream":true}"#,
+    )
+    .await;
+    let events = String::from_utf8_lossy(&run.body);
+    assert!(
+        events.contains("look.") && !events.contains("\\n"),
+        "{events}"
+    );
 }

@@ -41,6 +41,8 @@ pub(crate) struct RunReader {
 /// What a stream has before its end.
 pub(crate) enum Progress<'a> {
     Text(&'a str),
+    /// A call of the model has ended, so further text belongs to another message.
+    EndOfMessage,
     KeepAlive(Bytes),
 }
 
@@ -162,6 +164,9 @@ impl RunReader {
                     && !delta.is_empty()
                 {
                     report(Progress::Text(delta));
+                }
+                if json["step"]["type"] == "model" {
+                    report(Progress::EndOfMessage);
                 }
                 if json["step"].is_object() && self.step_bytes < MAX_STEP_BYTES {
                     self.step_bytes +=

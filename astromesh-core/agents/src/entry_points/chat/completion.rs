@@ -14,6 +14,7 @@ use hyper::body::Bytes;
 use maia::Label;
 use serde_json::{Value, json};
 use std::fmt;
+use std::mem::take;
 
 /// One answer to a chat program.
 pub(super) struct ChatCompletion {
@@ -67,8 +68,17 @@ impl ChatCompletion {
     fn stream(mut self, reader: RunReader, response: Response) -> Response {
         event_stream(drive(|events| async move {
             let send = |event: Bytes| drop(events.send(event));
+            let (mut has_text, mut needs_break) = (false, false);
             let mut report = |progress: Progress<'_>| match progress {
-                Progress::Text(text) => send(self.writer.text(text)),
+                Progress::Text(text) => {
+                    if take(&mut needs_break) {
+                        send(self.writer.text("\n\n"));
+                    }
+                    has_text |= !text.trim().is_empty();
+                    send(self.writer.text(text));
+                }
+                // A chat program joins all text into one answer.
+                Progress::EndOfMessage => needs_break |= take(&mut has_text),
                 Progress::KeepAlive(comment) => send(comment),
             };
             let is_idempotent = reader.is_idempotent;
