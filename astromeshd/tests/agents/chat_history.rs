@@ -223,3 +223,27 @@ async fn the_texts_around_a_tool_call_are_paragraphs_of_a_streamed_chat() {
         "{events}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn continue_keeps_the_last_turn_or_gets_400() {
+    let model = server(|request| {
+        if request.body.len() > 2_000 {
+            return reply_json(400, &json!({"error": {"message": "prompt is too long"}}));
+        }
+        text_response("yes")
+    })
+    .await;
+    let node = node(&model, &[("ana", WITH_MODEL)], &[]).await;
+    let turn =
+        |word: &str, count| ["user", "assistant"].map(|role| message(role, &word.repeat(count)));
+    for earlier in 0..10 {
+        let history = vec![turn("old", 400); earlier].concat();
+        let last = turn("new", 100);
+        let seen = chat(&node, &model, &[&history[..], &last].concat()).await;
+        assert_eq!(seen[..2], last);
+
+        let messages = [&history[..], &turn("new", 400)].concat();
+        let body = json!({"model": "agent/ana", "messages": messages});
+        assert_eq!(post(&node, CHAT, &body.to_string()).await.status, 400);
+    }
+}

@@ -30,10 +30,6 @@ const RESPONSE_FORMAT: &str = "response_format";
 /// What is in the place of a picture for which a run has no room.
 const TOO_MANY: &str = "[a picture or file that is left out, because the conversation is too long]";
 
-/// The query of a chat that ends with an answer, as after the button Continue. With the user's
-/// message as its query, an agent would act on that message again.
-const CONTINUE: &str = "Continue your last answer from where it ends. Do not repeat what you have already said or done.";
-
 #[derive(Deserialize)]
 struct ChatRequest {
     messages: Vec<Value>,
@@ -141,7 +137,7 @@ fn take_query(messages: &mut Vec<Value>) -> Result<Value, String> {
     let last = messages.iter().rposition(is_of_user);
     let last = last.ok_or("messages: expected one of the role user")?;
     if messages[last..].iter().any(is_answer) {
-        return Ok(CONTINUE.into());
+        return Ok(question::CONTINUE.into());
     }
     let mut query = messages[last]["content"].take();
     if let Value::Array(parts) = &mut query {
@@ -264,9 +260,9 @@ mod tests {
             (" [\n", "order"),
             ("```json", "order"),
             ("```json\n{", "order"),
-            ("{}", CONTINUE),
-            ("{\"closed\":", CONTINUE),
-            ("✅", CONTINUE),
+            ("{}", question::CONTINUE),
+            ("{\"closed\":", question::CONTINUE),
+            ("✅", question::CONTINUE),
         ] {
             let mut messages = vec![
                 value!({"role": "user", "content": "order"}),

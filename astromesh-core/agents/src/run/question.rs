@@ -38,6 +38,10 @@ const CONTENTS: [&str; 10] = [
 /// Ends a text whose pictures and files are missing. Without it, models invent their contents.
 const MISSING: &str = "\n\n(These pictures and files are not available any more.)";
 
+/// The query of a chat that ends with an answer, as after the button Continue. With the user's
+/// message as its query, an agent would act on that message again.
+pub(crate) const CONTINUE: &str = "Continue your last answer from where it ends. Do not repeat what you have already said or done.";
+
 /// A question with its context.
 #[derive(Debug)]
 pub(crate) struct Question {
@@ -47,6 +51,8 @@ pub(crate) struct Question {
     inlined_instructions: String,
     /// What the user of a chat has written between the last answer and the query.
     pub(crate) unanswered: String,
+    /// Whether it only asks for the rest of the last answer, and means nothing without that turn.
+    pub(crate) continues: bool,
     /// The parts of the query.
     query: Vec<Value>,
     /// The text after it, with a note in place of each attachment.
@@ -66,6 +72,7 @@ impl Question {
             instructions: String::new(),
             inlined_instructions: String::new(),
             unanswered: String::new(),
+            continues: request.query == CONTINUE,
             query: match parts.is_empty() {
                 true => vec![text_part(&request.query)],
                 false => parts.into_iter().map(for_chat_completions).collect(),

@@ -250,7 +250,8 @@ impl ToolLoop<'_> {
 
     /// Halves the history or the longest tool result, whichever is longer. What has at most `min_bytes` stays.
     fn halve(&mut self, min_bytes: usize, reason: &str) -> bool {
-        let history = text_bytes(self.history.iter().flatten());
+        let turns = self.removable_turns();
+        let history = text_bytes(self.history.range(..turns).flatten());
         let answers = self.answers.iter();
         let results = answers.flat_map(|answer| answer.results.values());
         let longest = results.map(|result| result.text.len()).max();
@@ -258,7 +259,6 @@ impl ToolLoop<'_> {
         if longest > history.max(min_bytes).max(SHORT_RESULT_BYTES) {
             self.max_result_bytes = longest / 2;
         } else if history > min_bytes {
-            let turns = self.history.len();
             // A chat is halved anew for each question. With whole blocks, the next few questions
             // get the same cut, and hit the cache of the model server.
             let block = turns.next_power_of_two().div_ceil(8);
@@ -274,13 +274,23 @@ impl ToolLoop<'_> {
         true
     }
 
+    /// How many turns of the history may be left out. The turn that a chat continues counts as its question.
+    fn removable_turns(&self) -> usize {
+        self.history
+            .len()
+            .saturating_sub(usize::from(self.question.continues))
+    }
+
     fn has_called_tools(&self) -> bool {
         !self.answers.is_empty() || self.log.begins_again
     }
 
     /// Whether the client's text is to blame for a request that is too long even without a history.
     fn is_question_to_blame(&self) -> bool {
-        let bytes = text_bytes([&self.question.message("")]) + self.question.instructions.len();
+        let continued = self.history.range(self.removable_turns()..).flatten();
+        let bytes = text_bytes(continued)
+            + text_bytes([&self.question.message("")])
+            + self.question.instructions.len();
         !self.has_called_tools() && bytes > SHORT_QUESTION_BYTES
     }
 
