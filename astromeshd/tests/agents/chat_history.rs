@@ -182,7 +182,7 @@ async fn a_message_without_an_answer_stays_a_turn_of_its_own() {
     let mut messages = vec![message("user", "Close all."), message("user", "How many?")];
     for _ in 0..2 {
         let mut expected = messages.clone();
-        expected.insert(1, message("assistant", "[Waiting for the next message.]"));
+        expected.insert(1, message("assistant", "Go on."));
         assert_eq!(chat(&node, &model, &messages).await, expected);
         messages.extend([message("assistant", "yes"), message("user", "Why?")]);
     }

@@ -17,8 +17,8 @@ const OPENING: &str = "[The conversation begins.]";
 
 /// The message of the assistant after one of the user that got no answer. That may be an order
 /// which the user has stopped, so it must not become a part of the next question. It may also be
-/// a document, and small models imitate a note which says that they have given no answer.
-const NO_ANSWER: &str = "[Waiting for the next message.]";
+/// a document. Small models copy a note in brackets as their answer, and "OK." would accept the order.
+const NO_ANSWER: &str = "Go on.";
 
 /// The messages of a chat since the end of its last turn.
 #[derive(Default)]
