@@ -6,5 +6,6 @@ mod expected_nodes;
 mod failover;
 mod lead;
 mod leases;
+mod pauses;
 mod small_networks;
 mod sticky;
