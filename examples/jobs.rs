@@ -10,7 +10,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let usage = "usage: jobs ADDRESS FOLDER [SEED]...";
     let (own, folder) = (args.next().ok_or(usage)?, args.next().ok_or(usage)?);
-    let config = maia::Config::with_seeds(args)?;
+    let mut config = maia::Config::with_seeds(args)?;
+    // With one name, staging and production merge if one gets an address of the other.
+    if let Ok(name) = std::env::var("MESH") {
+        config.mesh = name.parse()?;
+    }
     let listener = TcpListener::bind(own).await?;
     let me = identity("worker", listener.local_addr()?)?;
     let mesh = Mesh::join(config, me).await?;

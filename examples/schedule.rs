@@ -10,7 +10,11 @@ use tokio::{net::TcpListener, time};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: schedule ADDRESS [SEED]...")?;
-    let config = Config::with_seeds(args)?;
+    let mut config = Config::with_seeds(args)?;
+    // With one name, staging and production merge if one gets an address of the other.
+    if let Ok(name) = std::env::var("MESH") {
+        config.mesh = name.parse()?;
+    }
     let listener = TcpListener::bind(own).await?;
     let me = identity("scheduler", listener.local_addr()?)?;
     let mesh = Mesh::join(config, me).await?;

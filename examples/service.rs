@@ -13,7 +13,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let listener = TcpListener::bind(own).await?;
     let mut me = maia::identity("worker", listener.local_addr()?)?;
     me.services.push("jobs".parse()?);
-    let mesh = Mesh::join(Config::with_seeds(args)?, me).await?;
+    let mut config = Config::with_seeds(args)?;
+    // With one name, staging and production merge if one gets an address of the other.
+    if let Ok(name) = std::env::var("MESH") {
+        config.mesh = name.parse()?;
+    }
+    let mesh = Mesh::join(config, me).await?;
     tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));
     let routes = Router::new()
         .route("/jobs", post(job))

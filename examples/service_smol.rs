@@ -16,7 +16,11 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 fn main() -> Result<(), Error> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: service_smol ADDRESS [SEED]...")?;
-    let config = Config::with_seeds(args)?;
+    let mut config = Config::with_seeds(args)?;
+    // With one name, staging and production merge if one gets an address of the other.
+    if let Ok(name) = std::env::var("MESH") {
+        config.mesh = name.parse()?;
+    }
     smol::block_on(async {
         let listener = TcpListener::bind(own).await?;
         let (id, url) = (Rng::random().draw(), listener.local_addr()?.to_string());

@@ -38,7 +38,12 @@ async fn main() -> Result<(), Error> {
     let own = args.next().ok_or("usage: shared_state ADDRESS [SEED]...")?;
     let listener = TcpListener::bind(own).await?;
     let me = maia::identity("sharer", listener.local_addr()?)?;
-    let mesh = Mesh::join(Config::with_seeds(args)?, me).await?;
+    let mut config = Config::with_seeds(args)?;
+    // With one name, staging and production merge if one gets an address of the other.
+    if let Ok(name) = std::env::var("MESH") {
+        config.mesh = name.parse()?;
+    }
+    let mesh = Mesh::join(config, me).await?;
     let app = Arc::new(App {
         mesh: mesh.clone(),
         own: Mutex::default(),

@@ -23,7 +23,8 @@ use std::time::Duration;
 pub struct Identity {
     /// The id. Each running process needs its own. Affinity keys follow it, so keep it over restarts if they should stay in place.
     pub id: NodeId,
-    /// The name, for people. Not unique.
+    /// The name, which need not be unique. A new process with the name and the address of a former member counts as its restart, and is
+    /// taken into the mesh without a seed. Only [`Config::mesh`](crate::Config::mesh) or a key keeps other deployments out.
     pub name: Name,
     /// The address at which other nodes call it.
     pub url: Url,
