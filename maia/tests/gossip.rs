@@ -3,6 +3,7 @@
 mod commands;
 mod cost;
 mod exchange;
+mod guide_figures;
 mod merge;
 mod merge_all;
 mod merge_policy;

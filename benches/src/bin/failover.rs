@@ -27,6 +27,9 @@ struct Options {
     /// how often each fault is measured (10)
     #[argh(option, default = "10")]
     runs: usize,
+    /// the lease of maia in milliseconds (1000, like the election timeout of etcd)
+    #[argh(option, default = "1_000")]
+    lease: u64,
     /// the program etcd (etcd)
     #[argh(option, default = "\"etcd\".into()")]
     etcd: PathBuf,
@@ -38,8 +41,6 @@ struct Options {
     seeds: Vec<String>,
 }
 
-/// The election timeout of etcd has the same default.
-const LEASE: Duration = Duration::from_secs(1);
 /// A member of `maia` votes only 16 s after its start.
 const START_TIME: Duration = Duration::from_secs(18);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,7 +59,11 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 fn main() -> Outcome<()> {
     let options: Options = argh::from_env();
     if let Some(address) = &options.member {
-        return run_member(address, &options.seeds);
+        return run_member(
+            address,
+            &options.seeds,
+            Duration::from_millis(options.lease),
+        );
     }
     if options.members < 3 || options.runs == 0 {
         return Err("expected at least 3 members and 1 run".into());
@@ -93,14 +98,14 @@ fn summary(times: &[Duration]) -> String {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn run_member(address: &str, seeds: &[String]) -> Outcome<()> {
+async fn run_member(address: &str, seeds: &[String], lease: Duration) -> Outcome<()> {
     let config = Config {
         expected_nodes: Some(seeds.len()),
         ..Config::with_seeds(seeds)?
     };
     let listener = tokio::net::TcpListener::bind(address).await?;
     let me = identity("member", listener.local_addr()?)?;
-    let mesh = Mesh::builder(config, me).lease_duration(LEASE);
+    let mesh = Mesh::builder(config, me).lease_duration(lease);
     let mesh = mesh.join().await?;
     tokio::spawn(mesh.serve(listener));
     tokio::spawn(mesh.lead(async |term| println!("{LEADS} {term}")));
@@ -122,6 +127,7 @@ impl Cluster {
         let (program, addresses) = (std::env::current_exe()?, free_addresses(options.members));
         Self::start(addresses.iter().map(|address| {
             let mut command = Command::new(&program);
+            command.args(["--lease", &options.lease.to_string()]);
             command.args(["--member", address]).args(&addresses);
             command
         }))
