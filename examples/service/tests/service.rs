@@ -163,7 +163,7 @@ async fn the_service_on_smol() {
 }
 
 #[test]
-fn the_service_is_short_and_in_the_readme() {
+fn the_service_is_in_the_readme() {
     let example = include_str!("../../service.rs");
     let (_, program) = example.split_once(")]\n").expect("an attribute");
     assert!(include_str!("../../../maia/README.md").contains(program));
