@@ -39,7 +39,7 @@ async fn a_long_question_gets_400_and_a_long_history_is_trimmed() {
             (
                 CHAT,
                 json!({"messages": [hello, long_message("assistant")]}),
-                200,
+                400,
             ),
             (CHAT, json!({"messages": [long_message("user")]}), 400),
             (
