@@ -56,8 +56,7 @@ part_mechanisms() {
 
 # The benchmarks and the other tools for developers run once, briefly. Their figures mean nothing here.
 part_tools() {
-    step 'compilation of the benchmarks' cargo build --locked --release --bin copies --bin failover --bin peers --bin proxy --bin astromeshd
-    step 'the benchmark of copies' target/release/copies --size 20 --runs 1 --plugs 1
+    step 'compilation of the benchmarks' cargo build --locked --release --bin failover --bin peers --bin proxy --bin astromeshd
     step 'the comparison with other libraries' target/release/peers --nodes 16 --comparison
     if conda_tool etcd=3.4.16; then
         step 'the benchmark of failover' target/release/failover --runs 1
@@ -67,7 +66,7 @@ part_tools() {
     step "the benchmark of the library's client" cargo run --locked --release -p client-cost --example client-cost -- --rounds 2 --requests 32
     if apt_tools haproxy; then
         pip_tool smg==1.13.0 || not_run 'the processor time of SMG: it cannot be installed from PyPI'
-        step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1 --turns 2 --rounds 1 --seconds 1 --rate 100 --threads 1
+        step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1
     else
         not_run 'the benchmark of the gateway: it needs haproxy'
     fi

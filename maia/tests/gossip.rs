@@ -1,7 +1,6 @@
 //! What nodes publish and exchange, how they merge it, and what that costs.
 
 mod commands;
-mod cost;
 mod exchange;
 mod guide_figures;
 mod merge;

@@ -3,27 +3,23 @@
 //! The speed of a shared machine changes within seconds. So all proxies run at once and get load in turns, and only the turns of one
 //! round are compared with each other.
 
-use super::gateway::{Gateway, GatewayProcess};
 use super::http_client::HttpClient;
-use super::smg;
+use super::process::GatewayProcess;
 use super::workloads::{SHORT_CHAT, STREAM, TOKEN_INTERVAL, TOKENS, WORKLOADS, Workload};
+use super::{haproxy, smg};
 use benches::stand_in::{Behaviour, StandIn};
 use benches::{machine, quantile};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
 /// The threads of each proxy.
 const THREADS: usize = 2;
-
-const HAPROXY: Gateway = Gateway::HaProxy {
-    threads: THREADS,
-    with_our_headers: false,
-};
-const ASTROMESHD: Gateway = Gateway::Astromeshd { threads: THREADS };
 
 /// A way from a client to the model servers.
 struct Route {
@@ -45,7 +41,7 @@ struct Turn {
 pub(crate) fn measure(
     haproxy: &Path,
     smg: Option<&Path>,
-    programs: &[(&str, &Path)],
+    programs: &[(String, PathBuf)],
     rounds: usize,
     only: Option<&str>,
 ) -> String {
@@ -207,14 +203,7 @@ async fn send_between(
 }
 
 fn through_haproxy(program: &Path, name: &str, servers: &[SocketAddr]) -> Route {
-    // Otherwise it waits for more tokens before it sends one.
-    let at_once = "mode http\n    option http-no-delay\n";
-    let settings = |port| {
-        HAPROXY
-            .settings(port, servers)
-            .replace("mode http\n", at_once)
-    };
-    let (address, process) = HAPROXY.start_program(program, settings);
+    let (address, process) = haproxy::start(program, THREADS, servers);
     Route {
         name: name.to_owned(),
         address,
@@ -263,14 +252,17 @@ fn through_gateway(program: &Path, name: String, node: Route) -> Route {
 /// Starts a member of a mesh with this `section` of `spec`, and waits until the model answers there. With static peers, a request would
 /// skip a part of the choice of its node.
 fn start_member(program: &Path, seed: &str, section: &str) -> (SocketAddr, GatewayProcess) {
-    let settings = |port| {
-        format!(
-            "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {{name: node}}\nspec:\n  \
-             api: {{host: 127.0.0.1, port: {port}, threads: {THREADS}}}\n  \
-             mesh: {{enabled: true, node_name: node-{port}, seeds: [{seed}]}}\n  find_servers: false\n  {section}\n"
-        )
-    };
-    let (address, process) = ASTROMESHD.start_program(program, settings);
+    let port = lab::free_port(&["127.0.0.1"]);
+    let settings = format!(
+        "apiVersion: astromesh/v1\nkind: RuntimeConfig\nmetadata: {{name: node}}\nspec:\n  \
+         api: {{host: 127.0.0.1, port: {port}, threads: {THREADS}}}\n  \
+         mesh: {{enabled: true, node_name: node-{port}, seeds: [{seed}]}}\n  find_servers: false\n  {section}\n"
+    );
+    let folder = TempDir::new().expect("a temporary folder");
+    std::fs::write(folder.path().join("runtime.yaml"), settings).expect("a new folder is writable");
+    let mut command = Command::new(program);
+    command.arg("--config").arg(folder.path());
+    let (address, process) = GatewayProcess::start(command, port, folder);
     wait_for_model(address);
     (address, process)
 }

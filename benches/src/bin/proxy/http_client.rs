@@ -6,9 +6,6 @@ use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The usual length of a request body.
-pub(crate) const BODY_BYTES: usize = 256;
-
 /// The end of a body that is sent in chunks.
 const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 
@@ -30,13 +27,6 @@ struct Head {
 }
 
 impl HttpClient {
-    /// Will run an agent, with bodies of so many bytes.
-    pub(crate) fn new(address: SocketAddr, body_bytes: usize) -> Self {
-        let filling = "q".repeat(body_bytes - "{\"query\":\"\"}".len());
-        let body = format!("{{\"query\":\"{filling}\"}}");
-        Self::post(address, "/v1/agents/demo/run", &body)
-    }
-
     /// Will post this JSON.
     pub(crate) fn post(address: SocketAddr, path: &str, body: &str) -> Self {
         let (json, length) = ("Content-Type: application/json", body.len());

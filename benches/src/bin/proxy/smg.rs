@@ -1,6 +1,6 @@
 //! The model router SMG. Like a node, and unlike HAProxy, it reads each request.
 
-use super::gateway::GatewayProcess;
+use super::process::GatewayProcess;
 use std::env;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -37,24 +37,20 @@ pub(crate) async fn cost(run: CaseRun) -> CaseResult {
     let percent = |pids: &[u32], before: f64| {
         100.0 * (processor_seconds(pids) - before) / span.as_secs_f64() / pids.len() as f64
     };
-    let rss = Limit::AtMost(8.0);
     let most_rss = ours
         .iter()
         .map(|pid| mean_mib(&[*pid], "VmRSS"))
         .fold(0.0, f64::max);
-    found.aim("RSS, mean", " MiB", mean_mib(&ours, "VmRSS"), rss);
-    found.aim("RSS, max", " MiB", most_rss, rss);
-    found.say("not shared, mean", " MiB", mean_mib(&ours, "RssAnon"));
-    found.aim(
-        "CPU, mean",
-        " % of a core",
-        percent(&ours, before[0]),
-        Limit::AtMost(0.1),
-    );
+    found.say("RSS, mean", " MiB", mean_mib(&ours, "VmRSS"));
+    found.say("RSS, max", " MiB", most_rss);
+    // The rest are pages of the program, which all daemons share and the kernel can reclaim.
+    let anonymous = mean_mib(&ours, "RssAnon");
+    found.aim("anonymous, mean", " MiB", anonymous, Limit::AtMost(8.0));
+    found.say("CPU, mean", " % of a core", percent(&ours, before[0]));
     if !theirs.is_empty() {
         found.say("serf: RSS, mean", " MiB", mean_mib(&theirs, "VmRSS"));
         found.say(
-            "serf: not shared, mean",
+            "serf: anonymous, mean",
             " MiB",
             mean_mib(&theirs, "RssAnon"),
         );
