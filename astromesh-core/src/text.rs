@@ -32,6 +32,12 @@ pub fn excerpt(text: &str) -> String {
     }
 }
 
+/// The numbers in a version, by which 0.1.10 comes after 0.1.9.
+pub fn version_numbers(version: &str) -> Vec<u32> {
+    let parts = version.split(|letter: char| !letter.is_ascii_digit());
+    parts.filter_map(|part| part.parse().ok()).collect()
+}
+
 fn escape(text: &str, is_kept: impl Fn(char) -> bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {

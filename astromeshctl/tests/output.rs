@@ -313,7 +313,8 @@ fn doctor_names_each_problem_and_what_to_do() {
     let mut seen = five_nodes();
     let mesh = seen.mesh.as_mut().expect("a mesh");
     mesh.members.truncate(2);
-    mesh.members[1].version = Some("0.2.0".to_owned());
+    mesh.members[0].version = Some("0.1.10".to_owned());
+    mesh.members[1].version = Some("0.1.9".to_owned());
     for member in &mut mesh.members {
         member.url = "http://127.0.0.1:1".to_owned();
     }
@@ -335,7 +336,7 @@ ok  models       0 providers on this node
 ok  members      2 nodes alive
 !   connections  gateway: cannot be reached from here: connection refused
 !   connections  worker-1: cannot be reached from here: connection refused
-!   versions     the nodes run different versions (0.1.0, 0.2.0): finish the upgrade; astromeshctl mesh nodes shows which
+!   versions     the nodes run different versions (0.1.9, 0.1.10): finish the upgrade; astromeshctl mesh nodes shows which
 ";
     let printed = output.stdout.replace(&daemon.url(), "http://here");
     assert_eq!((output.code, printed.as_str()), (4, expected));

@@ -13,6 +13,7 @@ use astromesh_core::api::{
 };
 use astromesh_core::report::health::assess;
 use astromesh_core::report::mesh_summary::{self, count, setup};
+use astromesh_core::text::version_numbers;
 use http::Uri;
 use maia::{Host, Url};
 use serde::Serialize;
@@ -391,7 +392,9 @@ fn versions(mesh: &MeshStatus) -> Check {
     let members = mesh.members.iter();
     let versions: BTreeSet<&str> = members.filter_map(|it| it.version.as_deref()).collect();
     let are_mixed = versions.len() > 1;
-    let versions = Vec::from_iter(versions).join(", ");
+    let mut versions = Vec::from_iter(versions);
+    versions.sort_by_key(|version| version_numbers(version));
+    let versions = versions.join(", ");
     let differ = are_mixed.then(|| {
         format!("the nodes run different versions ({versions}): finish the upgrade; astromeshctl mesh nodes shows which")
     });

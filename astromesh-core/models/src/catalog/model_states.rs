@@ -6,6 +6,7 @@
 use crate::catalog::published_fields;
 use crate::names;
 use astromesh_core::api::ModelServer;
+use astromesh_core::text::version_numbers;
 use astromesh_core::{clock, json_tree};
 use hyper::body::Bytes;
 use jiff::Timestamp;
@@ -267,10 +268,4 @@ fn find<'a>(entries: &'a Entries, name: &str) -> Option<&'a Map<String, Value>> 
             .find(|(other, _)| names::is_same(other, name))
     };
     entries.get(name).or_else(|| Some(same()?.1))
-}
-
-/// The numbers in a version, to compare them.
-pub(crate) fn version_numbers(version: &str) -> Vec<u32> {
-    let parts = version.split(|letter: char| !letter.is_ascii_digit());
-    parts.filter_map(|part| part.parse().ok()).collect()
 }
