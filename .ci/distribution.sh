@@ -74,7 +74,8 @@ part_release() {
 
 # unoptimized COMMAND...: for checks of how the programs are packed. The part `containers` tests the programs as they are distributed.
 unoptimized() {
-    CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off CARGO_PROFILE_DIST_CODEGEN_UNITS=16 "$@"
+    RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/unoptimized-rustc.sh \
+        CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off CARGO_PROFILE_DIST_CODEGEN_UNITS=16 "$@"
 }
 
 profile_tools() {

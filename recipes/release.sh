@@ -4,9 +4,8 @@
 #
 #   recipes/release.sh VERSION [FOLDER]     FOLDER is target/release-VERSION by default; it has to be empty
 #
-# As root on Debian for x86-64, with rustup, Python and Docker. To try it out in a third of the time:
-#
-#   CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off CARGO_PROFILE_DIST_CODEGEN_UNITS=16 recipes/release.sh VERSION
+# As root on Debian for x86-64, with rustup, Python and Docker. `.ci/run release` tries it out in a third of the time, without
+# optimizations.
 #
 # Where rustup cannot add the other targets, BUILD_STD=1 compiles their standard library from the component rust-src. That option of Cargo
 # is unstable, so use it only to try the script out.
