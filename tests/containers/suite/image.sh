@@ -2,12 +2,7 @@
 
 image_part() {
     local each
-    if [[ -n $built_image ]]; then
-        run_test 'image the_image_is_small' the_image_is_small
-    else
-        not_run 'the limit of the size: it is for the optimized build, and ASTROMESH_IMAGE may have the quick one'
-    fi
-    for each in the_image_is_labelled the_binaries_are_static the_image_runs_as_user_65532 \
+    for each in the_image_is_small the_image_is_labelled the_binaries_are_static the_image_runs_as_user_65532 \
         the_root_file_system_can_be_read_only any_user_can_run_the_image \
         the_configuration_can_be_printed the_health_check_needs_no_curl \
         a_mounted_configuration_is_used a_missing_mounted_file_is_reported \
@@ -23,7 +18,7 @@ the_image_is_small() {
     base=$(docker history --human=false --format '{{.Size}}' "$image" | tail -n 1)
     # This only catches accidents, such as debug symbols or a second copy of the program.
     ((size - base <= 35000000)) || fail "the image adds $((size - base)) bytes to its base; expected at most 35000000." \
-        'Look for debug symbols, or for files that do not belong in it.'
+        'Look for an unoptimized build, for debug symbols, or for files that do not belong in it.'
 }
 
 the_image_is_labelled() {
