@@ -19,6 +19,7 @@
 //! | `node-NAME/revoked.json` | for each client `at_ms` in Unix milliseconds, and `revoked` |
 //! | `node-NAME/drain.json` | the `reason` of a drain that persists, and `since` in Unix seconds |
 //! | `node-NAME/last_seen.json` | `dead`, and the names of `members` and `providers`; `mesh/last_seen.rs` opens the sample |
+//! | `node-NAME/members.json` | the `members`; after `mesh leave` those `left_behind`, and the ids of the `former_keys` |
 //! | `spec.usage_file` | JSON: `since` in Unix seconds, and `rows`, each with a day, a client and a model |
 
 use crate::redis_server::RedisServer;
@@ -348,5 +349,38 @@ async fn revocations_and_a_drain_in_the_folder_of_a_node_hold() {
         assert_eq!(status_for("leaked").await.status, 401);
         let status: Value = status_for("back").await.json().unwrap();
         assert_eq!(status["mesh"]["members"][0]["drain"]["reason"], "bad GPU");
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_has_left_its_mesh_still_warns_of_that_key() {
+    let mut releases = releases();
+    releases.retain(|release| release.join("node/members.json").exists());
+    assert!(!releases.is_empty());
+    for release in releases {
+        let former = fs::read_to_string(release.join("key.txt")).unwrap();
+        let new = maia::key::Key::generate().expose();
+        for (key, warns) in [(former.trim(), true), (new.as_str(), false)] {
+            let home = TempDir::new().unwrap();
+            let own = home.path().join("node-one");
+            fs::create_dir(&own).unwrap();
+            fs::copy(release.join("node/members.json"), own.join("members.json")).unwrap();
+            let port = lab::free_port(&["127.0.0.1", "0.0.0.0"]);
+            let mut settings = TestNode::new("one")
+                .in_mesh()
+                .folder(&home)
+                .key(key)
+                .advertise(&format!("http://127.0.0.1:{port}"))
+                .host("0.0.0.0")
+                .port(port)
+                .settings();
+            settings.environment = settings
+                .environment
+                .with_own_file(home.path().join("own.yaml"));
+            let node = Daemon::start(settings).await.unwrap();
+            let code = node.invite().await.unwrap();
+            assert_eq!(code.warning.is_some(), warns, "{}", release.display());
+            node.kill().await;
+        }
     }
 }
