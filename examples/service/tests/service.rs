@@ -162,6 +162,45 @@ async fn the_service_on_smol() {
     instances_share_jobs_and_survive_the_death_of_one("service_smol").await;
 }
 
+#[tokio::test]
+async fn each_example_for_deployments_joins_the_mesh_that_a_variable_names() {
+    for name in [
+        "agent",
+        "jobs",
+        "schedule",
+        "service",
+        "service_smol",
+        "shared_state",
+    ] {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
+        let seed = listener.local_addr().expect("it has one");
+        // This member rejects each instance with another name, also with the default one.
+        let config = maia::Config {
+            mesh: "staging".parse().expect("a name"),
+            ..maia::Config::default()
+        };
+        let me = maia::identity("seed", seed).expect("a name");
+        let mesh = maia::Mesh::join(config, me).await.expect("valid settings");
+        tokio::spawn(mesh.serve(listener));
+        let folder = tempfile::tempdir().expect("a folder");
+        let _process = Command::new(program(name))
+            .arg("127.0.0.1:0")
+            .args((name == "jobs").then_some(folder.path()))
+            .arg(seed.to_string())
+            .env("MESH", "staging")
+            .kill_on_drop(true)
+            .spawn()
+            .expect("`cargo build --examples` has built it");
+        eventually(&format!("{name} has joined"), async || {
+            let (_, state) = ask(seed, "GET", "/v1/mesh/state").await;
+            state.matches("\"status\":\"alive\"").count() == 2
+        })
+        .await;
+    }
+}
+
 #[test]
 fn the_service_is_in_the_readme() {
     let example = include_str!("../../service.rs");
