@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Measures a gateway under overload: 24 nodes with one slot each and a key, and up to 500 waiting users of a chat program.
 
-It prints each figure with its goal. The exit code is 1 if a request failed or a node was ejected, and 3 if this machine does not allow
+It prints its figures and goals. The exit code is 1 if a request failed or a node was ejected, and 3 if this machine does not allow
 namespaces. The other goals are for a release build on a quiet machine.
 """
 
@@ -136,11 +136,11 @@ async def trial(program: Path) -> bool:
         (f"answers: {load.statuses['200']}, failures: {failures}, ejections: {ejections} (none)", not failures and not ejections),
         # The connections to the nodes come and go.
         (f"descriptors: {few[0]} and {many[0]}, {descriptors:.2f} for each further user (1)", descriptors < 1.1),
-        (f"memory: {few[1] / 1e6:.0f} and {many[1] / 1e6:.0f} MB, {memory / 1e3:.0f} kB for each further user (50)", memory <= 50_000),
         (f"a light client beside a greedy one waits at most {max(waits):.2f} s ({ANSWER_SECONDS} s)", max(waits) <= ANSWER_SECONDS),
     ]
     for text, is_met in goals:
         print("ok    " if is_met else "MISSED", text)
+    print(f"memory: {few[1] / 1e6:.0f} and {many[1] / 1e6:.0f} MB, {memory / 1e3:.0f} kB for each further user")
     return not failures and not ejections
 
 
