@@ -1,7 +1,7 @@
 //! Compares `maia` with foca in the same simulated network: `cargo run --release --bin peers`.
 //!
-//! Each mesh is measured in a process of its own, for its memory and processor time. Prints Markdown tables with the settings
-//! and the figures, and exits with 1 if `maia` exceeds a limit.
+//! Each mesh is measured in a process of its own, for its memory and processor time. Prints Markdown tables with the settings,
+//! the comparison and the aims for `maia`, and exits with 1 if a limit is exceeded.
 #![expect(clippy::print_stdout, reason = "the program prints a table")]
 #![expect(clippy::print_stderr, reason = "progress is not part of the table")]
 
@@ -123,10 +123,10 @@ fn print_tables(sizes: &[usize], options: &Options) -> bool {
     println!("{}", tables::METHOD);
     if options.scope() == Scope::All {
         println!(
-            "\n## Packet loss, changing load and resources\n\n{}\n",
-            tables::further(&results, sizes)
+            "\n## Aims for `maia`\n\n{}\n",
+            tables::aims(&results, sizes)
         );
-        println!("{}", tables::FURTHER_METHOD);
+        println!("{}", tables::METHOD_OF_AIMS);
     }
     is_ok
 }

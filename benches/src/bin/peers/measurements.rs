@@ -158,9 +158,9 @@ impl Measurement {
             results.add_value(time_figure, time.as_secs_f64());
             results.add_value(bytes_figure, kilobytes);
         } else {
-            results.add(time_figure, format!("more than {most}"));
+            results.add(time_figure, format!("more than {most}"), None);
             let text = format!("more than {}", rounded(kilobytes));
-            results.add(bytes_figure, text);
+            results.add(bytes_figure, text, None);
         }
         time.is_some()
     }
@@ -231,7 +231,7 @@ impl Measurement {
             _ if after.is_empty() => "by none".to_owned(),
             missing => format!("{first:.1} to {last:.1}; not within {time} by {missing}"),
         };
-        results.add(figure, text);
+        results.add(figure, text, (missing == 0).then_some(last));
     }
 
     /// Counts false reports at this packet loss, which stays.
@@ -252,7 +252,7 @@ impl Measurement {
             &format!("false reports at {} % loss", 100.0 * part),
         );
         let text = format!("{} dead, {} others in {time} s", dead.len(), others.len());
-        results.add(figure, text);
+        results.add(figure, text, None);
     }
 
     /// Measures how long two halves take to merge.

@@ -14,9 +14,13 @@ const COMPARED: [Figure; 6] = [
     Figure::IdleBytes,
 ];
 
-/// The rows of the second table, which `--comparison` leaves out.
-const FURTHER: [Figure; 6] = [
+/// The rows of the second table: the figures that have an aim or a limit for `maia`, and the use of resources.
+const JUDGED: [Figure; 10] = [
+    Figure::JoinTime,
+    Figure::HealTime,
+    Figure::Crash,
     Figure::CrashWithLoss,
+    Figure::IdleBytes,
     Figure::LoadBytes,
     Figure::ProcessorTime,
     Figure::Memory,
@@ -36,7 +40,7 @@ about twice as many, because most exchanges open a TCP connection from 16 nodes 
 which is up to 2 s before the crash. For foca it counts from the crash.
 - Meshes of more than 2,048 nodes are measured for a shorter time, and their partition lasts 35 s.";
 
-pub(crate) const FURTHER_METHOD: &str = "\
+pub(crate) const METHOD_OF_AIMS: &str = "\
 - False reports: deaths of running nodes, and their suspicions and rejoins. foca does not report suspicions.
 - Changing load: the load of every tenth node changes every 5 s. Nodes of foca do not report a load.
 - Processor time includes the simulator, and for `maia` the encoding of messages. Memory is the growth of the process.";
@@ -61,20 +65,27 @@ pub(crate) fn settings(contenders: [Contender; 2], sizes: &[usize]) -> String {
 
 /// Returns the table that compares all contenders.
 pub(crate) fn comparison(results: &[Results], sizes: &[usize]) -> String {
-    figures(&COMPARED, results, sizes)
-}
-
-/// Returns the table of packet loss, changing load and resources.
-pub(crate) fn further(results: &[Results], sizes: &[usize]) -> String {
-    figures(&FURTHER, results, sizes)
-}
-
-fn figures(figures: &[Figure], results: &[Results], sizes: &[usize]) -> String {
     let contenders = LIBRARIES.as_flattened();
+    figures(&COMPARED, contenders, results, sizes, Results::value)
+}
+
+/// Returns the table with the aims for `maia`.
+pub(crate) fn aims(results: &[Results], sizes: &[usize]) -> String {
+    let contenders = LIBRARIES.as_flattened();
+    figures(&JUDGED, contenders, results, sizes, Results::judged_value)
+}
+
+fn figures(
+    figures: &[Figure],
+    contenders: &[Contender],
+    results: &[Results],
+    sizes: &[usize],
+    text: fn(&Results, Figure) -> Option<String>,
+) -> String {
     let cell = |figure: Figure, nodes: usize, contender: Contender| {
         let mut all = results.iter();
         let found = all.find(|one| (one.contender, one.nodes) == (contender, nodes));
-        let text = found.and_then(|found| found.value(figure));
+        let text = found.and_then(|found| text(found, figure));
         text.unwrap_or_else(|| "–".to_owned())
     };
     let mut rows = Vec::new();
