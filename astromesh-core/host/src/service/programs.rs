@@ -11,16 +11,31 @@ const MAX_OLD_PROGRAMS: usize = 4;
 
 pub(super) fn write_program(file: &Path, text: &str) -> Result<(), ServiceError> {
     write(file, text)?;
+    open_to_all(file).map_err(|error| failed("permit to run", file, &error))
+}
+
+/// Lets each user run a program or enter a folder, whatever the umask was: the service has a user of its own.
+fn open_to_all(path: &Path) -> io::Result<()> {
+    #[cfg_attr(
+        not(unix),
+        expect(unused_variables, reason = "Windows has no such modes")
+    )]
+    let permissions = fs::metadata(path)?.permissions();
     #[cfg(unix)]
-    fs::set_permissions(file, std::os::unix::fs::PermissionsExt::from_mode(0o755))
-        .map_err(|error| failed("permit to run", file, &error))?;
+    {
+        use std::os::unix::fs::PermissionsExt;
+        // A program that is in its place already may be on a read-only file system.
+        if permissions.mode() & 0o111 != 0o111 {
+            fs::set_permissions(path, PermissionsExt::from_mode(0o755))?;
+        }
+    }
     Ok(())
 }
 
 pub(super) fn copy_program(from: &Path, to: &Path) -> Result<(), ServiceError> {
     let is_same = fs::canonicalize(from).ok() == fs::canonicalize(to).ok() && to.exists();
     if is_same {
-        return Ok(());
+        return open_to_all(to).map_err(|error| failed("permit to run", to, &error));
     }
     make_folder_of(to)?;
     let copied = copy_file(&Disk::default(), from, to);
@@ -33,7 +48,7 @@ fn copy_file(disk: &Disk, from: &Path, to: &Path) -> io::Result<()> {
     // A program may be running.
     let mut next = disk.stage_private(to.with_extension("next"))?;
     io::copy(&mut original, &mut next)?;
-    fs::set_permissions(next.path(), original.metadata()?.permissions())?;
+    open_to_all(next.path())?;
     next.sync()?;
     replace(next.path(), to, |from, to| fs::rename(from, to))?;
     disk.sync_folder_of(to)
@@ -65,7 +80,12 @@ pub(super) fn write(file: &Path, text: &str) -> Result<(), ServiceError> {
 
 fn make_folder_of(file: &Path) -> Result<(), ServiceError> {
     let folder = file.parent().unwrap_or(Path::new("."));
-    fs::create_dir_all(folder).map_err(|error| failed("make", folder, &error))
+    let missing: Vec<_> = folder.ancestors().take_while(|it| !it.exists()).collect();
+    fs::create_dir_all(folder).map_err(|error| failed("make", folder, &error))?;
+    for folder in missing {
+        open_to_all(folder).map_err(|error| failed("permit to read", folder, &error))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -94,6 +114,23 @@ mod tests {
         }
         let permissions = |file: &Path| fs::metadata(file).expect("it exists").permissions();
         assert_eq!(permissions(&to), permissions(&from));
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn each_user_can_run_an_installed_program() {
+        use std::os::unix::fs::PermissionsExt;
+        let folder = tempfile::tempdir().expect("a folder");
+        let [download, installed] = ["download", "node"].map(|name| folder.path().join(name));
+        for from in [&download, &installed] {
+            for mode in [0o700, 0o750, 0o755] {
+                fs::write(from, "program").expect("it can be written");
+                fs::set_permissions(from, PermissionsExt::from_mode(mode)).expect("it is ours");
+                copy_program(from, &installed).expect("it can be copied");
+                let found = fs::metadata(&installed).expect("it exists").permissions();
+                assert_eq!(found.mode() & 0o777, 0o755, "{from:?} with {mode:o}");
+            }
+        }
     }
 
     #[test]
