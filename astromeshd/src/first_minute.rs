@@ -49,9 +49,17 @@ pub(crate) async fn prepare(
     environment: &Environment,
 ) -> Result<Option<FirstMinute>, String> {
     if let Some(address) = installed_service::address(flags, environment) {
-        return begin_in_service(&start, address, flags, environment)
-            .await
-            .map(|()| None);
+        let url = local_url(address);
+        if is_node_at(&url, REACHED_WITHIN).await {
+            return begin_in_service(&start, url, flags, environment)
+                .await
+                .map(|()| None);
+        }
+        // The service may be removed, or may fail until this node has found a free port for it.
+        say(&format!(
+            "This node is not the service of this machine, which does not answer on port {}. If you meant the service, start it first",
+            address.port()
+        ));
     }
     let settings = Settings::load(flags, environment);
     let settings = settings.map_err(|error| astromesh_core::http::chain(&error))?;
@@ -80,17 +88,10 @@ pub(crate) async fn prepare(
 /// Loads no other settings than the key, because only the service has the variables of its providers.
 async fn begin_in_service(
     start: &Start,
-    address: SocketAddr,
+    url: Url,
     flags: &Flags,
     environment: &Environment,
 ) -> Result<(), String> {
-    let url = match address.ip().is_unspecified() {
-        true => loopback(address.port()),
-        false => Url::from_parts(Host::Ip(address.ip()), address.port()),
-    };
-    if !is_node_at(&url, REACHED_WITHIN).await {
-        return Err(installed_service::not_answering(address));
-    }
     let key =
         MeshKey::load(flags, environment).map_err(|error| astromesh_core::http::chain(&error))?;
     begin_there(start, url, key.as_ref().map(MeshKey::tls)).await
@@ -244,6 +245,14 @@ async fn is_node_at(url: &Url, timeout: Duration) -> bool {
     let client = Client::new(timeout);
     let health = client.get::<HealthReport>(url, "/v1/health").await;
     health.is_ok()
+}
+
+/// Where this machine reaches a node that listens at `address`.
+fn local_url(address: SocketAddr) -> Url {
+    if address.ip().is_unspecified() {
+        return loopback(address.port());
+    }
+    Url::from_parts(Host::Ip(address.ip()), address.port())
 }
 
 fn loopback(port: u16) -> Url {

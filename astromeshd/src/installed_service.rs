@@ -1,9 +1,8 @@
-//! What a command in a terminal knows of the system service. On a machine with the service, `--invite` and `--join` are meant for it: a
+//! What a command in a terminal knows of the system service. While the service runs, `--invite` and `--join` are meant for it: a
 //! second node would report a mesh that the machine does not have after its next start.
 
 use astromesh_core::config::settings::{
     Environment, Flags, LocalApi, ServiceRecord, return_files_to_service, service_folder,
-    sudo_advice,
 };
 use std::net::SocketAddr;
 
@@ -51,16 +50,6 @@ fn is_enabled_in_systemd() -> bool {
 #[cfg(not(unix))]
 fn is_enabled_in_systemd() -> bool {
     false
-}
-
-/// The error if nothing answers at the [`address`].
-pub(crate) fn not_answering(address: SocketAddr) -> String {
-    let sudo = if cfg!(windows) { "" } else { "sudo " };
-    format!(
-        "the node of this machine is a service, which does not answer on port {}{}. For a second node, add --port. If the service is stopped, start it first: {sudo}astromeshctl service install",
-        address.port(),
-        sudo_advice()
-    )
 }
 
 /// Keeps the files that root's node writes into the folder of the service readable for the service.

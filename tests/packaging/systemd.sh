@@ -154,6 +154,40 @@ an_installer_that_cannot_finish_moves_nothing() {
     as_root 'systemctl is-active astromeshd'
 }
 
+a_strict_umask_closes_only_the_data() {
+    as_root 'rmdir /usr/local/bin'
+    as_user 'umask 027; cp -r /opt/usr/bin .; bin/astromeshd --invite >log 2>&1 &'
+    within 60 as_user 'astromeshctl status'
+    as_user 'umask 027; sudo bin/astromeshctl service install'
+    says "$state/runtime.yaml" as_user '/usr/local/bin/astromeshctl status'
+    says '700 600 600' as_root "stat -c %a $state $state/mesh.key /etc/default/astromeshd | xargs"
+}
+
+# invite_beside_the_service PORT: starts a node, which must get this port.
+invite_beside_the_service() {
+    as_user 'rm -f log; astromeshd --invite >log 2>&1 & echo $! >pid'
+    within 60 says "Page: http://localhost:$1" as_user 'cat log'
+    says 'This node is not the service' as_user 'cat log'
+}
+
+a_service_without_a_free_port_gets_one_from_invite() {
+    as_user 'python3 -m http.server --bind 127.0.0.1 8000 >/dev/null 2>&1 &'
+    within 60 as_user 'curl -sf localhost:8000'
+    says 'another node on the same port' as_user 'sudo /opt/usr/bin/astromeshctl service install'
+    invite_beside_the_service 8001
+    install_service
+    says '1 alive' as_user 'astromeshctl mesh status'
+}
+
+a_node_starts_beside_a_stopped_or_removed_service() {
+    local command
+    for command in 'systemctl stop astromeshd' 'systemctl disable astromeshd' 'rm /etc/systemd/system/astromeshd.service'; do
+        as_root "$command"
+        invite_beside_the_service 8001
+        as_user 'start-stop-daemon --stop --retry 90 --pidfile pid; rm -r .astromesh'
+    done
+}
+
 run_test 'systemd starts' boot
 run_test 'a running node becomes the service, with its agent, batch and usage' a_running_node_becomes_the_service
 run_test 'its user needs no sudo, and other users get no key' the_user_needs_no_sudo_and_others_get_no_key
@@ -170,4 +204,9 @@ run_test 'an upgrade of the package replaces a dynamic user' the_package_replace
 run_test 'HTTPS works with the package' https_works /etc/astromesh/runtime.yaml
 run_test 'systemd starts on a third machine' boot
 run_test 'an installer that cannot finish moves nothing' an_installer_that_cannot_finish_moves_nothing
+run_test 'systemd starts on a fourth machine' boot
+run_test 'a strict umask closes only the data' a_strict_umask_closes_only_the_data
+run_test 'systemd starts on a fifth machine' boot
+run_test 'a service without a free port gets one from --invite' a_service_without_a_free_port_gets_one_from_invite
+run_test 'a node starts beside a stopped or removed service' a_node_starts_beside_a_stopped_or_removed_service
 conclude
