@@ -30,6 +30,9 @@ const LAST_RESULTS: Duration = Duration::from_secs(5);
 /// How often it checks whether it may go on.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// How often it counts the batches without a copy, for which it looks at each batch.
+const COUNT_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The lists of a node, and the way to run their requests.
 struct Worker {
     batches: Arc<Batches>,
@@ -73,8 +76,27 @@ impl Batches {
                 "the other machines could not copy all batches in time: raise spec.limits.stop_timeout, or see their logs"
             );
         }
+    }
+
+    /// Waits until a member that stays has each batch, but not beyond `deadline`, and logs what remains only here.
+    /// [`hand_over`](Self::hand_over) gives a member up after some seconds of silence, although it may only be slow.
+    pub async fn wait_for_last_copies(&self, deadline: Instant) {
+        let members = self.nodes.living_members(self.me());
+        while members.iter().any(|id| self.nodes.is_staying(id)) {
+            let left_behind = self.store.jobs().count_left_behind();
+            if left_behind == 0 {
+                return;
+            }
+            if Instant::now() >= deadline {
+                log::warn!(
+                    "batches and files that no other machine has confirmed in time: {left_behind}; they remain in the folder of this node: keep it, or raise spec.limits.stop_timeout to wait longer"
+                );
+                return;
+            }
+            sleep(COUNT_INTERVAL).await;
+        }
         let unreplicated = self.store.jobs().unreplicated().len();
-        if unreplicated > 0 && self.context.mesh.is_some() {
+        if unreplicated > 0 {
             log::info!(
                 "batches and files that no other machine has: {unreplicated}; they are lost if the folder of this node is"
             );

@@ -2,17 +2,20 @@
 
 use crate::support::agent_nodes::{agent_worker, wait_for_replicas};
 use crate::support::backend::message;
+use crate::support::warnings::warnings_during;
 use crate::support::{
     PATIENCE, TestNode, client, eventually, get, member, post, run, start_node, steady_member,
     wait_for_members,
 };
 use astromeshd::Daemon;
+use futures_util::future::join_all;
 use hyper::Method;
 use maia::view::Status;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
+use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -306,5 +309,51 @@ async fn stop_first_peer_under_load(mut peers: Vec<Daemon>) {
     ended.store(true, Ordering::Relaxed);
     while let Some(client) = clients.join_next().await {
         client.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_warns_of_its_sessions_only_if_the_mesh_goes_on_without_them() {
+    let (kept, lost) = (
+        Some(": 3; they remain in the folder"),
+        Some(": 3; they end with"),
+    );
+    // The services of the other member, whether it stops too, the sessions, and whether the worker has a folder.
+    for scene @ (services, stops_too, sessions, has_folder, expected) in [
+        (Some("agents: false"), false, 3, true, kept),
+        (Some("agents: false"), false, 3, false, lost),
+        (Some("agents: false"), false, 0, true, None),
+        (Some("agents: false"), true, 3, true, None),
+        (Some("agents: true"), false, 3, true, None),
+        (Some("agents: true"), true, 3, true, None),
+        (None, false, 3, true, None),
+    ] {
+        let home = TempDir::new().unwrap();
+        let agent = "model: {primary: {provider: echo, model: echo}}";
+        let mut worker = TestNode::new("worker").in_mesh().agent("talk", agent);
+        if has_folder {
+            worker = worker.home(&home);
+        }
+        let mut nodes = vec![worker.start().await];
+        if let Some(services) = services {
+            let other = TestNode::new("other").seed(&nodes[0]).services(services);
+            nodes.push(other.start().await);
+            wait_for_members(&[&nodes[0], &nodes[1]]).await;
+        }
+        for number in 0..sessions {
+            let body = format!(r#"{{"query":"hello","session_id":"s{number}"}}"#);
+            assert_eq!(
+                post(&nodes[0], "/v1/agents/talk/run", &body).await.status,
+                200
+            );
+        }
+        let stopping = nodes.drain(..=usize::from(stops_too)).map(Daemon::stop);
+        let warnings = warnings_during("sessions", join_all(stopping)).await;
+        let is_right = match expected {
+            Some(text) => warnings.len() == 1 && warnings[0].contains(text),
+            None => warnings.is_empty(),
+        };
+        assert!(is_right, "{scene:?}: {warnings:?}");
+        join_all(nodes.into_iter().map(Daemon::kill)).await;
     }
 }

@@ -12,6 +12,7 @@ pub(crate) mod provider_node;
 mod reports;
 mod requests;
 mod test_node;
+pub(crate) mod warnings;
 
 use astromeshd::Daemon;
 use maia::view::Status;

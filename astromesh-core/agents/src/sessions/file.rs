@@ -134,6 +134,12 @@ impl SessionFile {
         self.warning.lock().clone()
     }
 
+    /// Whether the file is open, and its last write has succeeded. This does not wait for a write in progress.
+    pub(crate) fn is_writable(&self) -> bool {
+        let state = self.state.try_lock();
+        state.is_none_or(|state| matches!(*state, State::Open(_))) && self.warning().is_none()
+    }
+
     fn save_now(&self) -> io::Result<u64> {
         let mut state = self.state.lock();
         let opened = self.try_to_open(&mut state);

@@ -26,7 +26,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
@@ -316,15 +316,20 @@ impl ReplicatedStore {
         (changes, self.sessions.entry_count())
     }
 
-    /// Gives other nodes the sessions that they lack, before this one leaves.
-    pub(crate) async fn hand_over(&self) {
-        // The time may not suffice for all.
+    /// Gives other nodes the sessions that they lack, before this one leaves. Returns how many no node has taken.
+    pub(crate) async fn hand_over(&self) -> usize {
+        let left_behind = &AtomicUsize::new(0);
+        // The time may not suffice for all. The rest is not counted, because it was copied after each turn.
         let sessions = stream::iter(self.all().into_iter().rev());
         let copy = |(key, session): (SessionKey, Session)| async move {
-            self.copy(&key, &session.turns).await;
+            let is_copied = self.copy(&key, &session.turns).await;
+            if !is_copied && session.turns.ids().next().is_some() {
+                left_behind.fetch_add(1, Ordering::Relaxed);
+            }
         };
         let copied = sessions.for_each_concurrent(COPIED_AT_ONCE, copy);
         drop(timeout(HAND_OVER_TIMEOUT, copied).await);
+        left_behind.load(Ordering::Relaxed)
     }
 
     /// Copies sessions again when members were lost or found. Otherwise the nodes with copies could die one after the other. Runs until it
@@ -365,12 +370,15 @@ impl ReplicatedStore {
             .await;
     }
 
-    /// Gives other nodes the last of these turns, and earlier ones that they lack.
-    async fn copy(&self, key: &SessionKey, turns: &TurnList) {
-        if let Some(copies) = self.copies.get() {
-            let found = copies.copy(key, turns).await;
-            found.into_iter().for_each(|turns| self.merge(key, turns));
-        }
+    /// Gives other nodes the last of these turns, and earlier ones that they lack. Returns whether a node has confirmed that.
+    async fn copy(&self, key: &SessionKey, turns: &TurnList) -> bool {
+        let Some(copies) = self.copies.get() else {
+            return false;
+        };
+        let found = copies.copy(key, turns).await;
+        let is_copied = !found.is_empty();
+        found.into_iter().for_each(|turns| self.merge(key, turns));
+        is_copied
     }
 
     /// Gives other nodes the last turn of a session, and earlier ones that they lack.

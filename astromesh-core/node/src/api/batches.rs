@@ -141,6 +141,13 @@ pub(crate) async fn hand_over(app: &App, limit: Duration) -> Duration {
     limit.saturating_sub(start.elapsed())
 }
 
+/// Waits for a slow member while this node has the only copy of a batch, but not beyond `deadline`.
+pub(crate) async fn wait_for_last_copies(app: &App, deadline: Instant) {
+    if let Some(batches) = &app.batches {
+        batches.wait_for_last_copies(deadline).await;
+    }
+}
+
 /// Refuses new batches on a node that is about to leave, and waits at most for `limit` until the last ones have their replicas.
 pub(crate) async fn close(app: &App, limit: Duration) {
     if let Some(batches) = &app.batches {

@@ -10,6 +10,7 @@ use astromesh_core::report::mesh_summary::left_hint;
 use astromesh_mesh::{Membership, Phase};
 use astromesh_models::HaltCause;
 use hyper::StatusCode;
+use maia::view::{Member, Status};
 use maia::{Command, Invalid};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,10 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The node goes on when no other one has forwarded a request for so long. Older releases cannot confirm that they have stopped.
 pub(crate) const QUIET: Duration = Duration::from_millis(250);
+
+/// The only copy of a batch waits for a slow member during this fraction of `stop_timeout`. With the default, that is no longer than the
+/// wait for the confirmation of a silent member, so the node still ends before Docker kills it.
+const LAST_COPIES_DIVISOR: u32 = 15;
 
 /// What the node waits for while it hands its batches over.
 const BATCHES: &str = "the running requests of batches, and for other machines to copy the batches";
@@ -49,6 +54,8 @@ enum Departure {
 
 async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> Option<()> {
     let (mesh, lifecycle) = (app.mesh.as_ref()?, &app.context.lifecycle);
+    let copied_by =
+        deadline.min(Instant::now() + app.settings.limits.stop_timeout / LAST_COPIES_DIVISOR);
     let _guard = app.membership_change.lock().await;
     if lifecycle.phase() != Phase::Left {
         lifecycle.enter(Phase::Draining);
@@ -56,6 +63,8 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
         // The questions go out while the work ends, so that the two waits do not add up.
         let confirmations = app.router.drain.ask_for_drain_confirmations(QUIET);
         finish_work(app, deadline).await;
+        let copies = || "a member that stays to confirm its copies of the batches".to_owned();
+        logged(batches::wait_for_last_copies(app, copied_by), copies).await;
         // A member that never confirms must not take the time that the handover of batches and sessions needs.
         let limit = mesh.config.failure_timeout.min(time_until(deadline) / 2);
         let members = || {
@@ -72,7 +81,8 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
         })
         .await;
         let sessions = || "other nodes to copy the sessions".to_owned();
-        logged(app.agents.hand_over_sessions(), sessions).await;
+        let left_behind = logged(app.agents.hand_over_sessions(), sessions).await;
+        warn_of_sessions(app, mesh, left_behind);
     }
     if departure == Departure::ForGood {
         mesh.node.tell(Command::Decommission);
@@ -90,6 +100,26 @@ async fn drain_and_leave(app: &App, deadline: Instant, departure: Departure) -> 
         mesh.leave_members_behind(keys.as_ref()).await;
     }
     Some(())
+}
+
+/// If the mesh goes on without these sessions, their clients may get answers without a history, and no error. If all nodes stop, nobody
+/// expects a copy.
+fn warn_of_sessions(app: &App, mesh: &Membership, left_behind: usize) {
+    let is_staying = |member: &Member| {
+        let is_living = matches!(member.status, Status::Alive | Status::Suspect);
+        is_living && !member.is_local && !member.is_draining()
+    };
+    if left_behind == 0 || !mesh.view().members.iter().any(is_staying) {
+        return;
+    }
+    let advice = if app.agents.stores_sessions() {
+        "they remain in the folder of this node: keep it, in a container on a volume"
+    } else {
+        "they end with this process: give the node a folder that it can write"
+    };
+    log::warn!(
+        "sessions that no other node with the service agents has taken: {left_behind}; {advice}"
+    );
 }
 
 /// `POST /v1/mesh/confirm-drain`

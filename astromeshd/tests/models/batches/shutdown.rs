@@ -1,8 +1,10 @@
 //! A silent member delays the shutdown of a node with batches, sessions and usage only for some seconds, and costs none of them.
 
 use super::Mesh;
+use crate::support::warnings::warnings_during;
 use crate::support::{eventually, post, wait_for_members};
 use astromeshd::Daemon;
+use futures_util::future::join_all;
 use lab::Link;
 use lab::servers::scripted::{MockServer, text_response};
 use serde_json::{Value, json};
@@ -69,4 +71,98 @@ async fn a_node_stores_its_data_at_once_and_ends_within_8_s_beside_a_silent_memb
             == 200
     })
     .await;
+}
+
+/// Three nodes have the copies of a file. A fourth one has joined later, behind a link.
+struct Rollout {
+    mesh: Mesh,
+    old: Vec<Daemon>,
+    new: Daemon,
+    link: Link,
+    file: String,
+    _homes: [TempDir; 4],
+}
+
+impl Rollout {
+    async fn start(stop_timeout_seconds: u64) -> Self {
+        let mut mesh = Mesh::new(MockServer::new(|_, _| text_response("yes")).await);
+        mesh.spec = format!("limits: {{stop_timeout: {stop_timeout_seconds}}}");
+        mesh.timeouts = "failure_timeout: 15";
+        let homes = [(); 4].map(|()| TempDir::new().unwrap());
+        let desk = mesh.start("desk", &homes[0], &[]).await;
+        let shelf = mesh.start("shelf", &homes[1], &[&desk]).await;
+        let pi = mesh.start("pi", &homes[2], &[&desk]).await;
+        wait_for_members(&[&desk, &shelf, &pi]).await;
+        sleep(Duration::from_secs(5)).await;
+        let file = mesh.upload("ana", &desk, &super::requests(2)).await;
+        let link = Link::new(Duration::ZERO, 1_000);
+        let new = mesh.start("new", &homes[3], &[&desk]).await;
+        let url = format!("http://{}", link.relay_to(new.address()));
+        new.advertise(url.parse().unwrap());
+        wait_for_members(&[&desk, &shelf, &pi, &new]).await;
+        sleep(Duration::from_secs(5)).await;
+        Self {
+            mesh,
+            old: vec![desk, shelf, pi],
+            new,
+            link,
+            file,
+            _homes: homes,
+        }
+    }
+}
+
+/// Stops the nodes together. Returns the whole seconds that this takes, and the number of warnings about batches.
+async fn stop_all(nodes: Vec<Daemon>) -> (u64, usize) {
+    let start = Instant::now();
+    let stops = join_all(nodes.into_iter().map(Daemon::stop));
+    let warnings = warnings_during("batches", stops).await;
+    (start.elapsed().as_secs(), warnings.len())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_copies_wait_for_a_slow_member() {
+    for pause in [0, 6, 14, 25] {
+        let rollout = Rollout::start(600).await;
+        rollout.link.pause(Duration::from_secs(pause));
+        let (seconds, warnings) = stop_all(rollout.old).await;
+        let path = format!("/v1/files/{}/content", rollout.file);
+        let answer = rollout
+            .mesh
+            .call("ana", &rollout.new, hyper::Method::GET, &path)
+            .await;
+        assert_eq!((answer.status.as_u16(), warnings), (200, 0), "{pause} s");
+        assert!(
+            seconds < pause + 8,
+            "{seconds} s after a pause of {pause} s"
+        );
+        rollout.new.kill().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_vanished_member_ends_in_time_with_a_warning() {
+    // After 20 s, the member is suspect.
+    for (stop_timeout, absent_for, expected) in [(60, 0, 4..8), (60, 20, 4..8), (600, 0, 40..44)] {
+        let rollout = Rollout::start(stop_timeout).await;
+        rollout.link.pause(Duration::from_secs(600));
+        rollout.new.kill().await;
+        sleep(Duration::from_secs(absent_for)).await;
+        let (seconds, warnings) = stop_all(rollout.old).await;
+        assert!(
+            expected.contains(&seconds) && warnings == 3,
+            "{stop_timeout}, {absent_for}: {warnings} warnings after {seconds} s"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_neither_wait_nor_warn_if_no_member_stays() {
+    let mut together = Rollout::start(600).await;
+    together.old.push(together.new);
+    assert_eq!(stop_all(together.old).await, (1, 0));
+
+    let alone = Rollout::start(600).await;
+    stop_all(alone.old).await;
+    assert_eq!(stop_all(vec![alone.new]).await, (1, 0));
 }
