@@ -9,6 +9,9 @@ compose_part() {
     done
     rm -r "$configs"
     run_test 'compose a_batch_survives_new_containers' env ASTROMESH_IMAGE="$image" "$recipes/../tests/containers/recreate.sh"
+    for each in mesh-3node mesh-gpu dev-full; do
+        run_test "compose down_keeps_the_sessions_of_added_workers ($each)" down_keeps_the_sessions_of_added_workers "$each"
+    done
     if install_checker; then
         run_test 'compose every_recipe_matches_the_specification' every_recipe_matches_the_specification
     else

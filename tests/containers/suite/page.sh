@@ -76,6 +76,16 @@ send_requests_while() {
     done
 }
 
+# stops_only SERVICES COMMAND...: the command must stop exactly one container for each of these names, in this order.
+stops_only() (
+    docker events --since "${EPOCHREALTIME/,/.}" --filter event=die --filter "label=com.docker.compose.project=$project" \
+        --format '{{index .Actor.Attributes "com.docker.compose.service"}}' >"$page_folder/stopped" &
+    listener=$!
+    trap 'kill "$listener"' EXIT
+    "${@:2}"
+    equal "$(xargs <"$page_folder/stopped")" "$1" 'stopped containers'
+)
+
 an_update_fails_no_request() {
     local load
     touch "$page_folder/updating"
@@ -83,7 +93,7 @@ an_update_fails_no_request() {
     load=$!
     trap 'rm -f "$page_folder/updating"' EXIT
     docker exec "$project-worker" touch /run/astromesh/kept
-    expect_of_block --force-recreate '4 nodes: 4 alive'
+    stops_only 'worker-main worker' expect_of_block --force-recreate '4 nodes: 4 alive'
     rm "$page_folder/updating"
     wait "$load"
     equal "$(sort -u "$page_folder/statuses")" 200 'statuses during the update'
@@ -106,7 +116,7 @@ added_workers_are_replaced_one_at_a_time() {
     send_requests_while "$page_folder/updating" >"$page_folder/statuses" &
     load=$!
     trap 'rm -f "$page_folder/updating"' EXIT
-    expect_of_block 'for old in' '6 alive'
+    stops_only 'worker worker worker' expect_of_block 'for old in' '6 alive'
     rm "$page_folder/updating"
     wait "$load"
     equal "$(sort -u "$page_folder/statuses")" 200 'statuses during the update'
@@ -141,7 +151,7 @@ an_update_of_the_gateways_fails_no_request() {
     touch "$page_folder/updating"
     balance_requests_while "$page_folder/updating" "$published" "$second" >"$page_folder/statuses" &
     load=$!
-    expect_of_block 'recreate gateway-2' '6 alive'
+    stops_only 'inference inference-2 gateway gateway-2' expect_of_block 'recreate gateway-2' '6 alive'
     rm "$page_folder/updating"
     wait "$load"
     equal "$(sort -u "$page_folder/statuses")" 200 'statuses during the update'
