@@ -3,7 +3,7 @@
 #
 #   tests/containers/recreate.sh [REQUESTS]
 #
-# Needs Docker with Compose, and the image in ASTROMESH_IMAGE (astromesh:latest). As in recipes/mesh-3node.yml, the gateway is the only seed.
+# Needs Docker with Compose, and the image in ASTROMESH_IMAGE (astromesh:latest).
 set -euo pipefail
 tests=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 scratch=$(mktemp -d)
@@ -31,7 +31,11 @@ x-node: &node
 services:
   gateway:
     <<: *node
-    environment: {ASTROMESH_ROLE: gateway, ASTROMESH_MESH_ENABLED: "true"}
+    environment:
+      ASTROMESH_ROLE: gateway
+      ASTROMESH_MESH_ENABLED: "true"
+      # Without a volume, a new gateway remembers no members.
+      ASTROMESH_SEEDS: "http://worker:8000,http://inference:8000"
     ports: ["127.0.0.1::8000"]
   worker:
     <<: *node
