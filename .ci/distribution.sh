@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # The parts that check what users install: the programs for other systems, the packages and the image. Sourced by .ci/run.
 
+declare scratch # a temporary folder, from .ci/run
+
 part_other_systems() {
     step 'everything type-checks for Windows' type_check x86_64-pc-windows-gnu
     step 'everything type-checks for macOS' type_check aarch64-apple-darwin
@@ -48,7 +50,18 @@ part_containers() {
     [ -n "${ASTROMESH_IMAGE:-}" ] || profile_tools
     # The tests report what is missing.
     apt_tools busybox:busybox-static curl promtool:prometheus || true
-    docker compose version 2>/dev/null || conda_tool docker-compose=5.5.1 || apt_tools docker-compose || true
+    if ! { docker compose version && docker buildx version; } 2>/dev/null; then
+        if conda_tool docker-compose=5.5.1 && buildx_tool; then
+            # The folder for the plugins lacks the user's contexts, which say where the engine is.
+            local engine
+            engine=$(docker context inspect --format '{{.Endpoints.docker.Host}}')
+            local -x DOCKER_HOST=$engine DOCKER_CONFIG=$scratch/docker
+            docker_plugin compose docker-compose
+            docker_plugin buildx docker-buildx
+        else
+            docker compose version 2>/dev/null || apt_tools docker-compose || true
+        fi
+    fi
     step 'containers' optional 'containers: Docker Compose cannot be installed' tests/containers/test.sh
 }
 

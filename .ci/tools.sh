@@ -78,3 +78,25 @@ released_source() {
     released=$PWD/target/released/$LAST_RELEASE
     git cat-file -e "$LAST_RELEASE^{commit}" && mkdir -p "$released" && git archive "$LAST_RELEASE" | tar -x -C "$released"
 }
+
+# docker_plugin NAME PROGRAM: makes the program a command of Docker, in the folder $DOCKER_CONFIG.
+docker_plugin() {
+    mkdir -p "$DOCKER_CONFIG/cli-plugins" && ln -sf "$(command -v "$2")" "$DOCKER_CONFIG/cli-plugins/docker-$1"
+}
+
+# Compose refuses the buildx of conda-forge, which reports no version, and Debian 12 has none.
+buildx_tool() {
+    tool_folder docker-buildx-unstable unpack_buildx
+}
+
+# unpack_buildx FOLDER: takes the package of Debian unstable from this machine's mirror, and leaves the machine's package lists alone.
+unpack_buildx() (
+    mkdir -p "$1/bin" "$1/apt/lists/partial" && cd "$1/apt" || exit
+    # shellcheck disable=SC2016 # a placeholder of apt-get
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror sid main" >sources.list
+    apt=(apt-get -qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=-
+        -o "Dir::State::Lists=$PWD/lists" -o "Dir::Cache=$PWD")
+    "${apt[@]}" update && "${apt[@]}" download docker-buildx && dpkg --extract docker-buildx_*.deb . &&
+        mv usr/libexec/docker/cli-plugins/docker-buildx ../bin && ../bin/docker-buildx version && rm -r "$1/apt"
+)

@@ -1,12 +1,13 @@
 # shellcheck shell=bash
 # Tests of the way from a clone to an image: line ends, modes, secrets, and Docker's cache. Sourced by test.sh.
 
-declare -g compose_program image mark recipes # from test.sh and docker.sh
+declare -g compose_program image mark project recipes # from test.sh and docker.sh
 
 clone_part() {
     local each
     for each in scripts_start_in_a_clone_on_windows any_user_can_run_an_image_from_a_private_clone secrets_stay_in_the_clone \
-        only_changed_inputs_are_compiled_again the_build_has_all_files_that_the_programs_include one_service_builds_the_image; do
+        only_changed_inputs_are_compiled_again the_build_has_all_files_that_the_programs_include one_service_builds_the_image \
+        the_quick_start_builds_with_buildkit; do
         run_test "clone $each" "$each"
     done
 }
@@ -99,4 +100,57 @@ one_service_builds_the_image() {
     for each in single-node mesh-3node mesh-gpu dev-full; do
         equal "$("${compose_program[@]}" -f "$recipes/$each.yml" config | services | grep -c '^    build:')" 1 "$each.yml: builds"
     done
+}
+
+# Stands in for the images of Rust and Debian. It has the tools of this machine, and a `cargo build` that notes what it would compile,
+# and delivers the program under test.
+make_base_image() {
+    local root=$clone/target/base container
+    mkdir -p "$root"/{bin,etc,tmp,real}
+    type -P bash cat chmod chown cp dirname env find grep head install ln ls mkdir mktemp readlink realpath rm sed sh touch tr xargs |
+        xargs cp -t "$root/bin"
+    cp "$(rustc --print sysroot)/bin/cargo" "$root/real"
+    container=$(docker create --label "test=$mark" "$image")
+    docker cp "$container:/opt/astromesh/astromeshd" "$root/real"
+    discard "$container"
+    { ldd "$root"/{bin,real}/* || true; } | grep -oP '\s\K/\S+(?= \()' | sort -u | xargs cp --parents --dereference -t "$root"
+    install /dev/stdin "$root/bin/rustc" <<<$'#!/bin/sh\necho "host: any"'
+    install /dev/stdin "$root/bin/cargo" <<'END'
+#!/bin/sh
+if [ "$1" != build ]; then exec /real/cargo "$@"; fi
+if [ -e maia/src/node.rs ]; then echo 'compiled: sources'; else echo 'compiled: dependencies'; fi
+install -D /real/astromeshd target/any/release/astromeshd
+END
+    # The mark keeps the cache of an earlier run out.
+    echo "root:x:0:0:$mark:/:/bin/sh" >"$root/etc/passwd"
+    tar -C "$root" --owner 0 --group 0 --mode a+rX -c . | docker import - "$mark-base"
+}
+
+# up_compiles EXPECTED OPTION...: only BuildKit prints the number of the step before each line.
+up_compiles() {
+    local output
+    output=$(compose --progress plain up -d "${@:2}") || fail "$output"
+    equal "$(sed -n 's/^#[0-9]* [0-9.]* compiled: //p' <<<"$output" | xargs)" "$1" "compiled by up -d ${*:2}"
+}
+
+the_quick_start_builds_with_buildkit() {
+    if ! docker compose version || ! docker buildx version; then
+        not_run 'the build with BuildKit, because Docker lacks the plugin compose or buildx'
+        return
+    fi
+    make_clone
+    make_base_image
+    sed -i -E "s/^ARG (RUST|RUNTIME)=.*/ARG \1=$mark-base/" "$clone/recipes/container/Dockerfile"
+    recipes=$clone/recipes open mesh-3node
+    export ASTROMESH_IMAGE=$mark-clone
+    trap 'close; rm -rf "$clone"; docker rmi "$mark-clone" "$mark-base" || true' EXIT
+    up_compiles 'dependencies sources' --pull never
+    ctl "$project-gateway" mesh status --wait 3
+    equal "$(ctl "$project-gateway" run echo hello)" hello 'the answer'
+    up_compiles '' --scale worker=3
+    ctl "$project-gateway" mesh status --wait 6
+    echo | tee -a "$clone"/{README.md,recipes/.env,recipes/own-agent/agents/coder.agent.yaml}
+    up_compiles '' --build
+    echo >>"$clone/maia/src/lib.rs"
+    up_compiles sources --build
 }
