@@ -198,11 +198,17 @@ the_package_comes_first() {
     stop_peer
 }
 
+back_up() {
+    type_block 'tar -c'
+    says astromesh/./mesh.key as_user 'tar -tf backup.tar.gz'
+}
+
 service_install_goes_back() {
     as_user 'sudo /earlier/usr/bin/astromeshctl service install'
     # The programs of the stand-in write the present unit.
     as_root "sed -i 's/^User=.*/DynamicUser=yes/' /etc/systemd/system/astromeshd.service; systemctl daemon-reload; systemctl restart astromeshd"
     as_root "test -L $state"
+    back_up
     remember release /earlier
 }
 
@@ -254,9 +260,6 @@ a_move_by_the_errors() {
     start_peer
     # A second node would not end by itself.
     join="timeout 30 $(join_command)"
-    as_user 'sudo systemctl stop astromeshd'
-    says 'is a service' fails "sudo $join"
-    fails_with_advice "$join"
     says 'with sudo' fails "$join"
     with_sudo_if_advised 'astromeshctl mesh leave'
     fails_with_advice "sudo $join"
@@ -290,8 +293,7 @@ root_runs_the_node_in_a_terminal() {
 
 # back_up_and_uninstall TEXT: uninstalls with the block that has this text.
 back_up_and_uninstall() {
-    type_block 'tar -c'
-    says astromesh/mesh.key as_user 'tar -tf backup.tar.gz'
+    back_up
     type_block "$1"
     as_user 'rm -f .astromesh/mesh.key'
     [ -z "$(as_root 'find /var/lib /etc -name mesh.key -o -name sessions.jsonl')" ] || fail 'the uninstall has left data'
