@@ -95,10 +95,11 @@ impl ModelCall {
             is_local: models.has(Service::Inference),
             may_use_local_servers: self.sender.is_local,
             limits: [None, Some(&models.limit)],
-            queue_timeout: target
-                .providers()
-                .client
-                .queue_timeout(&self.client, Duration::ZERO),
+            queue_timeout: target.providers().client.queue_timeout(
+                &self.client,
+                request.is_stream,
+                Duration::ZERO,
+            ),
             may_forward: models.may_forward(origin),
             is_rest: request.is_failover(),
             failed_runs: runs,

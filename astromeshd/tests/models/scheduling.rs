@@ -3,6 +3,7 @@
 mod cost;
 mod engines;
 mod large_mesh;
+mod late_starts;
 mod mesh;
 mod overload;
 mod shared_context;

@@ -16,6 +16,10 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+/// A request for a whole answer does not wait during this last fraction of its timeout. SDKs give up after the same 600 s as the default,
+/// so in a long queue each answer would begin just before its client leaves. A larger reserve would refuse requests that wait nine minutes.
+const ANSWER_RESERVE_DIVISOR: u32 = 15;
+
 /// Sends requests to providers. Clones share their connections.
 #[derive(Clone, Debug)]
 pub(crate) struct ProviderClient {
@@ -66,18 +70,21 @@ impl ProviderClient {
     }
 
     /// How much longer a request of `client` may wait for a slot, after it has `waited` so long.
-    pub(crate) fn queue_timeout(&self, client: &ClientName, waited: Duration) -> Duration {
+    pub(crate) fn queue_timeout(
+        &self,
+        client: &ClientName,
+        is_stream: bool,
+        waited: Duration,
+    ) -> Duration {
         let left = self.first_byte_timeout.saturating_sub(waited);
-        // A batch asks again, so its request need not begin when little time is left for the answer.
-        if client.is_batch() { left / 2 } else { left }
-    }
-
-    /// The same client for a request that has waited so long already.
-    pub(crate) fn after(&self, waited: Duration) -> Self {
-        let first_byte_timeout = self.first_byte_timeout.saturating_sub(waited);
-        Self {
-            first_byte_timeout,
-            ..self.clone()
+        if client.is_batch() {
+            // A batch asks again, so its request need not begin when its gateway has little time left for the answer.
+            left / 2
+        } else if is_stream {
+            // Each event renews the timeout of its client.
+            left
+        } else {
+            left.saturating_sub(self.first_byte_timeout / ANSWER_RESERVE_DIVISOR)
         }
     }
 

@@ -25,19 +25,13 @@ use maia::selector::RequestGuard;
 use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// After such a time in a queue, there is less time left for the answer.
-const LONG_WAIT: Duration = Duration::from_millis(100);
 
 /// A request that is to run on a server.
 pub(crate) struct Claim<'a> {
     /// `None` if it needs no slot. After a failure it is here again: a slot that is free before the
     /// gateway knows of the failure would draw the next waiting request.
     pub(crate) slot: &'a mut Option<Slot>,
-    /// How long it has waited for slots on this node.
-    pub(crate) queued: Duration,
     /// Whether its prompt is hashed and remembered.
     pub(crate) remembers_prompt: bool,
     pub(crate) in_flight: RequestGuard,
@@ -89,8 +83,6 @@ impl Provider {
     ) -> Result<Response, (NextStep, NoAnswer)> {
         model_use.begin();
         let now = Instant::now();
-        let late = (claim.queued >= LONG_WAIT).then(|| client.after(claim.queued));
-        let client = late.as_ref().unwrap_or(client);
         // Other servers know the model by the client's name.
         let (asked, rest) = (
             request.wanted(),

@@ -12,6 +12,7 @@ use crate::request::outcome::Outcome;
 use crate::request::rejection::{Rejection, ran_nothing};
 use crate::request::routed::{LostNode, RouteOutcome, Routed};
 use crate::request::target::Target;
+use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, ConnectError, PooledConnection};
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
@@ -186,6 +187,12 @@ impl<T: Target> Attempts<'_, T> {
                 self.judge_response(node, record, response, waited).await
             }
             Forwarded::Unknown(status, detail) => {
+                // The time may have passed in the queue of the node, which gives its model server the whole timeout afterwards.
+                let may_have_queued =
+                    slot == SlotRequest::Queue && job.service == Service::Inference;
+                if status == StatusCode::GATEWAY_TIMEOUT && may_have_queued {
+                    record.exempt_replica();
+                }
                 self.judge_no_response(node, record, status, detail).await
             }
             Forwarded::Moved(detail) => {

@@ -327,7 +327,9 @@ impl<'a> Dispatch<'a> {
         let has_other_server = || (self.options.has_other_server)(provider.name(), wanted);
         let pause = provider.health.short_exclusion(
             wanted,
-            providers.client.queue_timeout(client, self.options.queued),
+            providers
+                .client
+                .queue_timeout(client, request.is_stream, self.options.queued),
         );
         let Some(places) = provider.places(request.api, &request.model, request.is_batch, client)
         else {
@@ -396,7 +398,9 @@ impl<'a> Dispatch<'a> {
             chosen.provider.slots.count_waiting(),
             chosen.server.load.begin(),
         );
-        let timeout = providers.client.queue_timeout(wait.client, wait.age);
+        let timeout = providers
+            .client
+            .queue_timeout(wait.client, request.is_stream, wait.age);
         // A guess must not use up the time of the request.
         let room_timeout = (room_delay.unwrap_or_default() + ROOM_GRANT_TIME).min(timeout / 2);
         let first = tokio::select! {
@@ -446,7 +450,6 @@ impl<'a> Dispatch<'a> {
         let has_others = providers.providers.len() > 1;
         let claim = Claim {
             slot: &mut slot,
-            queued: self.options.queued,
             // With one server and no mesh, nothing depends on the cache.
             remembers_prompt: self.options.is_in_mesh || has_others,
             in_flight: server.load.begin(),

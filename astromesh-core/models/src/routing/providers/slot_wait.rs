@@ -74,7 +74,9 @@ impl<'a, S: Selector> SlotWait<'a, '_, S> {
             None
         };
         let terms = after.map(|after| {
-            let timeout = self.shared.queue_timeout(self.client, self.age);
+            let timeout = self
+                .shared
+                .queue_timeout(self.client, self.request.is_stream, self.age);
             let mut terms = LimitOffer::new(&places.limit);
             terms.after = after;
             terms.size = places
