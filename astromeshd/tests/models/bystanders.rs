@@ -1,5 +1,6 @@
 //! One client's request meets each known error of a healthy server, at each place of the response. Another client has requests
 //! waiting, and sends more. One check judges all: these are answered, none is paid for, and after a refusal both machines get some.
+//! The error comes at once, or comes slowly and again for each retry.
 //!
 //! `EXHAUSTIVE=1 cargo test --test astromeshd bystanders::` runs all scenes.
 
@@ -10,24 +11,31 @@ mod scene;
 
 use astromesh_core::random;
 use lab::servers::known_errors::KnownError;
-use scene::{Form, LUCKY, Layout, Place, Scene, UNLUCKY, WORK, ask, ask_many, with_trusted_tls};
+use scene::{
+    Form, LUCKY, Layout, Place, Scene, UNLUCKY, WORK, ask_exactly, ask_many, slowly, unique,
+    with_trusted_tls,
+};
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 /// The quick search takes one scene in so many, and two errors of requests with tools that servers often send.
-const SAMPLE: u64 = 150;
+const SAMPLE: u64 = 400;
 const COMMON: [&str; 2] = ["invalid tool call arguments", "Failed to parse input"];
 
 /// The servers that answer the other client: first its waiting requests, and then its later ones.
-async fn answers_beside_error(scene: &Scene, form: Form) -> [Vec<String>; 2] {
+async fn answers_beside_error(scene: &Scene, form: Form, retries: usize) -> [Vec<String>; 2] {
     let node = &scene.nodes[0];
     // Of two machines, chance decides which one gets the unlucky request.
     for _ in 0..40 {
+        let question = unique(UNLUCKY);
+        for _ in 0..retries {
+            ask_exactly(node, &question, form).await;
+        }
         let others = async {
             sleep(WORK / 2).await;
             ask_many(node, LUCKY, form, 3).await
         };
-        let (_, waiting) = tokio::join!(ask(node, UNLUCKY, form), others);
+        let (_, waiting) = tokio::join!(ask_exactly(node, &question, form), others);
         if scene.own.unlucky_runs() > 0 {
             return [waiting, ask_many(node, LUCKY, form, 6).await];
         }
@@ -50,15 +58,19 @@ async fn sweep(layout: Layout, tls: &TlsAcceptor) {
             let Some(trouble) = place.steps(error) else {
                 continue;
             };
-            for form in [Form::Plain, Form::Tools, Form::Picture] {
+            let forms = [Form::Plain, Form::Tools, Form::Picture].into_iter();
+            for (form, retries) in forms.flat_map(|form| [0, 1, 2].map(|retries| (form, retries))) {
                 let is_common = matches!((place, form), (Place::Status, Form::Tools))
                     && COMMON.iter().any(|it| error.body.contains(it));
                 if !is_common && !rng.draw().is_multiple_of(lab::search_size(SAMPLE, 1)) {
                     continue;
                 }
                 let scene = Scene::start(layout, tls).await;
-                scene.own.set_trouble(trouble.clone());
-                let [waiting, later] = answers_beside_error(&scene, form).await;
+                let steps = trouble.clone();
+                scene
+                    .own
+                    .set_trouble(if retries == 0 { steps } else { slowly(steps) });
+                let [waiting, later] = answers_beside_error(&scene, form, retries).await;
                 scene.stop().await;
 
                 let are_free = waiting
@@ -68,7 +80,7 @@ async fn sweep(layout: Layout, tls: &TlsAcceptor) {
                 let must_share = layout == Layout::TwoMachines && is_refusal(error, place);
                 if !are_free || must_share && later.iter().all(|it| *it == later[0]) {
                     wrong.push(format!(
-                        "{place:?}, {form:?}, {}: {waiting:?}, then {later:?}",
+                        "{place:?}, {form:?}, {retries} retries, {}: {waiting:?}, then {later:?}",
                         error.body
                     ));
                 }

@@ -62,8 +62,8 @@ struct State {
     pauses: Vec<Pause>,
     /// Since when its port has been closed at each health check.
     closed_since: Option<Instant>,
-    /// How many streams of each model have broken since its last complete answer. A pause cannot say that: the next output ends it.
-    broken_streams: BTreeMap<String, u32>,
+    /// The failures of each model since its last complete answer. A pause cannot say that: the next output ends it.
+    streaks: BTreeMap<String, FailureStreak>,
     /// When a model answered last.
     last_answer: Option<Instant>,
     /// The clients that have left without an answer since then.
@@ -74,6 +74,15 @@ struct State {
     changed: Option<Instant>,
     /// Whether the last change took long, as if the server had to load the model.
     loads: bool,
+}
+
+/// Which requests have had broken streams or slow errors in a row. A number is a [`ModelRequest::try_id`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FailureStreak {
+    Once(u64),
+    /// A retry has failed too, as it does if the request is the reason.
+    Repeated(u64),
+    SeveralRequests,
 }
 
 /// How a server can take a request. The best comes first.
@@ -356,22 +365,37 @@ impl HealthRecord {
         }
     }
 
-    /// Adds `count` to the streams of `model` that have broken since its last complete answer, and returns the sum.
-    pub(crate) fn add_broken_streams(&self, model: &str, count: u32) -> u32 {
-        let broken = &mut self.state.lock().broken_streams;
-        if broken.len() >= MAX_PAUSES {
-            broken.retain(|name, _| name == model);
+    /// A request for `model` has had a broken stream or a slow error.
+    pub(crate) fn extend_streak(&self, model: &str, try_id: u64) {
+        use FailureStreak::{Once, Repeated, SeveralRequests};
+        let streaks = &mut self.state.lock().streaks;
+        if streaks.len() >= MAX_PAUSES {
+            streaks.retain(|name, _| name == model);
         }
-        let sum = broken.entry(model.to_owned()).or_default();
-        *sum = sum.saturating_add(count);
-        *sum
+        let streak = match streaks.get(model) {
+            None => Once(try_id),
+            Some(Once(id) | Repeated(id)) if *id == try_id => Repeated(try_id),
+            Some(_) => SeveralRequests,
+        };
+        streaks.insert(model.to_owned(), streak);
+    }
+
+    /// Whether different requests for `model` have failed in a row.
+    pub(crate) fn keeps_failing(&self, model: &str) -> bool {
+        self.state.lock().streaks.get(model) == Some(&FailureStreak::SeveralRequests)
+    }
+
+    /// Whether this request has failed twice in a row, and no other one.
+    pub(crate) fn has_failed_twice(&self, request: &ModelRequest) -> bool {
+        let repeated = FailureStreak::Repeated(request.try_id());
+        self.state.lock().streaks.values().any(|it| *it == repeated)
     }
 
     /// The server has completed the answer to such a request.
     pub(crate) fn completed(&self, wanted: &Wanted) {
         if wanted.api.runs_model() {
-            let broken = &mut self.state.lock().broken_streams;
-            broken.retain(|name, _| !names::is_same(name, &wanted.model));
+            let streaks = &mut self.state.lock().streaks;
+            streaks.retain(|name, _| !names::is_same(name, &wanted.model));
         }
     }
 

@@ -15,7 +15,12 @@ use astromesh_core::model_api::model_servers::Product;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use maia::selector::Changes;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// A queue grows in front of a server whose errors take longer. A quicker error costs the next request little, and is often a rejection of
+/// bad input.
+const SLOW_ERROR: Duration = Duration::from_secs(1);
 
 /// An open request. If it is dropped, the client has left.
 pub(crate) struct OpenRequest {
@@ -120,16 +125,27 @@ impl OpenRequest {
         }
     }
 
+    /// Counts a broken stream or a slow error, and returns the cause of the pause. The failover of a bad request fails too,
+    /// and says nothing new about the server.
+    fn count_failed_run(&self) -> Cause {
+        let (record, model) = (&self.provider.health.record, &self.wanted.model);
+        if !self.is_failover {
+            record.extend_streak(model, self.try_id);
+        }
+        if record.keeps_failing(model) {
+            Cause::Breakdown
+        } else {
+            Cause::Error
+        }
+    }
+
     /// The answer has ended early. The next requests for the model go elsewhere first, by each API: the rest may be asked for by another.
     fn broke_off(&mut self, outcome: &AnswerOutcome) {
         (self.is_over, self.progress) = (true, None);
-        // The failover of a bad request breaks too, and says nothing new about the server.
-        let record = &self.provider.health.record;
-        let in_a_row = record.add_broken_streams(&self.wanted.model, u32::from(!self.is_failover));
+        let by_count = self.count_failed_run();
         let cause = match outcome.subject() {
             None | Some(ErrorSubject::DeadGpu | ErrorSubject::Loading) => Cause::Breakdown,
-            Some(_) if in_a_row > 1 => Cause::Breakdown,
-            Some(_) => Cause::Error,
+            Some(_) => by_count,
         };
         let pause = NewPause::of_model(&self.wanted, cause, verdict::FAILURE);
         self.provider
@@ -152,7 +168,11 @@ impl OpenRequest {
             && !(verdict.next == NextStep::Late && is_busy())
         {
             let reason = if verdict.is_failure() { reason } else { "" };
-            self.provider.health.pause(pause.clone(), reason.to_owned());
+            let mut counted = pause.clone();
+            if pause.cause == Cause::Error && self.start.elapsed() > SLOW_ERROR {
+                counted.cause = self.count_failed_run();
+            }
+            self.provider.health.pause(counted, reason.to_owned());
             announce_pause(&self.changes, pause.lasts);
         }
     }

@@ -203,7 +203,8 @@ impl Providers {
             return false;
         };
         let is_new_here = !provider.health.record.has_left(request, now);
-        let may_be_own_error = request.is_failover() && fit.pause == PauseState::AfterError;
+        let may_be_own_error = fit.pause == PauseState::AfterError
+            && (request.is_failover() || provider.health.record.has_failed_twice(request));
         if !is_new_here || may_be_own_error {
             fit.pause = PauseState::Paused;
         }

@@ -1,6 +1,9 @@
 //! The fallback of a node still answers for a server that is really broken.
 
-use super::scene::{Form, LUCKY, Layout, Place, Scene, UNLUCKY, ask, ask_many, with_trusted_tls};
+use super::scene::{
+    Form, LUCKY, Layout, Place, Scene, UNLUCKY, ask, ask_exactly, ask_many, slowly,
+    with_trusted_tls,
+};
 use lab::servers::known_errors::KnownError;
 use lab::servers::raw::{Step, answer, stream};
 
@@ -81,6 +84,63 @@ async fn streams_that_break_between_complete_answers_move_nobody() {
                 assert_eq!(got, "own", "{layout:?}, {place:?}");
             }
             scene.stop().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_does_not_wait_for_a_server_that_keeps_failing_slowly() {
+    with_trusted_tls(async |tls| {
+        for layout in LAYOUTS {
+            let scene = Scene::start(layout, tls).await;
+            scene
+                .own
+                .set_trouble(slowly(trouble(Place::Status, GARBLED)));
+            let got = ask_many(&scene.nodes[0], UNLUCKY, Form::Plain, 10).await;
+            assert_eq!(got, ["paid"; 10], "{layout:?}");
+            assert_eq!(scene.own.unlucky_runs(), 2, "{layout:?}");
+            scene.stop().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_errors_between_complete_answers_move_nobody() {
+    with_trusted_tls(async |tls| {
+        for layout in LAYOUTS {
+            let scene = Scene::start(layout, tls).await;
+            scene
+                .own
+                .set_trouble(slowly(trouble(Place::Status, GARBLED)));
+            for _ in 0..3 {
+                ask(&scene.nodes[0], UNLUCKY, Form::Plain).await;
+                let got = ask(&scene.nodes[0], LUCKY, Form::Plain).await;
+                assert_eq!(got, "own", "{layout:?}");
+            }
+            scene.stop().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_whose_stream_breaks_twice_moves_alone() {
+    with_trusted_tls(async |tls| {
+        for layout in LAYOUTS {
+            for place in [Place::InToolCall, Place::AfterText] {
+                let scene = Scene::start(layout, tls).await;
+                let node = &scene.nodes[0];
+                scene.own.set_trouble(trouble(place, GARBLED));
+                for _ in 0..2 {
+                    ask_exactly(node, UNLUCKY, Form::Plain).await;
+                }
+                let third_try = ask_exactly(node, UNLUCKY, Form::Plain).await;
+                let other = ask(node, LUCKY, Form::Plain).await;
+                assert_eq!([third_try, other], ["paid", "own"], "{layout:?}, {place:?}");
+                scene.stop().await;
+            }
         }
     })
     .await;

@@ -98,6 +98,12 @@ impl Place {
     }
 }
 
+/// The same response after two seconds.
+pub(super) fn slowly(mut steps: Vec<Step>) -> Vec<Step> {
+    steps.insert(0, Step::Wait(Duration::from_secs(2)));
+    steps
+}
+
 /// What a chat has beside its text.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Form {
@@ -258,8 +264,17 @@ pub(super) async fn mesh(providers: &[&[String]]) -> Vec<Daemon> {
 
 /// Begins a conversation. Returns the name of the server that has answered, or else the response.
 pub(super) async fn ask(node: &Daemon, text: &str, form: Form) -> String {
+    ask_exactly(node, &unique(text), form).await
+}
+
+/// A question with this text that no other conversation has.
+pub(super) fn unique(text: &str) -> String {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
-    let text = format!("{}: {text}", COUNT.fetch_add(1, Ordering::Relaxed));
+    format!("{}: {text}", COUNT.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Like [`ask`], but a second call with the same text is a retry.
+pub(super) async fn ask_exactly(node: &Daemon, text: &str, form: Form) -> String {
     let mut body =
         json!({"model": "m", "stream": true, "messages": [{"role": "user", "content": text}]});
     match form {
