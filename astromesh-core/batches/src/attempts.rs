@@ -13,6 +13,7 @@ use astromesh_core::json_object::{JsonObject, raw};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::batch_file::BodyFields;
+use astromesh_core::model_api::server_error;
 use astromesh_core::text::excerpt;
 use astromesh_core::text::text_file::plain_json;
 use astromesh_models::{StreamError, WholeAnswer};
@@ -322,14 +323,12 @@ pub(crate) async fn read_json(body: Body) -> Result<Box<RawValue>, String> {
     serde_json::from_str(&text).map_err(|_| format!("the answer is not JSON: {}", excerpt(&text)))
 }
 
-/// Whether the server may answer the request without a stream. Some models and options have none.
 fn refuses_stream(outcome: &Outcome) -> bool {
-    let names_stream = |error: &RawValue| {
-        let text = error.get().to_lowercase();
-        let mut words = text.split(|letter: char| !letter.is_alphabetic());
-        words.any(|word| word.starts_with("stream"))
+    let Ok((status, body)) = outcome else {
+        return false;
     };
-    matches!(outcome, Ok((400 | 403 | 422, error)) if names_stream(error))
+    StatusCode::from_u16(*status)
+        .is_ok_and(|status| server_error::refuses_stream(status, body.get().as_bytes()))
 }
 
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {

@@ -38,8 +38,11 @@ const ACCOUNT_PHRASES: [&str; 5] = [
     "user location is not supported",
 ];
 
+/// How Azure begins its 403 for each request to a suspended resource. Later in a message, these words may be a quote of the prompt.
+const SUSPENSION: &str = "Your resource has been temporarily blocked";
+
 /// How servers say that they could not load a model.
-const LOADING_PHRASES: [&str; 11] = [
+const LOADING_PHRASES: [&str; 12] = [
     "requires more system memory",
     "unable to load model",
     "error loading model",
@@ -48,6 +51,7 @@ const LOADING_PHRASES: [&str; 11] = [
     // Ollama has these words only for the start of its engine. (`Load` and `WaitUntilRunning` in its package `llm`)
     "error starting llama-server",
     "llama-server startup failed",
+    "out-of-memory during startup",
     "llama-server process has terminated",
     "waiting for llama-server to start",
     "llama runner process has terminated",
@@ -175,13 +179,19 @@ impl ServerError {
             .or(json.get("error"))
             .or(json.get("detail"));
         let message = message.map_or_else(String::new, text);
+        // The reason for a suspension may name the content policy.
+        let has_verdict = if is_suspension(status, &message) {
+            block::has_verdict_field(json)
+        } else {
+            block::has_verdict(json)
+        };
         Self {
             status,
             codes: [&error["code"], &error["type"]].map(text),
             text: message.to_lowercase(),
             reason: String::new(),
             message,
-            has_verdict: block::has_verdict(json),
+            has_verdict,
             is_failed_generation: false,
         }
     }
@@ -266,6 +276,7 @@ impl ServerError {
         let mut words = message.split(|letter: char| !letter.is_alphanumeric());
         match self.status.as_u16() {
             401 | 402 => true,
+            _ if is_suspension(self.status, &self.message) => true,
             403 => message.is_empty() || words.any(|word| ACCOUNT_WORDS.contains(&word)),
             400 => ACCOUNT_PHRASES
                 .iter()
@@ -343,6 +354,22 @@ impl ServerError {
             || self.status == StatusCode::NOT_FOUND
                 && (is_named() || self.message.contains(&google_name()))
     }
+}
+
+/// Whether the server that has sent this error may answer the request without a stream. Some models and options have none.
+pub fn refuses_stream(status: StatusCode, body: &[u8]) -> bool {
+    if !matches!(status.as_u16(), 400 | 403 | 422) {
+        return false;
+    }
+    // The word may stand outside of the message, as the name of the parameter.
+    let text = String::from_utf8_lossy(body).to_lowercase();
+    let mut words = text.split(|letter: char| !letter.is_alphabetic());
+    words.any(|word| word.starts_with("stream"))
+        && ServerError::of_response(status, body).subject() != ErrorSubject::Blocked
+}
+
+fn is_suspension(status: StatusCode, message: &str) -> bool {
+    status == StatusCode::FORBIDDEN && message.starts_with(SUSPENSION)
 }
 
 /// The status that the error of an event names.

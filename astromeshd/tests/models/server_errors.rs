@@ -7,13 +7,20 @@ use serde_json::Value;
 
 #[test]
 fn each_response_has_the_subject_of_its_row() {
-    let request = RequestFacts {
-        model: "m",
-        ..RequestFacts::default()
-    };
     for known in KnownError::all() {
-        let status = StatusCode::from_u16(known.status).unwrap();
-        let subject = ServerError::of_response(status, known.body.as_bytes()).subject_for(request);
+        let request = RequestFacts {
+            model: "m",
+            needs_ability: known.subject == "Ability",
+            is_extension: known.subject == "Route",
+            conversation: None,
+        };
+        let error = if known.subject == "Generation" {
+            ServerError::of_event(&serde_json::from_str::<Value>(known.body).unwrap()["error"])
+        } else {
+            let status = StatusCode::from_u16(known.status).unwrap();
+            ServerError::of_response(status, known.body.as_bytes())
+        };
+        let subject = error.subject_for(request);
         assert_eq!(format!("{subject:?}"), known.subject, "{known:?}");
     }
 }

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 /// Guardrails and moderations name themselves with one of these in a code, a type or the name of a field.
-const NAMES: [&str; 3] = ["guardrail", "policy", "content_filter"];
+const NAMES: [&str; 4] = ["guardrail", "policy", "content_filter", "flagged_input"];
 
 /// The same in a message, as whole words.
 const PHRASES: [&str; 13] = [
@@ -49,11 +49,20 @@ pub(super) fn is_verdict_name(name: &str) -> bool {
 
 /// Whether an error, or one of its own fields, has a verdict.
 pub(super) fn has_verdict(error: &Value) -> bool {
+    find_verdict(error, is_verdict_message)
+}
+
+/// Whether a code, a type or the name of a field has a verdict, whatever the messages say.
+pub(super) fn has_verdict_field(error: &Value) -> bool {
+    find_verdict(error, |_| false)
+}
+
+fn find_verdict(error: &Value, is_verdict: fn(&str) -> bool) -> bool {
     match error {
-        Value::String(message) => is_verdict_message(message),
+        Value::String(message) => is_verdict(message),
         Value::Object(fields) => fields.iter().any(|(name, value)| match name.as_str() {
-            "code" | "type" => value.as_str().is_some_and(is_verdict_name),
-            name if OWN_FIELDS.contains(&name) => has_verdict(value),
+            "code" | "type" | "error_type" => value.as_str().is_some_and(is_verdict_name),
+            name if OWN_FIELDS.contains(&name) => find_verdict(value, is_verdict),
             name => is_verdict_name(name) && !value.is_null(),
         }),
         _ => false,

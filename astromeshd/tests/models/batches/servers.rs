@@ -6,6 +6,7 @@ use astromesh_core::http::{Body, BoxError};
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use lab::servers::known_errors::KnownError;
 use lab::servers::raw::{Mock, Step};
 use lab::servers::scripted::{
     MockServer, ReceivedRequest, reply, reply_json, stream_response, text_response,
@@ -92,6 +93,34 @@ async fn a_server_that_refuses_streams_gets_the_request_as_it_is() {
     let state = mesh.wait_until_completed("ana", &node, &batch).await;
     assert_eq!(state["request_counts"]["completed"], 1);
     node.kill().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocked_line_is_not_sent_again_without_a_stream() {
+    let block = KnownError::with("about streaming");
+    for is_event in [false, true] {
+        let model = MockServer::new(move |request, _| {
+            if request.json()["stream"] != true {
+                text_response("yes")
+            } else if is_event {
+                reply(200, "text/event-stream", block.event().unwrap())
+            } else {
+                reply(block.status, "application/json", block.body)
+            }
+        });
+        let mesh = Mesh::new(model.await);
+        let home = TempDir::new().unwrap();
+        let node = mesh.start("desk", &home, &[]).await;
+        let batch = mesh.hand_in("ana", &node, 1).await;
+        let state = mesh.wait_until_completed("ana", &node, &batch).await;
+        assert_eq!(state["request_counts"]["failed"], 1, "{is_event}");
+        let sent = mesh.model.requests();
+        assert!(
+            sent.iter().all(|it| it.json()["stream"] == true),
+            "{is_event}"
+        );
+        node.kill().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
