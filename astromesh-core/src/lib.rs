@@ -9,6 +9,7 @@ pub mod http;
 pub mod identity;
 pub mod json_object;
 pub mod json_tree;
+pub mod list_hash;
 pub mod model_api;
 pub mod random;
 pub mod report;

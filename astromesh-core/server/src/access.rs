@@ -8,6 +8,7 @@ use crate::cross_origin::is_cross_site;
 use astromesh_core::api::{OutdatedToken, Refusal, Revocations};
 use astromesh_core::clock;
 use astromesh_core::config::settings::Api;
+use astromesh_core::list_hash::ListHash;
 use data_encoding::BASE64;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, FORWARDED, HeaderMap, HeaderName};
@@ -67,6 +68,7 @@ pub struct AccessRules {
     revoked: RwLock<BTreeSet<String>>,
     /// The same by `astromeshctl key revoke` on any node.
     revocations: RwLock<Revocations>,
+    revocations_hash: RwLock<ListHash>,
     /// When the tokens of replaced keys were last used.
     outdated: Mutex<BTreeMap<(Label, KeyId), Instant>>,
 }
@@ -190,6 +192,7 @@ impl AccessRules {
             trusts_local: settings.trust_local,
             revoked: RwLock::new(settings.revoked.clone()),
             revocations: RwLock::default(),
+            revocations_hash: RwLock::default(),
             outdated: Mutex::default(),
         }
     }
@@ -209,9 +212,17 @@ impl AccessRules {
         self.revocations.read()
     }
 
+    /// The hash of the [revocations](Self::revocations).
+    pub fn revocations_hash(&self) -> ListHash {
+        self.revocations_hash.read().clone()
+    }
+
     /// Adds revocations of the mesh, and returns the new ones.
     pub fn add_revocations(&self, more: Revocations) -> Revocations {
-        self.revocations.write().merge(more)
+        let mut all = self.revocations.write();
+        let new = all.merge(more);
+        self.revocations_hash.write().set(all.hash());
+        new
     }
 
     /// Whether the tokens of this client are not accepted.

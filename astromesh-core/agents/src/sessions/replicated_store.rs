@@ -14,6 +14,7 @@ use astromesh_core::api::DataToDelete;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::identity::client_name::ClientName;
+use astromesh_core::list_hash::ListHash;
 use astromesh_core::random;
 use futures_util::stream::{self, StreamExt};
 use maia::NodeId;
@@ -59,6 +60,7 @@ pub(crate) struct ReplicatedStore {
     copies: OnceLock<SessionCopies>,
     /// What was deleted, and stays so if a node with a copy was off.
     tombstones: RwLock<Tombstones>,
+    tombstones_hash: RwLock<ListHash>,
     /// How often a session was changed.
     changes: AtomicU64,
 }
@@ -155,6 +157,7 @@ impl ReplicatedStore {
             sessions,
             copies: OnceLock::new(),
             tombstones: RwLock::default(),
+            tombstones_hash: RwLock::default(),
             changes: AtomicU64::new(0),
         }
     }
@@ -225,6 +228,10 @@ impl ReplicatedStore {
         self.tombstones.read().clone()
     }
 
+    pub(crate) fn tombstones_hash(&self) -> ListHash {
+        self.tombstones_hash.read().clone()
+    }
+
     /// Reads the tombstones without copying them.
     pub(crate) fn read_tombstones<T>(&self, read: impl FnOnce(&Tombstones) -> T) -> T {
         read(&self.tombstones.read())
@@ -232,7 +239,9 @@ impl ReplicatedStore {
 
     /// Adds tombstones, and returns the new ones.
     pub(crate) fn add_tombstones(&self, tombstones: Tombstones) -> Tombstones {
-        let new = self.tombstones.write().merge(tombstones);
+        let mut all = self.tombstones.write();
+        let new = all.merge(tombstones);
+        self.tombstones_hash.write().set(all.hash());
         if !new.is_empty() {
             self.changes.fetch_add(1, Ordering::Relaxed);
         }

@@ -302,16 +302,18 @@ pub(crate) async fn follow(app: Arc<App>) {
     let (mut applied, mut exchange) = (String::new(), Exchange::new(HASH));
     let mut next_try = Instant::now();
     loop {
-        let own = app.agents.tombstones().hash();
+        let own = app.agents.tombstones_hash();
         // The last process may have ended in the middle of a deletion, or the disk may have failed.
-        if own != applied && Instant::now() >= next_try {
+        if own.current() != applied && Instant::now() >= next_try {
             let _guard = app.deletions.write().await;
             match delete_here(&app, DeletionRequest::default()).await.trouble {
-                None => applied.clone_from(&own),
+                None => own.current().clone_into(&mut applied),
                 Some(_) => next_try = Instant::now() + RETRY_INTERVAL,
             }
         }
         if let Some(mesh) = &app.mesh {
+            // A deletion may have ended while this task waited for the disk.
+            let own = app.agents.tombstones_hash();
             exchange.round(mesh, &own, |other| learn(&app, other)).await;
         }
         sleep(INTERVAL).await;

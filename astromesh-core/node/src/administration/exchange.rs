@@ -1,6 +1,7 @@
 //! Spreads a list that all nodes must have, even if they were off when it changed. Each node publishes a hash of its list in its
 //! metadata, and exchanges lists with a member that has another hash.
 
+use astromesh_core::list_hash::ListHash;
 use astromesh_mesh::Membership;
 use maia::view::{Member, Status, View};
 use maia::{Command, Metadata, NodeId};
@@ -48,12 +49,15 @@ impl Exchange {
     pub(super) async fn round<F: Future<Output = bool>>(
         &mut self,
         mesh: &Membership,
-        own: &str,
+        own: &ListHash,
         exchange: impl Fn(NodeId) -> F,
     ) {
-        self.publish(mesh, own);
+        self.publish(mesh, own.current());
         let view = mesh.view();
-        let others = differing(&view, self.key, own).filter(|(member, _)| member.confirmed);
+        // A member with a hash that this node has just had knows nothing new. It usually has the change too, and has yet to publish
+        // that. If not, it asks.
+        let others = differing(&view, self.key, own.current())
+            .filter(|(member, hash)| member.confirmed && !own.is_recent(hash));
         let others: BTreeSet<_> = others
             .map(|(member, hash)| (member.id().clone(), hash.to_owned()))
             .collect();

@@ -48,7 +48,7 @@ pub(crate) fn open(context: &NodeContext, access: &AccessRules) -> RevocationFil
 /// Whether this node has just started, and a member has revocations that it has not learned yet.
 pub(crate) fn is_learning(app: &App, view: &View) -> bool {
     !app.knows_revocations.load(Ordering::Relaxed)
-        && differing(view, HASH, &app.access.revocations().hash())
+        && differing(view, HASH, app.access.revocations_hash().current())
             .next()
             .is_some()
 }
@@ -236,7 +236,7 @@ async fn add(app: &App, more: Revocations) -> NodeRevocation {
     let new = app.access.add_revocations(more);
     // A node that joins before the next round must see that it has something to learn.
     if let Some(mesh) = app.mesh.as_ref().filter(|_| !new.is_empty()) {
-        Exchange::new(HASH).publish(mesh, &app.access.revocations().hash());
+        Exchange::new(HASH).publish(mesh, app.access.revocations_hash().current());
     }
     for (client, revocation) in new.iter() {
         let state = if revocation.revoked {
@@ -282,7 +282,7 @@ pub(crate) async fn follow(app: Arc<App>) {
     let (mut exchange, mut updates) = (Exchange::new(HASH), mesh.updates());
     let mut first_member: Option<Instant> = None;
     loop {
-        let own = app.access.revocations().hash();
+        let own = app.access.revocations_hash();
         exchange.round(mesh, &own, |other| learn(&app, other)).await;
         if app.revocation_file.warning().is_some() {
             // The disk may have room again.
