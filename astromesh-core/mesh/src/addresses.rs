@@ -3,6 +3,7 @@
 pub(crate) mod advertised_url;
 pub(crate) mod dns;
 pub(crate) mod find_members;
+pub(crate) mod newcomers;
 pub(crate) mod own_networks;
 pub(crate) mod reachability;
 pub(crate) mod same_address;

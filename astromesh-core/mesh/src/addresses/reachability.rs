@@ -3,27 +3,16 @@
 
 use crate::{LOG, Membership};
 use astromesh_core::api::UnreachableNode;
-use astromesh_core::http::{HttpError, chain, empty};
-use hyper::{Request, Uri};
-use maia::view::{Member, SeedFailure, SeedView, Status, View};
-use maia::{NodeId, Url};
+use maia::NodeId;
+use maia::view::{SeedFailure, SeedView, Status, View};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
-
-/// A node that could not be reached is not checked again for so long.
-const PAUSE: Duration = Duration::from_secs(5);
-
-/// How long an unverified node may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(2);
+use tokio::time::Instant;
 
 /// How long a node is listed after the last failed call.
 const KEPT: Duration = Duration::from_secs(60);
-
-/// The most nodes that are checked at a time: any client can report nodes that do not exist.
-const MAX_NODES: usize = 16;
 
 /// The most nodes that are listed as unreachable.
 const MAX_LISTED: usize = 256;
@@ -88,38 +77,15 @@ impl Membership {
 
     /// Checks that this node can reach the nodes that join it and the seeds that it has joined, for as long as it is polled.
     pub async fn check_reachability(self: Arc<Self>) {
-        tokio::join!(self.check_new_members(), self.check_seed_addresses());
+        tokio::join!(self.check_newcomers(), self.check_seed_addresses());
     }
 
-    /// Checks the nodes that joined and have not answered yet.
-    async fn check_new_members(&self) {
-        // A node that does not answer is in the view only for a moment after each attempt to join.
-        let mut updated = self.updated.subscribe();
-        while updated.changed().await.is_ok() {
-            let view = self.view();
-            let is_silent = |member: &&Member| {
-                let is_unverified = !member.is_local && !member.confirmed;
-                is_unverified && !self.was_just_checked(member.id())
-            };
-            for member in view.members.iter().filter(is_silent).take(MAX_NODES) {
-                if let Err(reason) = self.call(member.url()).await {
-                    let (name, url) = (member.name().to_string(), member.url().to_string());
-                    let node = UnreachableNode { name, url, reason };
-                    self.add_unreachable(member.id().clone(), member.url().port(), node);
-                }
-            }
-            let view = self.view();
-            let is_confirmed = |id: &NodeId| view.member(id).is_some_and(|member| member.confirmed);
-            let mut unreachable = self.reachability.unreachable.lock();
-            unreachable.retain(|id, (_, seen)| seen.elapsed() < KEPT && !is_confirmed(id));
-        }
-    }
-
-    fn was_just_checked(&self, id: &NodeId) -> bool {
-        let unreachable = self.reachability.unreachable.lock();
-        unreachable
-            .get(id)
-            .is_some_and(|(_, checked)| checked.elapsed() < PAUSE)
+    /// Takes the nodes off the list that have answered, or have not tried to join for a while.
+    pub(crate) fn prune_unreachable(&self) {
+        let view = self.view();
+        let is_confirmed = |id: &NodeId| view.member(id).is_some_and(|member| member.confirmed);
+        let mut unreachable = self.reachability.unreachable.lock();
+        unreachable.retain(|id, (_, seen)| seen.elapsed() < KEPT && !is_confirmed(id));
     }
 
     /// Lists a node that listens on `port`, unless the list is full.
@@ -136,19 +102,6 @@ impl Membership {
             );
         }
         unreachable.insert(id, (node, Instant::now()));
-    }
-
-    /// Returns why no server answers at `url`, if none does.
-    async fn call(&self, url: &Url) -> Result<(), String> {
-        let mut request = Request::new(empty());
-        // Any client can report an address. A server there that is no node must only get calls of the mesh.
-        *request.uri_mut() = Uri::from_static("/v1/mesh/state");
-        match timeout(TIMEOUT, self.members.send(url, request)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(HttpError::NotSent(cause))) => Err(chain(&cause)),
-            Ok(Err(error)) => Err(chain(&error)),
-            Err(_) => Err(format!("no answer from {url} in time")),
-        }
     }
 }
 
