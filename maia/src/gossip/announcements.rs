@@ -38,8 +38,8 @@ impl Node {
 
     /// Sends the announcements that need not wait any longer. It runs after each input.
     pub(crate) fn continue_announcements(&mut self) {
-        if self.local.has_left() {
-            // The members get the last record with the leave.
+        if self.local.has_left() || self.table.present().next().is_none() {
+            // The members get the last record with the leave, and the first one with the introduction.
             self.announcements = AnnouncementQueue::default();
             return;
         }

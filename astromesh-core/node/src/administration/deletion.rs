@@ -16,6 +16,7 @@ use astromesh_core::http::response::{error_response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_core::report::mesh_summary::{by_number, count};
+use astromesh_mesh::Membership;
 use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
 use astromesh_telemetry::usage::MAX_DAYS;
 use hyper::StatusCode;
@@ -295,6 +296,11 @@ async fn delete_batches(
     // Replicas that arrive later need the tombstones even if the disk has just failed.
     let forgotten = batches.forget(tombstones).await;
     Ok(named? + forgotten?)
+}
+
+/// Tells the members the hash of the tombstones that this node has.
+pub(crate) fn publish_hash(app: &App, mesh: &Membership) {
+    Exchange::new(HASH).publish(mesh, app.agents.tombstones_hash().current());
 }
 
 /// Learns from other nodes what was deleted while this one was off or did not reach them. Runs until it is dropped.

@@ -93,6 +93,18 @@ struct Published {
     servers: NodeServers,
     number: u64,
     changed: Option<Instant>,
+    /// Whether `servers` may still lack the models. Only a request for [`SERVERS_PATH`] waits for those.
+    is_provisional: bool,
+}
+
+impl Published {
+    fn replace(&mut self, servers: NodeServers, mesh: &Membership) {
+        self.servers = servers;
+        self.number += 1;
+        let number = self.number.to_string();
+        let metadata = Metadata::new([(NUMBER, &*number)]).expect("digits are valid");
+        mesh.node.tell(Command::UpdateMetadata(metadata));
+    }
 }
 
 /// What other nodes last said about their servers.
@@ -191,6 +203,13 @@ impl Inventory {
         }
     }
 
+    /// Gives the list of this node its first number, before the node joins. Its model servers need not have answered yet.
+    pub fn publish_provisional(&self, servers: NodeServers, mesh: &Membership) {
+        let mut own = self.own.lock();
+        own.replace(servers.without_load(), mesh);
+        own.is_provisional = true;
+    }
+
     /// Tells other nodes that the servers of this one have changed, if they have. Call this often.
     pub fn publish(&self, servers: NodeServers, mesh: &Membership) {
         let mut own = self.own.lock();
@@ -199,17 +218,11 @@ impl Inventory {
             return;
         }
         let servers = servers.without_load();
-        if own.changed.is_some() && own.servers == servers {
-            return;
+        if own.servers != servers {
+            own.replace(servers, mesh);
+            own.changed = Some(Instant::now());
         }
-        *own = Published {
-            servers,
-            number: own.number + 1,
-            changed: Some(Instant::now()),
-        };
-        let number = own.number.to_string();
-        let metadata = Metadata::new([(NUMBER, &*number)]).expect("digits are valid");
-        mesh.node.tell(Command::UpdateMetadata(metadata));
+        own.is_provisional = false;
     }
 
     /// The servers of this node may have changed.
@@ -310,8 +323,8 @@ impl OtherNodes {
         self.all_say(agent, |agent| agent.idempotency_key)
     }
 
-    /// Whether that is so by all nodes that have the agent and say so. Earlier releases do not, and a new node looks like one until
-    /// it publishes its number. Static peers have none.
+    /// Whether that is so by all nodes that have the agent and say so. Earlier releases do not, and they publish no number. Static
+    /// peers have none either.
     fn all_say(&self, agent: &str, is_so: impl Fn(&AgentServer) -> bool) -> bool {
         let has_numbers = self.nodes.values().any(|node| node.number.is_some());
         let nodes = self.nodes.values();

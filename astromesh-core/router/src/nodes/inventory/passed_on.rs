@@ -38,7 +38,8 @@ impl Inventory {
             let id: NodeId = id.parse().ok()?;
             let mut servers = if id == *own_id {
                 let own = self.own.lock();
-                (own.number.to_string() == *number).then(|| own.servers.clone())?
+                let is_current = own.number.to_string() == *number && !own.is_provisional;
+                is_current.then(|| own.servers.clone())?
             } else {
                 let node = others.nodes.get(&id)?;
                 bytes += node.bytes;
