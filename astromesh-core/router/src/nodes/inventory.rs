@@ -467,10 +467,9 @@ impl NodeQueries {
         }
         let mut updates = mesh.updates();
         loop {
-            self.learn_lists().await;
+            self.learn_lists(mesh).await;
             self.request_servers(Need::Routing);
-            let members = mesh.view().members.len() as u32;
-            sleep(PAUSE + members * PAUSE_FOR_EACH).await;
+            pause(mesh).await;
             if updates.changed().await.is_err() {
                 return;
             }
@@ -480,9 +479,13 @@ impl NodeQueries {
     /// Requests the lists of other nodes that are old or have changed, in the background.
     pub fn request_servers(self: &Arc<Self>, need: Need) {
         self.inventory.need();
+        self.request_from(self.sources(need), need);
+    }
+
+    fn request_from(self: &Arc<Self>, sources: Vec<Source>, need: Need) {
         let view = self.context.view();
         let exists = |id: &NodeId| view.as_ref().is_none_or(|view| view.member(id).is_some());
-        let (sources, now, mut due) = (self.sources(need), Instant::now(), Vec::new());
+        let (now, mut due) = (Instant::now(), Vec::new());
         if sources.is_empty() && self.inventory.others.load().nodes.keys().all(exists) {
             return;
         }
@@ -686,6 +689,12 @@ impl NodeQueries {
         let body = read_bounded(response.into_body(), max_bytes).await;
         Some((status, body.ok()?))
     }
+}
+
+/// Waits until the next look for new numbers.
+async fn pause(mesh: &Membership) {
+    let members = mesh.view().members.len() as u32;
+    sleep(PAUSE + members * PAUSE_FOR_EACH).await;
 }
 
 #[cfg(test)]

@@ -5,19 +5,19 @@
 
 use super::{
     FetchState, Inventory, LISTS_PATH, MAX_BYTES, MAX_LIST_BYTES, Need, NodeQueries, OtherNode,
-    OtherNodes, PAUSE, RECENT_LOAD_TTL, Source,
+    OtherNodes, RECENT_LOAD_TTL, REQUEST_TIMEOUT, Source, pause,
 };
 use crate::network::ask::json_post;
 use astromesh_core::api::{NodeServers, ServerList, WantedLists};
 use astromesh_core::http::full;
+use astromesh_mesh::Membership;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
 use maia::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// Fewer lists than these are requested from their owners.
 const MANY: usize = 8;
@@ -26,8 +26,16 @@ const MANY: usize = 8;
 const ASKED: usize = 3;
 const MAX_WANTED: usize = 1_000;
 
-/// For one answer. The others are also busy when many nodes start.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// After so many rounds in a row in which the members had only their own lists, nobody passes lists on. If all have just begun, only the
+/// second round tells that.
+const FRUITLESS_ROUNDS: usize = 2;
+
+/// What a round has brought.
+#[derive(Default)]
+struct Round {
+    answers: usize,
+    lists: usize,
+}
 
 impl Inventory {
     /// The lists that another node wants, if this one has them with these numbers.
@@ -81,23 +89,31 @@ impl OtherNodes {
 }
 
 impl NodeQueries {
-    /// If many lists are missing, asks other members for all of them until nobody has further ones.
-    pub(super) async fn learn_lists(self: &Arc<Self>) {
-        // Those who are asked have at least their own. If all have just begun, only the second round tells whether they have others.
-        let mut enough = 1;
-        while self.ask_some_members().await >= enough {
-            enough = ASKED + 1;
-            sleep(PAUSE).await;
+    /// While many lists are missing, asks a few members for all of them. Returns when the owners have to be asked for the rest.
+    pub(super) async fn learn_lists(self: &Arc<Self>, mesh: &Membership) {
+        let mut fruitless = 0;
+        loop {
+            let (mut missing, without_number): (Vec<_>, Vec<_>) = self
+                .sources(Need::Routing)
+                .into_iter()
+                .partition(|source| source.number.is_some());
+            missing.retain(|source| source.can_answer);
+            if missing.len() <= MANY || fruitless == FRUITLESS_ROUNDS {
+                return;
+            }
+            self.request_from(without_number, Need::Routing);
+            let round = self.ask_some_members(missing).await;
+            // If answers are late, a call to each owner would delay them further.
+            if round.answers == ASKED && round.lists <= ASKED {
+                fruitless += 1;
+            } else {
+                fruitless = 0;
+            }
+            pause(mesh).await;
         }
     }
 
-    /// Returns how many lists it has got.
-    async fn ask_some_members(self: &Arc<Self>) -> usize {
-        let mut missing = self.sources(Need::Routing);
-        missing.retain(|source| source.can_answer && source.number.is_some());
-        if missing.len() <= MANY {
-            return 0;
-        }
+    async fn ask_some_members(self: &Arc<Self>, missing: Vec<Source>) -> Round {
         let numbers = missing.iter().filter_map(|source| {
             let number = source.number.clone()?;
             Some((source.id.to_string(), number))
@@ -119,10 +135,10 @@ impl NodeQueries {
             let (queries, wanted) = (Arc::clone(self), wanted.clone());
             requests.spawn(async move {
                 let answer = queries.ask_for_lists(&source, wanted);
-                timeout(ANSWER_TIMEOUT, answer).await.ok()?
+                timeout(REQUEST_TIMEOUT, answer).await.ok()?
             });
         }
-        let mut learned = 0;
+        let mut round = Round::default();
         while let Some(answer) = requests.join_next().await {
             let Ok(Some((lists, bytes))) = answer else {
                 continue;
@@ -143,11 +159,13 @@ impl NodeQueries {
                 }
                 others
             });
-            learned += added;
+            round.answers += 1;
+            round.lists += added;
         }
-        learned
+        round
     }
 
+    /// `None` if the member is too busy, or does not answer.
     async fn ask_for_lists(
         &self,
         source: &Source,
@@ -155,7 +173,12 @@ impl NodeQueries {
     ) -> Option<(ServerList, usize)> {
         let answer = self.exchange(source, wanted.map(full), 1, MAX_LIST_BYTES);
         let (status, body) = answer.await?;
-        let lists = (status == StatusCode::OK).then(|| serde_json::from_slice(&body).ok())??;
+        let lists = match status {
+            StatusCode::OK => serde_json::from_slice(&body).unwrap_or_default(),
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => return None,
+            // An earlier release passes no lists on.
+            _ => ServerList::default(),
+        };
         Some((lists, body.len()))
     }
 }
