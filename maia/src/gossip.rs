@@ -121,7 +121,8 @@ impl Node {
     /// `forget_after` would never heal.
     fn find_lost(&mut self) {
         let mut urls = self.seeds_to_contact();
-        urls.extend(self.tombstones.to_contact(&mut self.rng));
+        let occupied = self.table.present().map(MemberState::url);
+        urls.extend(self.tombstones.to_contact(occupied, &mut self.rng));
         for url in urls {
             let recipient = self.expected_at(&url);
             self.call_lost(url, recipient);

@@ -12,7 +12,7 @@ use crate::record::{Record, id_hash};
 use crate::rng::Rng;
 use crate::time::Instant;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How many of the latest dead members are the most likely to return.
@@ -167,16 +167,30 @@ impl Tombstones {
             .retain(|_, tombstone| now.since(tombstone.mentioned) < limits.remember_for);
     }
 
-    /// Two addresses to contact: one of the latest dead members, and one of the other dead members.
-    pub(crate) fn to_contact(&self, rng: &mut Rng) -> Vec<Url> {
+    /// Two addresses to contact: one of the latest dead members, and one of the other dead members. The `occupied` ones are left out:
+    /// a member that has restarted there would answer each call with all its records.
+    pub(crate) fn to_contact<'a>(
+        &'a self,
+        occupied: impl Iterator<Item = &'a Url>,
+        rng: &mut Rng,
+    ) -> Vec<Url> {
         let dead = self
             .entries
             .values()
             .filter(|one| !one.left && !one.is_forgotten);
         let mut dead: Vec<(Reverse<Instant>, &Url)> =
             dead.map(|one| (Reverse(one.since), &one.url)).collect();
+        if dead.is_empty() {
+            return Vec::new();
+        }
         dead.sort();
-        let mut urls = dead.into_iter().map(|(_, url)| url);
+        // Each address has one chance, however many members have died there.
+        let mut vacant: BTreeSet<&Url> = dead.iter().map(|(_, url)| *url).collect();
+        for url in occupied {
+            vacant.remove(url);
+        }
+        let urls = dead.into_iter().map(|(_, url)| url);
+        let mut urls = urls.filter(|url| vacant.remove(url));
         let likely = urls.by_ref().take(LATEST).collect();
         let others = urls.collect();
         let mut chosen = rng.sample(likely, 1);
