@@ -163,13 +163,18 @@ impl Node {
         others.sort_by_key(|entry| std::cmp::Reverse(entry.record.version.incarnation));
         let others = others.into_iter().take(INTRODUCTIONS);
         let others = others.map(|entry| entry.record.id.clone());
-        self.join.begin_introductions(others);
+        // After a round, gossip has told most of them. If many nodes start on a busy machine, further introductions only delay it.
+        let time = self
+            .config
+            .gossip_interval
+            .max(self.config.exchange_timeout);
+        self.join.begin_introductions(others, self.now + time);
         self.publication.changed();
     }
 
     /// Sends as many of the introductions as may be in flight.
     pub(crate) fn continue_introductions(&mut self) {
-        while let Some(id) = self.join.next_introduction().cloned() {
+        while let Some(id) = self.join.next_introduction(self.now).cloned() {
             if let Some(url) = self.table.get(&id).map(|member| member.url().clone()) {
                 if !self.probe_at(url, Some(&id), INTRODUCTIONS_AT_ONCE) {
                     return;

@@ -28,8 +28,9 @@ pub(crate) struct Join {
     attempts: u32,
     /// The next attempt.
     due: Instant,
-    /// Members that it still has to introduce itself to.
+    /// Members that it still has to introduce itself to, and until when.
     introductions: VecDeque<NodeId>,
+    introductions_end: Instant,
 }
 
 /// An address to join through.
@@ -68,6 +69,7 @@ impl Join {
             attempts: 0,
             due: now,
             introductions: VecDeque::new(),
+            introductions_end: now,
         };
         join.has_joined = join.is_its_only_seed();
         join
@@ -249,12 +251,19 @@ impl Join {
         shared.map(|seed| seed.url.clone()).collect()
     }
 
-    pub(crate) fn begin_introductions(&mut self, members: impl Iterator<Item = NodeId>) {
+    pub(crate) fn begin_introductions(
+        &mut self,
+        members: impl Iterator<Item = NodeId>,
+        end: Instant,
+    ) {
+        self.introductions_end = end;
         self.introductions = members.collect();
     }
 
-    pub(crate) fn next_introduction(&self) -> Option<&NodeId> {
-        self.introductions.front()
+    pub(crate) fn next_introduction(&self, now: Instant) -> Option<&NodeId> {
+        self.introductions
+            .front()
+            .filter(|_| now < self.introductions_end)
     }
 
     pub(crate) fn end_introduction(&mut self) {
