@@ -58,6 +58,11 @@ impl Node {
         self.publication.changed();
         self.table.election_due = true;
         self.probes.begin_round();
+        let called = self
+            .table
+            .iter()
+            .filter(|member| matches!(member.status, Status::Alive | Status::Suspect));
+        self.health.set_members(called.count());
         self.tombstones.prune(self.now, &self.config.limits);
         self.claims.prune(self.now);
         self.forget_published();
@@ -90,7 +95,7 @@ impl Node {
     /// Exchanges digests or records with `gossip_fanout` members, except those whose last answer is still outstanding.
     pub(crate) fn gossip(&mut self) {
         let waiting: Vec<Url> = self.pending.gossiping().cloned().collect();
-        let fanout = self.config.gossip_fanout;
+        let fanout = self.health.fanout(self.config.gossip_fanout, waiting.len());
         let drawn = fanout.saturating_add(waiting.len());
         let peers = peers(&self.table, drawn, &mut self.rng, |_| true);
         let free = peers.into_iter().filter(|(_, url)| !waiting.contains(url));

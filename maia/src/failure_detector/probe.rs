@@ -23,8 +23,6 @@ const MAX_SILENT: usize = 8;
 /// Probes of all kinds that are in flight at a time. Each may need a connection.
 const MAX_ALL_PROBES: usize = 256;
 
-/// Members that this node asks to probe a silent one.
-const HELPERS: usize = 3;
 /// Requests to a member that fail in a row before others are asked to probe it.
 const MAX_FAILURES: u8 = 2;
 /// Probes that an unverified member may leave unanswered, and how long it is kept.
@@ -103,7 +101,11 @@ impl Node {
         if self.pending.probing().count() >= most {
             return false;
         }
-        let timeout = probe_timeout(&self.config);
+        let mut timeout = probe_timeout(&self.config);
+        if !self.has_member_at(&url) {
+            // No timer of the failure detector waits for this probe.
+            timeout = self.health.timeout(timeout);
+        }
         self.send_within(timeout, url, request, Purpose::Probe(id.cloned()));
         true
     }
@@ -148,9 +150,12 @@ impl Node {
 
     /// Asks some members to probe `id` for this node.
     fn probe_indirectly(&mut self, id: &NodeId) {
-        let helpers = gossip::peers(&self.table, HELPERS, &mut self.rng, |member| {
-            member.is_current() && member.status == Status::Alive && member.id() != id
-        });
+        let helpers = gossip::peers(
+            &self.table,
+            self.health.helpers(),
+            &mut self.rng,
+            |member| member.is_current() && member.status == Status::Alive && member.id() != id,
+        );
         if helpers.is_empty() {
             self.probes_failed(id);
             return;
@@ -225,7 +230,7 @@ impl Node {
                 && !member.is_unreachable
                 && member.is_present()
         });
-        if must_probe == Some(true) {
+        if must_probe == Some(true) && !self.health.is_strained() {
             self.probe_indirectly(id);
         }
     }

@@ -122,6 +122,7 @@ impl Node {
 
     /// Merges the heartbeats and loads of a node that has the same records.
     fn merge_digest(&mut self, digest: &Digest, evidence: Evidence) {
+        self.health.set_listed();
         let detector_time = self.detector.time(self.now);
         let longest_leap = match evidence {
             Evidence::Pushed => LONGEST_LEAP,

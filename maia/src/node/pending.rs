@@ -44,6 +44,15 @@ impl Purpose {
     pub(crate) fn is_joining(&self) -> bool {
         matches!(self, Self::Join | Self::Recall { .. })
     }
+
+    /// Whether the time of the answer says something about the health of this node. A search often finds no node, a helper waits for
+    /// its own probe, and votes can have short timeouts.
+    pub(crate) fn shows_local_health(&self) -> bool {
+        matches!(
+            self,
+            Self::Gossip | Self::Digest | Self::Probe(_) | Self::Announce
+        )
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -52,6 +61,7 @@ pub(crate) struct PendingRequest {
     pub(crate) purpose: Purpose,
     /// The member that was at the address, and its incarnation. A rejection says nothing about a later one.
     pub(crate) recipient: Option<(NodeId, Timestamp)>,
+    pub(crate) sent: Instant,
     pub(crate) until: Instant,
 }
 
