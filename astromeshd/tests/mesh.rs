@@ -1,5 +1,6 @@
 //! Membership and keys, and the way of a request between nodes that fail.
 
+mod background_calls;
 mod calls;
 mod crashes;
 mod deaths;
@@ -7,6 +8,7 @@ mod ejections;
 mod expected_nodes;
 mod failure_detection;
 mod former_members;
+mod idle_cost;
 mod invitations;
 pub(crate) mod key;
 mod last_seen;

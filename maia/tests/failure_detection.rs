@@ -2,6 +2,7 @@
 
 mod busy;
 mod failure_detector;
+mod late_answers;
 mod mixed_timers;
 mod starved;
 mod suspicion;

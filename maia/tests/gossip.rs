@@ -3,6 +3,7 @@
 mod commands;
 mod exchange;
 mod guide_figures;
+mod idle_cost;
 mod merge;
 mod merge_all;
 mod merge_policy;

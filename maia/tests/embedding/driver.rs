@@ -5,6 +5,7 @@
     reason = "the test uses real time and threads"
 )]
 
+use maia::message::{MeshRequest, Sender};
 use maia::selector::{Candidate, RequestInfo, Selector};
 use maia::view::Status;
 use maia::{
@@ -228,4 +229,27 @@ fn the_same_seed_gives_the_same_choices() {
     let [first, second] = draws();
     assert_ne!(first, second);
     assert_eq!(draws(), [first, second]);
+}
+
+/// The transport may need other tasks on the thread of the driver.
+#[test]
+fn queued_requests_do_not_keep_the_driver_on_its_thread() {
+    let url = "http://ana:8000".parse().unwrap();
+    let me = Identity::new("ana".parse().unwrap(), "ana".parse().unwrap(), url);
+    let (config, transport) = (Config::default(), in_memory(&Network::default()));
+    let from = Sender {
+        id: "bob".parse().unwrap(),
+        mesh: config.mesh.clone(),
+        recipient: None,
+    };
+    let clock = RealTime(std::time::Instant::now());
+    let (driver, handle) = Driver::new(config, me, transport, clock, Rng::from_seed(1)).unwrap();
+    let call = || Box::pin(handle.answer(Request::new(from.clone(), MeshRequest::State)));
+    let (mut calls, mut driver) = (vec![call(), call(), call()], pin!(driver.run()));
+    let context = &mut Context::from_waker(Waker::noop());
+    for waiting in [3, 2, 1, 0] {
+        calls.retain_mut(|call| call.as_mut().poll(context).is_pending());
+        assert_eq!(calls.len(), waiting);
+        assert!(driver.as_mut().poll(context).is_pending());
+    }
 }
