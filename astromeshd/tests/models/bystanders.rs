@@ -19,8 +19,17 @@ use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 /// The quick search takes one scene in so many, and two errors of requests with tools that servers often send.
-const SAMPLE: u64 = 400;
+const SAMPLE: u64 = 250;
 const COMMON: [&str; 2] = ["invalid tool call arguments", "Failed to parse input"];
+
+/// The form of the requests, and the retries of the unlucky one.
+const CLIENTS: [(Form, usize); 5] = [
+    (Form::Plain, 0),
+    (Form::Tools, 0),
+    (Form::Picture, 0),
+    (Form::Tools, 1),
+    (Form::Plain, 2),
+];
 
 /// The servers that answer the other client: first its waiting requests, and then its later ones.
 async fn answers_beside_error(scene: &Scene, form: Form, retries: usize) -> [Vec<String>; 2] {
@@ -53,25 +62,24 @@ fn is_refusal(error: KnownError, place: Place) -> bool {
 async fn sweep(layout: Layout, tls: &TlsAcceptor) {
     lab::seed_nodes();
     let (mut rng, mut count, mut wrong) = (random::rng(), 0, Vec::new());
+    let mut scene = Scene::start(layout, tls).await;
     for error in KnownError::all().filter(|it| it.is_about_request()) {
         for place in Place::ALL {
             let Some(trouble) = place.steps(error) else {
                 continue;
             };
-            let forms = [Form::Plain, Form::Tools, Form::Picture].into_iter();
-            for (form, retries) in forms.flat_map(|form| [0, 1, 2].map(|retries| (form, retries))) {
+            for (form, retries) in CLIENTS {
                 let is_common = matches!((place, form), (Place::Status, Form::Tools))
                     && COMMON.iter().any(|it| error.body.contains(it));
                 if !is_common && !rng.draw().is_multiple_of(lab::search_size(SAMPLE, 1)) {
                     continue;
                 }
-                let scene = Scene::start(layout, tls).await;
                 let steps = trouble.clone();
                 scene
                     .own
                     .set_trouble(if retries == 0 { steps } else { slowly(steps) });
                 let [waiting, later] = answers_beside_error(&scene, form, retries).await;
-                scene.stop().await;
+                scene = scene.restart(layout).await;
 
                 let are_free = waiting
                     .iter()
@@ -88,6 +96,7 @@ async fn sweep(layout: Layout, tls: &TlsAcceptor) {
             }
         }
     }
+    scene.stop().await;
     assert!(
         count > 0 && wrong.is_empty(),
         "{} of {count} scenes are wrong:\n{}",

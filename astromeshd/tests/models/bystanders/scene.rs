@@ -228,6 +228,19 @@ impl Scene {
             Layout::TwoMachines => Server::local("other").await,
             _ => Server::paid(tls).await,
         };
+        Self::with_servers(layout, own, second).await
+    }
+
+    /// Replaces the nodes. A server keeps its port until the test ends, so a sweep cannot have new ones for each scene.
+    pub(super) async fn restart(self, layout: Layout) -> Self {
+        join_all(self.nodes.into_iter().map(Daemon::kill)).await;
+        for server in [&self.own, &self.second] {
+            server.model.unlucky_runs.store(0, Ordering::Relaxed);
+        }
+        Self::with_servers(layout, self.own, self.second).await
+    }
+
+    async fn with_servers(layout: Layout, own: Server, second: Server) -> Self {
         let both = [own.provider.clone(), second.provider.clone()];
         let nodes = match layout {
             Layout::Fallback => vec![TestNode::new("solo").providers(&both).start().await],

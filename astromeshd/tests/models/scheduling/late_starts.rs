@@ -95,6 +95,8 @@ async fn a_gateway_whose_limit_passes_in_a_queue_neither_ejects_nor_repeats() {
     }
     let got = ends(&mesh.gateways[0], &[8; 24]).await;
     assert_eq!(got, [[(200, 8); 12], [(504, 11); 12]].concat());
+    // The next health check counts the ejections.
+    sleep(Duration::from_secs(1)).await;
     let ejections = mesh.gateways[0].metric("astromesh_ejections_total").await;
     assert_eq!((ejections, mesh.arrivals().len()), (Some(0.0), 24));
 }
