@@ -76,7 +76,9 @@ async fn a_newcomer_sends_its_record_once_and_is_checked_once() {
     sleep(secs(8)).await;
     assert_eq!(metadata(), first);
     assert_eq!(messages(&new, "state", "in").await, 0);
-    assert_eq!(messages(&new, "heartbeat", "out").await, 4);
+    // The seed has the record from the join, and gets it again only if the newcomer adopts its round number.
+    let records = messages(&new, "heartbeat", "out").await;
+    assert!((3..=4).contains(&records), "{records}");
 }
 
 #[tokio::test(start_paused = true)]
