@@ -1,4 +1,4 @@
-//! A gateway that gets three times the requests that it can forward.
+//! A gateway that gets up to three times the requests that it can forward.
 
 use crate::case_run::{CaseResult, CaseRun};
 use crate::cgroup::Cgroup;
@@ -25,6 +25,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The beginning of each phase is not counted.
 const WARM_UP: Duration = Duration::from_secs(5);
+
+/// An answer that takes longer is slow. The processor quota alone can delay an answer by several times the usual latency.
+const SLOW: Duration = Duration::from_secs(1);
 
 /// A request that has ended.
 struct Finished {
@@ -54,7 +57,12 @@ pub(super) async fn gateway(run: CaseRun) -> CaseResult {
     let client = Client::new(PATIENCE);
     let length = run.seconds(35, 20);
     let capacity = answers_per_second(&keep_busy(&client, &url, length).await, length);
-    let calm = offer(&client, &url, capacity / 4.0, WARM_UP)
+    let surplus = offer(&client, &url, 1.5 * capacity, length)
+        .await
+        .join_all()
+        .await;
+    // The next overload meets a gateway that has stopped shedding load.
+    offer(&client, &url, capacity / 4.0, WARM_UP)
         .await
         .join_all()
         .await;
@@ -66,19 +74,15 @@ pub(super) async fn gateway(run: CaseRun) -> CaseResult {
         .await;
     let overload = overload.join_all().await;
 
-    let usual = calm
-        .iter()
-        .map(|it| it.ended - it.sent)
-        .max()
-        .unwrap_or_default();
     let affected = afterwards
         .iter()
-        .filter(|it| !it.is_answered || it.ended - it.sent > 2 * usual);
+        .filter(|it| !it.is_answered || it.ended - it.sent > SLOW);
     let recovery = affected.map(|it| it.sent - end).max().unwrap_or_default();
-    let share = 100.0 * answers_per_second(&overload, length) / capacity;
+    let goodput = |requests| 100.0 * answers_per_second(requests, length) / capacity;
     let lost = overload
         .iter()
         .filter(|it| !it.is_answered && !it.is_refused);
+    let lost = 100.0 * lost.count() as f64 / overload.len() as f64;
     let metrics = daemons[0].get("/metrics").await.body;
     let ejections: f64 = String::from_utf8_lossy(&metrics)
         .lines()
@@ -90,16 +94,22 @@ pub(super) async fn gateway(run: CaseRun) -> CaseResult {
         .expect("the gateway has this metric");
     let mut found = Findings::default();
     found.say("capacity", " requests/s", capacity);
-    found.must("answers of the capacity", " %", share, Limit::AtLeast(60.0));
-    found.aim("goodput", " %", share, Limit::AtLeast(80.0));
-    found.say("neither answered nor refused", "", lost.count() as f64);
-    found.must("ejections", "", ejections, Limit::AtMost(0.0));
     found.must(
-        "usual latency after",
-        " s",
-        recovery.as_secs_f64(),
+        "goodput at 1.5 times",
+        " %",
+        goodput(&surplus),
+        Limit::AtLeast(60.0),
+    );
+    // Goodput falls steeply near this load, so a small error in the capacity would decide a limit.
+    found.say("goodput at 3 times", " %", goodput(&overload));
+    found.must(
+        "neither answered nor refused",
+        " %",
+        lost,
         Limit::AtMost(5.0),
     );
+    found.must("ejections", "", ejections, Limit::AtMost(0.0));
+    found.must("recovery", " s", recovery.as_secs_f64(), Limit::AtMost(5.0));
     Ok(found)
 }
 
