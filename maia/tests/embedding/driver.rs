@@ -234,16 +234,21 @@ fn the_same_seed_gives_the_same_choices() {
 /// The transport may need other tasks on the thread of the driver.
 #[test]
 fn queued_requests_do_not_keep_the_driver_on_its_thread() {
-    let url = "http://ana:8000".parse().unwrap();
-    let me = Identity::new("ana".parse().unwrap(), "ana".parse().unwrap(), url);
+    let url = "http://ana:8000".parse().expect("a URL");
+    let me = Identity::new(
+        "ana".parse().expect("an id"),
+        "ana".parse().expect("a name"),
+        url,
+    );
     let (config, transport) = (Config::default(), in_memory(&Network::default()));
     let from = Sender {
-        id: "bob".parse().unwrap(),
+        id: "bob".parse().expect("an id"),
         mesh: config.mesh.clone(),
         recipient: None,
     };
     let clock = RealTime(std::time::Instant::now());
-    let (driver, handle) = Driver::new(config, me, transport, clock, Rng::from_seed(1)).unwrap();
+    let (driver, handle) =
+        Driver::new(config, me, transport, clock, Rng::from_seed(1)).expect("valid settings");
     let call = || Box::pin(handle.answer(Request::new(from.clone(), MeshRequest::State)));
     let (mut calls, mut driver) = (vec![call(), call(), call()], pin!(driver.run()));
     let context = &mut Context::from_waker(Waker::noop());

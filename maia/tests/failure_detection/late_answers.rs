@@ -201,7 +201,7 @@ fn a_newcomer_on_a_slow_link_introduces_itself_for_only_a_round() {
     set_round_trip(&mut mesh, Duration::from_millis(800));
     start(&mut mesh, 64);
     mesh.run_for(secs(10));
-    let view = mesh.node("n64").unwrap().view();
+    let view = mesh.node("n64").expect("it runs").view();
     let called = view.members.iter().filter(|it| it.verified).count();
     assert!(mesh.agrees_on_members() && called < 48, "{called}");
 }
@@ -217,9 +217,11 @@ fn a_small_mesh_soon_avoids_machines_that_are_off_and_soon_finds_them_again() {
                 let off: Vec<String> = (remaining..size).map(name).collect();
                 off.iter().for_each(|it| mesh.isolate(it));
                 let avoids_all = |mesh: &Sim| {
-                    let view = mesh.node("n0").unwrap().view();
-                    let mut members = off.iter().map(|it| view.member(mesh.id(it).unwrap()));
-                    members.all(|member| member.unwrap().is_unreachable)
+                    let view = mesh.node("n0").expect("it runs").view();
+                    let mut members = off
+                        .iter()
+                        .map(|it| view.member(mesh.id(it).expect("it runs")));
+                    members.all(|member| member.expect("it is listed").is_unreachable)
                 };
                 // Among five, a round leaves one member out.
                 let limit = secs(if size < 5 { 7 } else { 13 });
