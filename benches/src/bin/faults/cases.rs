@@ -12,6 +12,7 @@ mod together;
 
 use crate::case_run::{CaseResult, CaseRun};
 use std::pin::Pin;
+use together::Daemons;
 
 type CaseFuture = Pin<Box<dyn Future<Output = CaseResult>>>;
 
@@ -60,6 +61,11 @@ fn case<F: Future<Output = CaseResult> + 'static>(
     }
 }
 
+fn mass_start(name: &'static str, fault: &'static str, daemons: Daemons) -> Case {
+    let case = case(name, fault, move |run| together::start(run, daemons));
+    case.times(1, 0).alone()
+}
+
 /// All cases, the longest first.
 pub(crate) fn all() -> Vec<Case> {
     let clocks = "wall clocks −1 h, 0, +1 h, +10 years; then kill -9 of a node with a fast clock";
@@ -67,6 +73,11 @@ pub(crate) fn all() -> Vec<Case> {
     let few_files = "`ulimit -n 64`, then 100 idle connections to one of them";
     let short_timers = "50 with 0.5/3/6 s: one killed, then 5 % packet loss";
     let endings = "requests that end in 10 ways, while the node is killed again and again";
+    let sharing = |count, has_key| Daemons {
+        count,
+        has_key,
+        percent: None,
+    };
     vec![
         case(
             "refused",
@@ -118,18 +129,44 @@ pub(crate) fn all() -> Vec<Case> {
         case("fifty", "50 on one machine: resources of each", fifty::cost)
             .times(1, 0)
             .alone(),
-        case("two-hundred", "200 on one machine start at once", |run| {
-            together::start(run, 200, None, 12.0)
-        })
-        .times(1, 0)
-        .alone(),
-        case(
+        mass_start(
+            "start-fifty",
+            "50 on one machine start at once",
+            sharing(50, false),
+        ),
+        mass_start(
+            "fifty-key",
+            "50 with a key start at once",
+            sharing(50, true),
+        ),
+        mass_start(
+            "hundred",
+            "100 on one machine start at once",
+            sharing(100, false),
+        ),
+        mass_start(
+            "hundred-key",
+            "100 with a key start at once",
+            sharing(100, true),
+        ),
+        mass_start(
+            "two-hundred",
+            "200 on one machine start at once",
+            sharing(200, false),
+        ),
+        mass_start(
+            "two-hundred-key",
+            "200 with a key start at once",
+            sharing(200, true),
+        ),
+        mass_start(
             "slow-fifty",
             "50 with a tenth of a core each start at once",
-            |run| together::start(run, 50, Some(10), 12.0),
-        )
-        .times(1, 0)
-        .alone(),
+            Daemons {
+                percent: Some(10),
+                ..sharing(50, false)
+            },
+        ),
         case(
             "worker-crash",
             "kill -9 of one of 3 workers at 2,000 requests/s",

@@ -16,6 +16,7 @@ mod cases;
 mod cgroup;
 mod findings;
 mod host_mesh;
+mod member_log;
 mod report;
 mod runs;
 

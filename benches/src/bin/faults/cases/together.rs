@@ -3,13 +3,15 @@
 use crate::case_run::{CaseResult, CaseRun};
 use crate::cgroup::Cgroup;
 use crate::findings::{Findings, Limit};
+use crate::member_log::MemberLog;
 use astromesh_core::http::{Answer, Client};
 use benches::machine::processor_time;
 use benches::quantile;
 use hyper::Method;
 use lab::{free_port, within};
 use maia::Url;
-use std::pin::pin;
+use maia::key::Key;
+use std::fs::File;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -23,14 +25,19 @@ const LIMIT: Duration = Duration::from_secs(120);
 const SETTLING: Duration = Duration::from_secs(15);
 const IDLE: Duration = Duration::from_secs(20);
 
-/// Starts so many daemons at once, each with this many percent of a core if the number is given. Measures when all see each other, how
-/// long the first of them takes to answer meanwhile, and what they cost afterwards.
-pub(crate) async fn start(
-    run: CaseRun,
-    count: usize,
-    percent: Option<u32>,
-    limit: f64,
-) -> CaseResult {
+/// The daemons of a case.
+#[derive(Clone, Copy)]
+pub(crate) struct Daemons {
+    pub(crate) count: usize,
+    pub(crate) has_key: bool,
+    /// The percent of a core for each, if they do not share all cores.
+    pub(crate) percent: Option<u32>,
+}
+
+/// Starts the daemons at once. Measures when all see each other, how long the first of them takes to answer meanwhile, and what they
+/// cost afterwards.
+pub(crate) async fn start(run: CaseRun, wanted: Daemons) -> CaseResult {
+    let (count, key) = (wanted.count, Key::generate());
     let hosts: Vec<_> = (0..count)
         .map(|n| format!("127.0.{}.{}", 3 + n / 250, 1 + n % 250))
         .collect();
@@ -40,9 +47,10 @@ pub(crate) async fn start(
     // Dropped after the processes.
     let mut groups = Vec::new();
     let mut daemons: Vec<(Child, TempDir)> = Vec::new();
-    let begun = Instant::now();
+    let mut logs = Vec::new();
     for (host, own) in hosts.iter().zip(&urls) {
-        let folder = TempDir::new().expect("a temporary folder");
+        // In memory, as the folders of added workers in the recipes are.
+        let folder = TempDir::new_in("/dev/shm").expect("a temporary folder");
         let seeds = [&urls[0]];
         let seeds = if *own == urls[0] { &[][..] } else { &seeds };
         let api = format!("host: {host}, port: {port}");
@@ -51,15 +59,28 @@ pub(crate) async fn start(
         std::fs::write(folder.path().join("runtime.yaml"), text).expect("a new folder");
         let mut command = lab::program(&run.program);
         command.arg("--config").arg(folder.path());
-        if let Some(percent) = percent {
+        command.env("HOME", folder.path());
+        if wanted.has_key {
+            command.env("ASTROMESH_KEY", key.expose());
+        }
+        // Each waits for the end of its input. Otherwise the first daemons would delay the start of the others.
+        command = lab::wrap(&["sh", "-c", r#"read -r _; exec "$@""#, "sh"], &command);
+        if let Some(percent) = wanted.percent {
             let group = Cgroup::with_processor_percent(percent)?;
             command = group.wrap(&command);
             groups.push(group);
         }
+        let log = folder.path().join("log");
         let mut command = Command::from(command);
-        command.stdin(Stdio::null()).stdout(Stdio::null());
-        let child = command.stderr(Stdio::null()).kill_on_drop(true).spawn();
+        command.stdin(Stdio::piped()).stdout(Stdio::null());
+        command.stderr(File::create(&log).expect("a new folder"));
+        logs.push(MemberLog::open(&log));
+        let child = command.kill_on_drop(true).spawn();
         daemons.push((child.expect("it is a program"), folder));
+    }
+    let begun = Instant::now();
+    for (child, _) in &mut daemons {
+        drop(child.stdin.take());
     }
     let mut found = Findings::default();
     let client = Client::new(LIMIT);
@@ -68,25 +89,29 @@ pub(crate) async fn start(
     })
     .await;
     let mut health = Vec::new();
-    let mut whole = pin!(wait_until_whole(&urls, begun));
-    let whole = loop {
-        let check = async {
+    let checks = async {
+        loop {
             let sent = Instant::now();
             get(&client, &urls[0], "/healthz").await;
-            let took = sent.elapsed();
-            sleep(Duration::from_millis(20)).await;
-            took.as_secs_f64()
-        };
-        tokio::select! {
-            whole = &mut whole => break whole,
-            took = check => health.push(took),
+            health.push(sent.elapsed().as_secs_f64());
+            sleep(Duration::from_millis(200)).await;
         }
+    };
+    let (nearly, whole) = tokio::select! {
+        times = wait_until_whole(&mut logs, begun) => times,
+        never = checks => never,
     };
     let used = || -> f64 {
         let pids = daemons.iter().filter_map(|(child, _)| child.id());
         pids.map(|pid| processor_time(pid).as_secs_f64()).sum()
     };
-    found.aim("whole after", " s", whole, Limit::AtMost(limit));
+    found.say("99 % of the pairs after", " s", nearly);
+    found.must(
+        "whole after",
+        " s",
+        whole,
+        Limit::AtMost(LIMIT.as_secs_f64()),
+    );
     found.say("processor time until then", " s", used());
     let median = quantile(&health, 0.5).unwrap_or(f64::NAN);
     found.aim(
@@ -107,26 +132,32 @@ pub(crate) async fn start(
         idle,
         Limit::AtMost(1.0),
     );
+    logs.iter_mut().for_each(MemberLog::update);
+    let suspicions: usize = logs.iter().map(|log| log.suspicions).sum();
+    found.say("false suspicions", "", suspicions as f64);
+    found.never("false deaths", logs.iter().map(|log| log.deaths).sum());
     for (child, _) in &mut daemons {
         drop(child.kill().await);
     }
     Ok(found)
 }
 
-/// Returns the seconds until each daemon has seen all others.
-async fn wait_until_whole(urls: &[Url], begun: Instant) -> f64 {
-    let (client, all) = (Client::new(LIMIT), urls.len());
-    let all = format!("astromesh_members{{status=\"alive\"}} {all}");
-    for url in urls {
-        within(LIMIT, "all see each other", async || {
-            let metrics = get(&client, url, "/metrics").await;
-            let metrics =
-                metrics.map(|metrics| String::from_utf8_lossy(&metrics.body).into_owned());
-            metrics.is_some_and(|metrics| metrics.lines().any(|line| line.starts_with(&all)))
-        })
-        .await;
+/// Returns the seconds until a daemon lists another one as alive in 99 % of all pairs, and in all. They are infinite after [`LIMIT`].
+async fn wait_until_whole(logs: &mut [MemberLog], begun: Instant) -> (f64, f64) {
+    let (pairs, mut nearly) = (logs.len() * (logs.len() - 1), f64::INFINITY);
+    while begun.elapsed() < LIMIT {
+        logs.iter_mut().for_each(MemberLog::update);
+        let alive: usize = logs.iter().map(|log| log.alive.len()).sum();
+        let seconds = begun.elapsed().as_secs_f64();
+        if 100 * alive >= 99 * pairs {
+            nearly = nearly.min(seconds);
+        }
+        if alive == pairs {
+            return (nearly, seconds);
+        }
+        sleep(Duration::from_millis(100)).await;
     }
-    begun.elapsed().as_secs_f64()
+    (nearly, f64::INFINITY)
 }
 
 async fn get(client: &Client, url: &Url, path: &str) -> Option<Answer> {
