@@ -11,7 +11,7 @@ const RECENT: Duration = Duration::from_secs(15);
 /// The most earlier hashes that are kept.
 const MAX_EARLIER: usize = 1_024;
 
-/// The hash of a list, and those that it had until recently. The hash of an empty list is empty.
+/// The current hash of a list, and its recent hashes. The hash of an empty list is empty.
 #[derive(Clone, Debug, Default)]
 pub struct ListHash {
     current: String,

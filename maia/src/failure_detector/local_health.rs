@@ -20,7 +20,7 @@ const TIMEOUT_FACTOR: u32 = 4;
 /// Members that a healthy node asks to probe another one.
 const HELPERS: usize = 3;
 
-/// With up to so many other members, a node does not back off. Their calls cannot overload anybody, and if all calls time out, the
+/// A node with at most this number of peers does not back off. Their calls cannot overload anybody, and if all calls time out, the
 /// machines are probably off.
 const FEW_MEMBERS: usize = 4;
 
@@ -93,8 +93,8 @@ impl LocalHealth {
         }
     }
 
-    /// How many exchanges of gossip a round begins, while so many earlier ones are still `open`. After a sudden silence, it has all of
-    /// them: most machines may be off, and the others must find each other.
+    /// The fanout of a round, given the number of `open` exchanges. After a sudden silence, the node keeps its usual
+    /// fanout: most machines may be off, and the others must find each other.
     pub(crate) fn fanout(&self, usual: usize, open: usize) -> usize {
         if self.is_strained() && !self.is_last_answer_quick {
             usual.saturating_sub(open).max(1)

@@ -26,8 +26,8 @@ const MANY: usize = 8;
 const ASKED: usize = 3;
 const MAX_WANTED: usize = 1_000;
 
-/// After so many rounds in a row in which the members had only their own lists, nobody passes lists on. If all have just begun, only the
-/// second round tells that.
+/// The owners are asked after this number of consecutive rounds in which members sent only their own lists. One round is not enough,
+/// because members that have just started have no other lists yet.
 const FRUITLESS_ROUNDS: usize = 2;
 
 /// What a round has brought.
