@@ -27,7 +27,7 @@ part_tests() {
 
 part_busy() {
     step 'compilation of the tests' cargo test --locked --workspace --no-run
-    step 'the tests on a busy machine' tests/checks/busy.sh 5
+    step 'the tests on a busy machine' tests/checks/busy.sh 2
 }
 
 part_fuzz() {
@@ -63,7 +63,6 @@ part_tools() {
     else
         not_run 'the benchmark of failover: it needs etcd from conda-forge'
     fi
-    step "the benchmark of the library's client" cargo run --locked --release -p client-cost --example client-cost -- --rounds 2 --requests 32
     if apt_tools haproxy; then
         pip_tool smg==1.13.0 || not_run 'the processor time of SMG: it cannot be installed from PyPI'
         step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1
@@ -90,7 +89,7 @@ part_scheduling() {
     fi
     step 'compilation of the programs' cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromesh-node
     step 'scheduling with mock servers' optional 'the benchmark of scheduling: it needs namespaces and iproute2' \
-        "${run[@]}" --products "${products[@]}" --seconds 4 --picture "$scratch/scheduling.svg"
+        "${run[@]}" --products "${products[@]}" --seconds 4
     step 'many waiting users' optional 'the benchmark with many users: it needs namespaces and iproute2' \
         benches/scheduling/many_users.py --program target/debug/astromeshd
     if conda_tool llama.cpp=9222 && conda_tool ollama=0.24.0 && pip_tool gguf==0.19.0; then

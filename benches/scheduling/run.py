@@ -18,7 +18,6 @@ from dataclasses import asdict
 from pathlib import Path
 
 from balancers import SETTINGS
-from picture import draw
 from processes import ISOLATED, can_isolate
 from real_servers import OLLAMA, compile_pace
 from report import MAIA, Results, report
@@ -51,7 +50,6 @@ def parse_options() -> argparse.Namespace:
     add("--seeds", nargs="+", type=int, default=[1], help="each figure is the mean of a trial with each seed (1)")
     add("--seconds", type=positive, default=20, help="how long the clients of mocks send requests (%(default)s)")
     add("--jobs", type=positive, help="trials at once (2 for each core)")
-    add("--picture", metavar="SVG", type=Path, help="draw the results into this file")
     add("--json", metavar="FILE", type=Path, help="write all figures of each trial into this file")
     return parser.parse_args()
 
@@ -147,8 +145,6 @@ def main(pace_folder: str) -> int:
         return 1
     results = Results(done)
     print(f"{heading(options)}\n\n{report(results)}")
-    if options.picture:
-        options.picture.write_text(draw(results))
     return int(any(result.errors for trial, result in done if trial.label == MAIA))
 
 
