@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The parts that check what users install: the programs for other systems, the packages and the image. Sourced by .ci/run.
 
-declare scratch # a temporary folder, from .ci/run
+declare scratch # a temporary folder, from .ci/steps.sh
 
 part_other_systems() {
     step 'everything type-checks for Windows' type_check x86_64-pc-windows-gnu

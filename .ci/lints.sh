@@ -7,6 +7,7 @@ UNLINTED_COMMIT=90e3e8b1
 part_scripts() {
     step 'machine paths' machine_paths
     step 'shell scripts' lint_shell
+    step 'a failed step fails its part' tests/checks/parts.sh
     step 'Python' lint_python
     step 'workflow' lint_workflow
     step 'maia.yaml is rendered from the chart' rendered_manifest

@@ -1,26 +1,60 @@
 # shellcheck shell=bash
 # Runs the parts and their steps, and prints the summary. Sourced by .ci/run.
 
-declare scratch # a temporary folder, from .ci/run
 BACKGROUND_TIMEOUT=20m
 background_processes=()
 # By the id of the process.
 background_titles=() background_texts=() background_logs=()
-current_step=''
 summary=()
 
-# run_part NAME: tools that the part puts on the PATH are gone after it, so it behaves the same alone and after other parts.
+# run_parts stop|continue PART...: the first argument says what follows a failed part. The parts share the temporary folder $scratch.
+# Never call this before `||` or in an `if`: Bash would ignore `set -e` inside all parts, and failed steps would pass.
+run_parts() {
+    local part failed_parts=0
+    scratch=$(mktemp -d)
+    export NOT_RUN_FILE=$scratch/not-run
+    touch "$NOT_RUN_FILE"
+    trap finish EXIT
+    # After a signal, `finish` would otherwise see the exit code of the last step that passed.
+    trap 'exit 130' INT
+    trap 'exit 143' TERM
+    for part in "${@:2}"; do
+        run_part "$part"
+        if ((failed_parts > 0)) && [ "$1" = stop ]; then
+            break
+        fi
+    done
+    ((failed_parts == 0))
+}
+
+# run_part NAME: a part has its own process, so it behaves the same alone and after other parts.
 run_part() {
-    local start=$SECONDS PATH=$PATH
-    current_step=$1
-    "part_${1//-/_}"
-    summary+=("$1: $((SECONDS - start)) s")
+    local start=$SECONDS code skipped tenths result=passed
+    skipped=$(wc -l <"$NOT_RUN_FILE")
+    echo 'before the first step' >"$scratch/step"
+    set +e
+    (
+        set -e
+        trap stop_background_steps EXIT
+        "part_${1//-/_}"
+    )
+    code=$?
+    set -e
+    skipped=$(($(wc -l <"$NOT_RUN_FILE") - skipped))
+    if ((code != 0)); then
+        result="FAILED: $(<"$scratch/step")"
+        failed_parts=$((failed_parts + 1))
+    elif ((skipped > 0)); then
+        result="checks not run: $skipped"
+    fi
+    tenths=$(((SECONDS - start + 3) / 6))
+    summary+=("$1" "$((tenths / 10)).$((tenths % 10))" "$result")
 }
 
 # step TITLE COMMAND...
 step() {
     local start=$SECONDS
-    current_step=$1
+    echo "$1" >"$scratch/step"
     printf '\n== %s\n' "$1"
     "${@:2}"
     printf -- '-- %s: %d s\n' "$1" "$((SECONDS - start))"
@@ -75,11 +109,8 @@ optional() {
 # The handler of EXIT.
 finish() {
     local code=$?
-    stop_background_steps
-    if ((${#summary[@]} > 0)); then
-        printf '\nFinished without a failure:\n'
-        printf '  %s\n' "${summary[@]}"
-    fi
+    echo
+    printf '%-14s %7s  %s\n' part minutes result "${summary[@]}"
     if [ -s "$NOT_RUN_FILE" ]; then
         printf 'Not run:\n'
         sed 's/^/  /' "$NOT_RUN_FILE"
@@ -88,6 +119,6 @@ finish() {
     if ((code == 0)); then
         printf 'All checks that ran have passed in %d s.\n' "$SECONDS"
     else
-        printf '\nFAILED: %s\n' "$current_step" >&2
+        printf 'FAILED after %d s.\n' "$SECONDS" >&2
     fi
 }

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The parts that run the library and the programs. Sourced by .ci/run.
 
-declare scratch released # from .ci/run and .ci/tools.sh
+declare scratch released # from .ci/steps.sh and .ci/tools.sh
 
 part_tests() {
     step 'tools for tests' test_tools
@@ -116,7 +116,7 @@ part_upgrade() {
 part_faults() {
     apt_tools faketime ip:iproute2 iptables unshare:util-linux || not_run 'some faults: they need faketime, iproute2 and iptables'
     step 'compilation for fault injection' cargo build --locked --release --bin faults --bin astromeshd --bin astromeshctl
-    step 'fault injection' cargo run --locked --release -q --bin faults -- --slice
+    step 'fault injection' cargo run --locked --release -q --bin faults -- --times 1
     step 'the history of clients under faults' optional 'the history checker: it needs root, iproute2 and util-linux' \
         tests/history/run --programs target/release --seeds 1,2
 }
