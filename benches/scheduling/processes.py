@@ -1,6 +1,7 @@
 """Starts the programs of a trial. A trial has its own namespaces, so all ports are free, and its programs end with it."""
 
 import asyncio
+import contextlib
 import itertools
 import os
 import subprocess
@@ -35,6 +36,17 @@ def start(name: str, *command: object, more_variables: dict[str, str] | None = N
     variables = {"HOME": str(folder), "PATH": os.environ["PATH"], "HF_HUB_OFFLINE": "1", **(more_variables or {})}
     with (folder / "log").open("wb") as log:
         subprocess.Popen([str(word) for word in command], cwd=folder, env=variables, stdout=log, stderr=log)
+
+
+def processor_seconds() -> float:
+    """The processor time that the running programs of the trial have used, without this process."""
+    ticks = 0
+    for file in Path("/proc").glob("[0-9]*/stat"):
+        if int(file.parent.name) != os.getpid():
+            with contextlib.suppress(OSError):  # the program has just ended
+                user, system = file.read_text().rpartition(")")[2].split()[11:13]
+                ticks += int(user) + int(system)
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 async def wait_until(what: str, holds: Callable[[], Awaitable[object]]) -> None:

@@ -135,6 +135,8 @@ def times(results: Results, workload: str) -> str:
     }
     if WORKLOADS[workload].real_server:
         columns |= {"wrong_estimate_percent": "% of the expected hits too high", "overflows": "ended by a full context", "failed": "failed"}
+    else:
+        columns["processor_ms"] = "processor time for each request, ms"
 
     def text(figure: float) -> str:
         return "–" if math.isnan(figure) else f"{figure:,.{0 if figure >= 10 else 1}f}"

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass
 from balancers import SETTINGS
 from engine import Period
 from messages import fetch
-from processes import ports
+from processes import ports, processor_seconds
 from real_servers import RealServers
 from servers import Chat, MockServers, Servers
 from workloads import REQUEST_ID, WORKLOADS, Clients, message
@@ -40,7 +40,7 @@ class Trial:
     seed: int
     seconds: float
     trace: str
-    # How many times as fast as the real time the servers and the clients run. All figures are in their time.
+    # How many times as fast as the real time the servers and the clients run. All figures except the processor time are in their time.
     speed: float
     model_file: str
     pace_folder: str
@@ -67,7 +67,9 @@ async def measure(trial: Trial) -> Result:
     clients = Clients(servers, gateways, trial.seed, trial.seconds, trial.trace, trial.speed, trial.conversations)
     stalls: list[Period] = []
     watcher = asyncio.create_task(watch_stalls(stalls))
+    used_before = processor_seconds()
     await workload.run(clients)
+    used = processor_seconds() - used_before
     watcher.cancel()
 
     errors = clients.errors or [f"a request ran {chat.runs} times" for chat in clients.chats if chat.runs != 1]
@@ -80,6 +82,9 @@ async def measure(trial: Trial) -> Result:
         # Earlier builds have no records of requests.
         is_recorded = trial.label == "Maia"
         result.figures["wrong_estimate_percent"] = await wrong_estimates(gateways[0], counted) if is_recorded else math.nan
+    else:
+        # The mocks and the clients run in this process, so all other programs belong to the load balancer.
+        result.figures["processor_ms"] = 1000 * used / len(clients.chats)
     return result
 
 
