@@ -25,6 +25,7 @@ mod removal;
 mod replica_health;
 mod seeds;
 mod seeds_file;
+mod short_failures;
 mod sleep;
 mod slow_connections;
 mod slow_networks;

@@ -39,9 +39,12 @@ pub(crate) async fn list(call: Call<'_>) -> HandlerResult {
     let providers = app.models.providers_for(is_local);
     // In the background, for the next answer.
     providers.refresh().await;
-    let nodes = match is_node {
-        true => vec![own_with_load(app, &providers)],
-        false => all(app, &providers, LIST_TIMEOUT).await,
+    let nodes = if is_node {
+        let servers = own_with_load(app, &providers);
+        app.router.inventory.note_sent(servers.clone());
+        vec![servers]
+    } else {
+        all(app, &providers, LIST_TIMEOUT).await
     };
     Ok(json(StatusCode::OK, &ServerList { nodes }))
 }

@@ -95,12 +95,15 @@ struct Published {
     changed: Option<Instant>,
     /// Whether `servers` may still lack the models. Only a request for [`SERVERS_PATH`] waits for those.
     is_provisional: bool,
+    /// Whether a node has received another list than `servers` under this number.
+    needs_number: bool,
 }
 
 impl Published {
     fn replace(&mut self, servers: NodeServers, mesh: &Membership) {
         self.servers = servers;
         self.number += 1;
+        self.needs_number = false;
         let number = self.number.to_string();
         let metadata = Metadata::new([(NUMBER, &*number)]).expect("digits are valid");
         mesh.node.tell(Command::UpdateMetadata(metadata));
@@ -218,11 +221,19 @@ impl Inventory {
             return;
         }
         let servers = servers.without_load();
-        if own.servers != servers {
+        if own.needs_number || own.servers != servers {
             own.replace(servers, mesh);
             own.changed = Some(Instant::now());
         }
         own.is_provisional = false;
+    }
+
+    /// Notes the list that another node has received. That node keeps it until the number changes, so a failure in it needs a new
+    /// number even if it is over before the next [`Inventory::publish`].
+    pub fn note_sent(&self, servers: NodeServers) {
+        let servers = servers.without_load();
+        let mut own = self.own.lock();
+        own.needs_number |= own.servers != servers;
     }
 
     /// The servers of this node may have changed.
