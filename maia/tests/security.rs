@@ -2,5 +2,6 @@
 
 mod bounds;
 mod forged;
+mod forged_leaves;
 mod key;
 mod vouched;

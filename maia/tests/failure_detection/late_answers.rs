@@ -1,7 +1,12 @@
 //! Late answers do not multiply the calls of a member, and machines that are off do not slow it down.
 
+use crate::intercepted;
+use maia::message::MeshRequest;
+use maia::node::Input;
 use maia::sim::Sim;
 use maia::{Config, Event, Rng, Status};
+use std::collections::BTreeSet;
+use std::sync::mpsc;
 use std::time::Duration;
 use wait::search_size;
 
@@ -238,6 +243,31 @@ fn a_small_mesh_soon_avoids_machines_that_are_off_and_soon_finds_them_again() {
             }
         }
     }
+}
+
+/// Three members are paused. The others answer all calls except those that ask them to probe a member.
+#[test]
+fn the_timeout_of_a_helper_causes_no_probe_of_that_helper() {
+    let mut mesh = Sim::empty(1, Config::default());
+    let (sender, probed) = mpsc::channel();
+    for number in 0..8 {
+        let sender = sender.clone();
+        intercepted::start(&mut mesh, &name(number), "n0", move |node, now, input| {
+            if let Input::Receive { request, .. } = &input
+                && let MeshRequest::Heartbeat { ask: Some(id), .. } = request
+            {
+                sender.send(id.to_string()).expect("the test runs");
+                return Vec::new();
+            }
+            node.handle(now, input)
+        });
+        mesh.run_for(Duration::from_millis(330));
+    }
+    mesh.run_for(secs(30));
+    let paused: BTreeSet<String> = (5..8).map(name).collect();
+    paused.iter().for_each(|name| mesh.pause(name));
+    mesh.run_for(secs(25));
+    assert_eq!(BTreeSet::from_iter(probed.try_iter()), paused);
 }
 
 /// A silent member gets one direct probe, and few get more.

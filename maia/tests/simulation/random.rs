@@ -64,13 +64,6 @@ fn every_kind_of_fault_occurs() {
     panic!("these never occur: {missing:?}");
 }
 
-/// A liar gives two members a forged leave of each other.
-#[test]
-fn the_mesh_converges_after_mutual_forged_leaves() {
-    let outcome = chaos::run(2284, 6, 20_000);
-    assert!(outcome.violations.is_empty(), "{outcome:#?}");
-}
-
 /// A duplicate id must not remove tombstones (seed 2085). A pause of all processes counts as a fault (seed 2145).
 #[test]
 fn regression_seeds_of_small_meshes_violate_no_invariant() {
