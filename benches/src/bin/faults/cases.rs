@@ -77,6 +77,7 @@ pub(crate) fn all() -> Vec<Case> {
         count,
         has_key,
         percent: None,
+        aim_seconds: None,
     };
     vec![
         case(
@@ -164,6 +165,7 @@ pub(crate) fn all() -> Vec<Case> {
             "50 with a tenth of a core each start at once",
             Daemons {
                 percent: Some(10),
+                aim_seconds: Some(12.0),
                 ..sharing(50, false)
             },
         ),

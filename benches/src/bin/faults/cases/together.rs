@@ -32,6 +32,8 @@ pub(crate) struct Daemons {
     pub(crate) has_key: bool,
     /// The percent of a core for each, if they do not share all cores.
     pub(crate) percent: Option<u32>,
+    /// The aim for the time until all see each other.
+    pub(crate) aim_seconds: Option<f64>,
 }
 
 /// Starts the daemons at once. Measures when all see each other, how long the first of them takes to answer meanwhile, and what they
@@ -112,6 +114,14 @@ pub(crate) async fn start(run: CaseRun, wanted: Daemons) -> CaseResult {
         whole,
         Limit::AtMost(LIMIT.as_secs_f64()),
     );
+    if let Some(aim) = wanted.aim_seconds {
+        found.aim(
+            "share of the aim",
+            " %",
+            100.0 * whole / aim,
+            Limit::AtMost(100.0),
+        );
+    }
     found.say("processor time until then", " s", used());
     let median = quantile(&health, 0.5).unwrap_or(f64::NAN);
     found.aim(
