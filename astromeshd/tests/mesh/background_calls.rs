@@ -113,7 +113,7 @@ async fn a_change_that_reaches_all_nodes_causes_no_exchange_of_lists() {
 
 const OWNERS: u64 = 20;
 
-/// Nodes behind `link`, of which one has the model `m`.
+/// Starts the nodes behind `link`. One of them has the model `m`.
 async fn owners(link: &Link, services: &str, server: &MockServer) -> Vec<Daemon> {
     let mut owners: Vec<Daemon> = Vec::new();
     for number in 0..OWNERS {

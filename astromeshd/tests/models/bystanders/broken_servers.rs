@@ -72,16 +72,19 @@ async fn a_queue_is_answered_if_its_server_fails_everything_before_output() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_that_break_between_complete_answers_move_nobody() {
+async fn broken_streams_and_slow_errors_between_complete_answers_move_nobody() {
     with_trusted_tls(async |tls| {
         for layout in LAYOUTS {
             let scene = Scene::start(layout, tls).await;
             // After a text, the request for the rest breaks at the same server.
-            for place in [Place::InToolCall, Place::AfterText, Place::FirstEvent] {
-                scene.own.set_trouble(trouble(place, GARBLED));
+            let breaks = [Place::InToolCall, Place::AfterText, Place::FirstEvent];
+            let breaks = breaks.map(|place| trouble(place, GARBLED));
+            let errors = [Place::Status; 3].map(|place| slowly(trouble(place, GARBLED)));
+            for (step, failure) in breaks.into_iter().chain(errors).enumerate() {
+                scene.own.set_trouble(failure);
                 ask(&scene.nodes[0], UNLUCKY, Form::Plain).await;
                 let got = ask(&scene.nodes[0], LUCKY, Form::Plain).await;
-                assert_eq!(got, "own", "{layout:?}, {place:?}");
+                assert_eq!(got, "own", "{layout:?}, step {step}");
             }
             scene.stop().await;
         }
@@ -100,25 +103,6 @@ async fn a_queue_does_not_wait_for_a_server_that_keeps_failing_slowly() {
             let got = ask_many(&scene.nodes[0], UNLUCKY, Form::Plain, 10).await;
             assert_eq!(got, ["paid"; 10], "{layout:?}");
             assert_eq!(scene.own.unlucky_runs(), 2, "{layout:?}");
-            scene.stop().await;
-        }
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_errors_between_complete_answers_move_nobody() {
-    with_trusted_tls(async |tls| {
-        for layout in LAYOUTS {
-            let scene = Scene::start(layout, tls).await;
-            scene
-                .own
-                .set_trouble(slowly(trouble(Place::Status, GARBLED)));
-            for _ in 0..3 {
-                ask(&scene.nodes[0], UNLUCKY, Form::Plain).await;
-                let got = ask(&scene.nodes[0], LUCKY, Form::Plain).await;
-                assert_eq!(got, "own", "{layout:?}");
-            }
             scene.stop().await;
         }
     })

@@ -24,7 +24,7 @@ fn chat(name: &str, tokens: u64, is_stream: bool) -> Request<Body> {
     )
 }
 
-/// Sends requests that take so many seconds, almost at once. Returns the status of each, and the second in which it has come.
+/// Sends one request for each duration in `seconds`, almost at once. Returns the status and the arrival time of each answer.
 async fn ends(node: &Daemon, seconds: &[u64]) -> Vec<(u16, u64)> {
     let start = Instant::now();
     let requests = seconds.iter().zip(0..).map(async |(seconds, number)| {
