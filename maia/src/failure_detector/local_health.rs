@@ -61,7 +61,7 @@ impl LocalHealth {
         }
     }
 
-    /// Notes an answer that `took` this time. `timeout` is that of a healthy node.
+    /// Notes how long an answer `took`. `timeout` is the timeout of a healthy node.
     pub(crate) fn answered(&mut self, took: Duration, timeout: Duration) {
         self.is_last_answer_quick = took < timeout / 10;
         if self.is_last_answer_quick {
