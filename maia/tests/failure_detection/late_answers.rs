@@ -245,12 +245,12 @@ fn a_small_mesh_soon_avoids_machines_that_are_off_and_soon_finds_them_again() {
     }
 }
 
-/// Three members are paused. The others answer all calls except those that ask them to probe a member.
+/// Three members are paused. Four others answer all calls except those that ask them to probe a member.
 #[test]
 fn the_timeout_of_a_helper_causes_no_probe_of_that_helper() {
-    let mut mesh = Sim::empty(1, Config::default());
+    let mut mesh = Sim::new(1, &["n0"]);
     let (sender, probed) = mpsc::channel();
-    for number in 0..8 {
+    for number in 1..8 {
         let sender = sender.clone();
         intercepted::start(&mut mesh, &name(number), "n0", move |node, now, input| {
             if let Input::Receive { request, .. } = &input
