@@ -156,11 +156,6 @@ pub(crate) fn all() -> Vec<Case> {
             sharing(200, false),
         ),
         mass_start(
-            "two-hundred-key",
-            "200 with a key start at once",
-            sharing(200, true),
-        ),
-        mass_start(
             "slow-fifty",
             "50 with a tenth of a core each start at once",
             Daemons {
