@@ -245,7 +245,7 @@ fn a_small_mesh_soon_avoids_machines_that_are_off_and_soon_finds_them_again() {
     }
 }
 
-/// Three members are paused. Four others answer all calls except those that ask them to probe a member.
+/// Three members are paused. Four others ignore requests for indirect probes, and answer all other calls.
 #[test]
 fn the_timeout_of_a_helper_causes_no_probe_of_that_helper() {
     let mut mesh = Sim::new(1, &["n0"]);
