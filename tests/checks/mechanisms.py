@@ -107,6 +107,8 @@ MECHANISMS = [
      "leader::election", "a_paused_leader_does_not_name_itself_when_it_resumes"),
     ("no leader until a member answers", "election/leader.rs", "has_nobody_to_ask", "return true;",
      "leader::leases", "a_node_that_resumes_without_network_names_no_leader_until_the_members_are_dead"),
+    ("leases: short votes are renewed in time", "election/voting.rs", "renew_in_time", "return;",
+     "failure_detection::mixed_timers", "a_leader_keeps_its_lease_among_members_with_any_other_timers"),
     ("leases need a majority", "election/voting.rs", "quorum", "return None;",
      "leader::leases", "another_rule_and_another_detector_give_no_second_leader"),
     ("leases: one vote at a time", "election/voter.rs", "is_free_for", "return true;",

@@ -15,7 +15,7 @@ use super::leadership::Mode;
 use super::lease::Lease;
 use super::succession_state::Succession;
 use crate::address::Url;
-use crate::config::MAX_VOTE_DURATION;
+use crate::config::{MAX_VOTE_DURATION, MIN_LEASE_DURATION};
 use crate::error::Invalid;
 use crate::gossip::next_after;
 use crate::id::NodeId;
@@ -297,7 +297,17 @@ impl Node {
             ballot.count(voter, sent + valid_for);
             if self.leadership.mode == Mode::ByVotes {
                 self.note_answer(voter, reply);
+                self.renew_in_time(voter, valid_for);
             }
+        }
+    }
+
+    /// Asks again before the vote of `voter` expires: a member with a shorter `failure_timeout` than this node votes for a shorter
+    /// time. The wait begins with the answer, so late answers cause no further requests.
+    fn renew_in_time(&mut self, voter: &NodeId, valid_for: Duration) {
+        if valid_for >= MIN_LEASE_DURATION && self.is_confirmed(voter) {
+            let due = self.now + valid_for / 3;
+            self.campaign.next_request = self.campaign.next_request.map(|next| next.min(due));
         }
     }
 

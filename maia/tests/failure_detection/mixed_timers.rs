@@ -114,6 +114,43 @@ fn new_nodes_do_not_pass_on_the_last_slow_member_after_its_crash() {
     }
 }
 
+/// Each member votes for its own `failure_timeout`, which can end before the next gossip round of the leader.
+#[test]
+fn a_leader_keeps_its_lease_among_members_with_any_other_timers() {
+    const NAMES: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
+    let messages_with = |leader: &Config, others: &Config, delay: u64| {
+        let mut mesh = Sim::empty(1, fast());
+        mesh.network().delay_at_most = Duration::from_millis(delay);
+        for name in NAMES {
+            let config = if name == "n4" { leader } else { others };
+            *mesh.config() = Config {
+                expected_nodes: Some(NAMES.len()),
+                ..config.clone()
+            };
+            mesh.start(name, &NAMES);
+        }
+        mesh.run_for(secs(40));
+        let times = (leader.failure_timeout, others.failure_timeout);
+        let [("n4", term)] = mesh.acting_leaders()[..] else {
+            panic!("n4 has no lease with {times:?} and {delay} ms");
+        };
+        let before = mesh.messages();
+        let change = mesh.run_until(secs(30), |mesh| mesh.acting_leaders() != [("n4", term)]);
+        assert_eq!(change, None, "with {times:?} and {delay} ms");
+        mesh.messages() - before
+    };
+    let settings = [fast(), timers(500, 3_000, 6_000), Config::default()];
+    let most = messages_with(&fast(), &fast(), 2);
+    for leader in &settings {
+        for others in &settings {
+            for delay in [2, 100] {
+                let messages = messages_with(leader, others, delay);
+                assert!(messages <= most + most / 10, "{messages}, not {most}");
+            }
+        }
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn mixed_timers_never_give_two_leases() {
