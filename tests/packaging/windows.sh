@@ -39,7 +39,7 @@ start_model() {
 }
 
 the_command_line_works() {
-    cargo test --locked --target "$system" --test astromeshctl -- arguments:: exits:: key:: output::
+    cargo test --locked --workspace --target "$system" --test astromeshctl -- arguments:: exits:: key:: output::
 }
 
 a_windows_node_serves_a_model_to_a_linux_gateway() {
@@ -77,10 +77,12 @@ answers() {
         "http://127.0.0.1:$1/v1/chat/completions" | grep -F 'hello from home'
 }
 
-cargo build --locked -p astromeshd -p astromeshctl
+# With a test among the targets, the programs share their compiled dependencies with `cargo test`.
+build=(cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromeshctl)
+"${build[@]}"
 programs=${1:-target/$system/debug}
 if [ $# -eq 0 ]; then
-    cargo build --locked --target "$system" -p astromeshd -p astromeshctl
+    "${build[@]}" --target "$system"
     the_command_line_works
 fi
 a_windows_node_serves_a_model_to_a_linux_gateway
