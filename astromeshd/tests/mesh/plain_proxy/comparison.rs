@@ -96,8 +96,8 @@ fn unavoidable_losses(scene: &Scene, results: &Results) -> Vec<usize> {
     lost
 }
 
-/// The numbers of the failed requests whose machine was killed, after they had left one that was killed or had fallen silent. That is the
-/// limit of two crashes, because a node cannot know whether the request has caused them. A plain proxy loses a request with one machine.
+/// The numbers of the requests that reached the limit of two crashes: their first machine was killed or fell silent, and their second
+/// was killed. A node cannot know whether such a request has caused that. A plain proxy loses a request at the first kill.
 fn killed_at_second_machine(scene: &Scene, mesh: &Mesh, results: &Results) -> Vec<usize> {
     // The events are in the order of their times.
     let mut earlier: Vec<usize> = Vec::new();
