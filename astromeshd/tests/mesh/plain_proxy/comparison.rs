@@ -41,7 +41,6 @@ impl Comparison {
             .iter()
             .filter_map(|it| it.servers.model.engine.refused());
         unavoidable.extend(refused.filter_map(|name| name.parse::<usize>().ok()));
-        unavoidable.extend(killed_at_second_machine(scene, &daemons, &mesh));
         let mut faults = mesh.failures_except(&unavoidable);
         faults.extend(slow_stops(scene, &daemons, &mesh));
         (
@@ -92,36 +91,6 @@ fn unavoidable_losses(scene: &Scene, results: &Results) -> Vec<usize> {
                 }
             }
         }
-    }
-    lost
-}
-
-/// The numbers of the requests that reached the limit of two crashes: their first machine was killed or fell silent, and their second
-/// was killed. A node cannot know whether such a request has caused that. A plain proxy loses a request at the first kill.
-fn killed_at_second_machine(scene: &Scene, mesh: &Mesh, results: &Results) -> Vec<usize> {
-    // The events are in the order of their times.
-    let mut earlier: Vec<usize> = Vec::new();
-    let mut lost = Vec::new();
-    for (at, event) in &scene.events {
-        let (Event::Kill(machine) | Event::Pause(machine, _)) = *event else {
-            continue;
-        };
-        if matches!(event, Event::Kill(_)) {
-            let known_at = scene.end_of_pause(machine).unwrap_or_default().max(*at) + NOTICE;
-            for number in mesh.nodes[machine].requests() {
-                let Err(failure) = &results.0[number] else {
-                    continue;
-                };
-                let failed_at = scene.calls[number].at + failure.after;
-                let had_it = |other: &usize| {
-                    *other != machine && mesh.nodes[*other].requests().contains(&number)
-                };
-                if (*at..=known_at).contains(&failed_at) && earlier.iter().any(had_it) {
-                    lost.push(number);
-                }
-            }
-        }
-        earlier.push(machine);
     }
     lost
 }
