@@ -1,6 +1,6 @@
 //! A request to a model goes to the best node. On that node, it goes to the [`Providers`](crate::Providers).
 
-mod fallback;
+mod last_attempt;
 mod presence;
 mod quotes;
 mod ranking;
