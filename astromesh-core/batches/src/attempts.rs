@@ -144,9 +144,9 @@ impl Attempts<'_> {
             let turn = self.throttle.turn(is_suspect).await;
             let sent = streamed.as_ref().unwrap_or(body).clone();
             let mut request = self.request.clone().map(|_| full(sent));
-            request.extensions_mut().insert(earlier_runs);
+            request.extensions_mut().insert(earlier_runs.clone());
             let response = (self.run)(request).await;
-            let failure = worst_failure(&response, earlier_runs);
+            let failure = worst_failure(&response, &earlier_runs);
             if failure == Some(RunFailure::Crash) {
                 // The next attempt runs alone, so one more crash shows that this request is the cause.
                 earlier_runs = FailedRuns::default().plus(RunFailure::Crash);
@@ -275,8 +275,8 @@ impl Attempts<'_> {
 }
 
 /// Whether a server has crashed with the request since its `earlier` runs, or has only failed it.
-fn worst_failure(response: &Response, earlier: FailedRuns) -> Option<RunFailure> {
-    let runs = *response.extensions().get::<FailedRuns>()?;
+fn worst_failure(response: &Response, earlier: &FailedRuns) -> Option<RunFailure> {
+    let runs = response.extensions().get::<FailedRuns>()?;
     if runs.crashes() > earlier.crashes() {
         return Some(RunFailure::Crash);
     }

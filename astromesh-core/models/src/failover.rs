@@ -2,6 +2,7 @@
 //! none can, an event tells the client why.
 
 mod continuing_request;
+mod history;
 mod media;
 mod sent_answer;
 
@@ -28,9 +29,10 @@ use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_core::text::excerpt;
 use astromesh_router::{
-    BudgetExemption, FailedRuns, LostNode, RunFailure, StreamWatch, log_decision,
+    BudgetExemption, FailedRuns, LostNode, Routed, RunFailure, StreamWatch, log_decision,
 };
 use futures_util::stream;
+use history::{Break, Failovers};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{CONTENT_LENGTH, HeaderMap};
@@ -67,9 +69,6 @@ const TIMED_OUT: &str = "a request is not repeated after a timeout or a long sil
 
 /// The longest error that is read for its reason.
 const MAX_ERROR_BYTES: usize = 64 * 1_024;
-
-/// A server that breaks off sooner after it has taken over ends the answer: the request may be the reason.
-const MIN_PROGRESS: usize = 20;
 
 /// How often an answer goes on after the context of its server was full. After one overflow, a node makes its requests wait for room.
 const MAX_OVERFLOWS: usize = 8;
@@ -122,12 +121,13 @@ pub(crate) async fn rest_of(text: SentText, call: &Arc<ModelCall>) -> Option<Res
         .ask_for_rest(
             &request,
             call.patience(&request),
-            FailedRuns::default(),
+            &FailedRuns::default(),
             None,
             &mut exemption,
         )
         .await
-        .ok()?;
+        .ok()?
+        .response;
     begin_rest(&mut sent, response.headers());
     let mut response = with_continuation(response, sent, Arc::clone(call));
     response.extensions_mut().insert(text);
@@ -158,7 +158,7 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
         models: Arc::clone(&call.models),
         call: call.models.context.bodies.has_room().then_some(call),
         is_at_seam: false,
-        runs: head.extensions.get().copied().unwrap_or_default(),
+        runs: head.extensions.get().cloned().unwrap_or_default(),
         failovers: Failovers::default(),
         exemption: BudgetExemption::default(),
         ending: None,
@@ -241,29 +241,6 @@ struct ContinuedAnswer {
     /// How the stream of the last server ended, if another one is to go on.
     ending: Option<Ending>,
     is_over: bool,
-}
-
-/// The failovers of one answer so far: each server that has broken off, and how many tokens the client had then.
-#[derive(Default)]
-struct Failovers {
-    breaks: Vec<(String, usize)>,
-    /// How often other requests have filled the context of its server. That is no fault of the request or of the server.
-    overflows: usize,
-}
-
-impl Failovers {
-    /// Why there is no further one if `source` breaks off after so many `tokens`.
-    fn obstacle(&self, source: &str, tokens: usize) -> Option<&'static str> {
-        let (_, before) = self.breaks.last()?;
-        if tokens < before.saturating_add(MIN_PROGRESS) {
-            return Some("the next server broke off as well");
-        }
-        // Ollama ends the stream of a model that repeats itself, and would do so each time.
-        if self.breaks.iter().any(|(earlier, _)| earlier == source) {
-            return Some("the same server broke it off twice");
-        }
-        None
-    }
 }
 
 /// How a stream ended before its answer was complete.
@@ -355,24 +332,17 @@ impl ModelCall {
         broken: &mut Body,
         request: &ModelRequest,
         patience: Duration,
-        runs: FailedRuns,
+        runs: &FailedRuns,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
-    ) -> Result<Response, String> {
-        let mut asking = pin!(self.ask_for_rest(request, patience, runs, lost, exemption));
-        // While the broken body is kept, its server counts as busy, so the request for the rest goes elsewhere first.
-        let response = match timeout(BUSY_AFTER_BREAK, &mut asking).await {
-            Ok(result) => result?,
-            Err(_) => {
-                // The request may be waiting for the very slot that this body holds.
-                *broken = empty();
-                asking.await?
-            }
-        };
-        if !is_stream(response.headers()) {
-            return Err(format!("{} has sent no stream", source(response.headers())));
+    ) -> Result<Routed, String> {
+        let asking = self.ask_for_rest(request, patience, runs, lost, exemption);
+        let routed = keep_briefly(broken, asking).await?;
+        let headers = routed.response.headers();
+        if !is_stream(headers) {
+            return Err(format!("{} has sent no stream", source(headers)));
         }
-        Ok(response)
+        Ok(routed)
     }
 
     /// Whether sending `request` is only a retry, because no server has mid-stream failover for it. Its client then gets an
@@ -421,43 +391,33 @@ impl ModelCall {
         &self,
         request: &ModelRequest,
         patience: Duration,
-        runs: FailedRuns,
+        runs: &FailedRuns,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
-    ) -> Result<Response, String> {
-        let mut search = Search::new(patience);
-        // One server has broken off, and the request may be the reason. An answer with text shows
-        // that it was not the reason for earlier failures.
-        let runs = if request.continues.is_some() {
-            FailedRuns::default().plus(RunFailure::Crash)
-        } else if request.is_restart {
-            runs.plus(RunFailure::Crash)
-        } else {
-            runs
-        };
+    ) -> Result<Routed, String> {
+        let retries = &self.models.router.retries;
+        let mut runs = runs_after_break(request, runs, lost.as_ref());
         if runs.end().is_some() {
-            return Err("other servers have failed this request too".to_owned());
+            runs = retries
+                .without_pause(&runs)
+                .await
+                .ok_or("other servers have failed this request too")?;
         }
+        let mut search = Search::new(patience);
         loop {
             let mut is_at_limit = false;
-            let response = match self
-                .models
-                .router
-                .retries
-                .may_retry(lost.as_ref(), exemption)
-                .await
-            {
+            let response = match retries.may_retry(lost.as_ref(), exemption).await {
                 true => {
-                    let routed = self.route(request, runs).await;
+                    let routed = self.route(request, &runs).await;
+                    if routed.response.status().is_success() {
+                        return Ok(routed);
+                    }
                     is_at_limit = routed.failed_runs.end().is_some();
                     routed.response
                 }
                 false => ApiFormat::of(request.api).unavailable(TOO_MANY, LONGEST_PAUSE),
             };
             let status = response.status();
-            if status.is_success() {
-                return Ok(response);
-            }
             if is_at_limit || !search.goes_on(status) {
                 return Err(match status {
                     StatusCode::NOT_FOUND => {
@@ -472,6 +432,39 @@ impl ModelCall {
             search.pause().await;
         }
     }
+}
+
+/// The failed runs with which the `request` for the rest of an answer begins. `before` had failed before that answer began.
+fn runs_after_break(
+    request: &ModelRequest,
+    before: &FailedRuns,
+    lost: Option<&LostNode>,
+) -> FailedRuns {
+    // One server has broken off, and the request may be the reason. An answer with text shows
+    // that it was not the reason for earlier failures.
+    let before = if request.continues.is_some() {
+        &FailedRuns::default()
+    } else if request.is_restart {
+        before
+    } else {
+        return before.clone();
+    };
+    match lost {
+        Some(LostNode::Silent(node)) => before.plus_silence(node),
+        Some(LostNode::Closed(_)) | None => before.plus(RunFailure::Crash),
+    }
+}
+
+/// Runs `work`, and keeps a `broken` body only for its beginning. Meanwhile that server counts as busy, so the request for the rest
+/// goes elsewhere first.
+async fn keep_briefly<T>(broken: &mut Body, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    if let Ok(result) = timeout(BUSY_AFTER_BREAK, &mut work).await {
+        return result;
+    }
+    // A request may be waiting for the very slot that this body holds.
+    *broken = empty();
+    work.await
 }
 
 /// What an error says.
@@ -508,7 +501,7 @@ impl ContinuedAnswer {
                 }
                 // Few answers get here, and the others need no memory for this.
                 match Box::pin(self.rest()).await {
-                    Ok(response) => self.go_on(response),
+                    Ok(routed) => self.go_on(routed),
                     Err(reason) => return self.lose(ending, &reason),
                 }
             }
@@ -574,9 +567,13 @@ impl ContinuedAnswer {
                 return false;
             };
             self.sent.read();
-            self.failovers
-                .obstacle(&self.source, self.sent.tokens)
-                .is_none()
+            let is_last_run =
+                self.sent.tokens == 0 && self.runs.plus(RunFailure::Crash).end().is_some();
+            !is_last_run
+                && self
+                    .failovers
+                    .obstacle(&self.source, self.sent.tokens)
+                    .is_none()
                 && continuing_request::request(&call.request, &self.sent)
                     .is_ok_and(|rest| call.can_move(&rest, silent))
         };
@@ -617,13 +614,15 @@ impl ContinuedAnswer {
     }
 
     /// Asks another server for the rest, unless the answer cannot go on. An error says why there is none.
-    async fn rest(&mut self) -> Result<Response, String> {
+    async fn rest(&mut self) -> Result<Routed, String> {
         self.sent.read();
         let (source, tokens) = (&self.source, self.sent.tokens);
-        if let Some(obstacle) = self.failovers.obstacle(source, tokens)
-            && !self.has_overflowed()
-        {
-            return Err(obstacle.to_owned());
+        if !self.has_overflowed() {
+            let retries = &self.models.router.retries;
+            let obstacle = self.failovers.proven_obstacle(source, tokens, retries);
+            if let Some(obstacle) = keep_briefly(&mut self.body, obstacle).await {
+                return Err(obstacle.to_owned());
+            }
         }
         let call = self.call.as_ref().ok_or(NO_MEMORY)?;
         let outcome = self.of_server.outcome();
@@ -662,7 +661,7 @@ impl ContinuedAnswer {
             &mut self.body,
             &request,
             patience,
-            self.runs,
+            &self.runs,
             lost,
             &mut self.exemption,
         )
@@ -722,7 +721,8 @@ impl ContinuedAnswer {
     }
 
     /// Takes over what another server answers.
-    fn go_on(&mut self, mut response: Response) {
+    fn go_on(&mut self, routed: Routed) {
+        let mut response = routed.response;
         let source = source(response.headers());
         log::info!("the answer of {} goes on at {source}", self.source);
         self.models.continued.add(&self.source, &source);
@@ -731,7 +731,16 @@ impl ContinuedAnswer {
         if self.has_overflowed() {
             self.failovers.overflows += 1;
         } else {
-            self.failovers.breaks.push((before, self.sent.tokens));
+            // If the runs no longer name the node, a crash has taken the place of its pause.
+            let silent_node = match self.watch.lost_node() {
+                Some(LostNode::Silent(_)) => routed.failed_runs.silent_node().cloned(),
+                Some(LostNode::Closed(_)) | None => None,
+            };
+            self.failovers.breaks.push(Break {
+                source: before,
+                tokens: self.sent.tokens,
+                silent_node,
+            });
         }
         (self.reached_limit, self.has_timed_out) = (None, false);
         self.silent_since = Instant::now();

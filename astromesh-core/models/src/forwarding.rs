@@ -42,21 +42,21 @@ use std::time::Duration;
 impl ModelCall {
     /// Has the best node run `request`, which has failed these `runs` before. It is the request of the call, or asks for the rest of the
     /// answer.
-    pub(crate) async fn route(&self, request: &ModelRequest, runs: FailedRuns) -> Routed {
+    pub(crate) async fn route(&self, request: &ModelRequest, runs: &FailedRuns) -> Routed {
         if self.models.is_before_first_look() {
             // A paid service would get the request, although a server of this machine has the model.
             Box::pin(self.models.found_servers()).await;
         }
         let mut routed = self.route_once(request, runs).await;
-        if self.may_use_fallback(runs, routed.failed_runs) {
+        if routed.failed_runs.has_ended_since(runs) {
             // Few requests get here, and the others need no memory for this.
-            routed = Box::pin(self.try_fallback(request, routed)).await;
+            routed = Box::pin(self.try_last_attempt(request, routed)).await;
         }
         routed
     }
 
     /// Takes `request` through the router.
-    async fn route_once(&self, request: &ModelRequest, runs: FailedRuns) -> Routed {
+    async fn route_once(&self, request: &ModelRequest, runs: &FailedRuns) -> Routed {
         let (models, origin) = (&self.models, self.sender.origin);
         let target = match self.target(request).await {
             Ok(target) => target,
@@ -102,7 +102,7 @@ impl ModelCall {
             ),
             may_forward: models.may_forward(origin),
             is_rest: request.is_failover(),
-            failed_runs: runs,
+            failed_runs: runs.clone(),
         };
         // With the box, short requests need no memory for quotes.
         if job.may_forward

@@ -86,7 +86,7 @@ impl ModelCall {
         }
         let may_wake = call.may_wake();
         let runs = call.earlier_runs();
-        let mut routed = call.route(&call.request, runs).await;
+        let mut routed = call.route(&call.request, &runs).await;
         if may_wake && routed.is_missing() {
             // Few requests get here, and the others need no memory for this.
             routed = Box::pin(call.wake_and_ask(routed)).await;
@@ -111,12 +111,15 @@ impl ModelCall {
         if self.is_forwarded() {
             return FailedRuns::read(&self.head.headers);
         }
-        self.head.extensions.get().copied().unwrap_or_default()
+        self.head.extensions.get().cloned().unwrap_or_default()
     }
 
     /// Adds the failed runs to the response: as an extension, and as headers for another node.
     fn report_runs(&self, routed: &mut Routed) {
-        routed.response.extensions_mut().insert(routed.failed_runs);
+        routed
+            .response
+            .extensions_mut()
+            .insert(routed.failed_runs.clone());
         if self.is_forwarded() {
             routed.failed_runs.write(routed.response.headers_mut());
         }
@@ -150,7 +153,7 @@ impl ModelCall {
         // Its model server may need longer than its node.
         let awake = Instant::now();
         while routed.is_missing() && awake.elapsed() < WAKE_LIMIT {
-            routed = self.route(request, self.earlier_runs()).await;
+            routed = self.route(request, &self.earlier_runs()).await;
             if routed.is_missing() {
                 sleep(PAUSE).await;
             }

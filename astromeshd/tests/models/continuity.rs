@@ -4,6 +4,7 @@
 mod complete_answers;
 mod refusals;
 mod restarts;
+mod silent_nodes;
 
 use crate::support::provider_node::{node, node_with};
 use crate::support::{

@@ -9,7 +9,7 @@ use astromesh_core::http::{Body, BoxError};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::server_error::ErrorSubject;
-use astromesh_router::{BudgetExemption, FailedRuns, StreamWatch};
+use astromesh_router::{BudgetExemption, FailedRuns, Routed, StreamWatch};
 use futures_util::stream;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
@@ -42,7 +42,7 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
     response.extensions_mut().insert(of_client.clone());
     response.headers_mut().remove(CONTENT_LENGTH);
     let (watch, source) = (StreamWatch::of(&response), source(response.headers()));
-    let runs = response.extensions().get().copied().unwrap_or_default();
+    let runs = response.extensions().get().cloned().unwrap_or_default();
     response.map(|body| {
         let media = MediaStream {
             body,
@@ -103,13 +103,13 @@ impl MediaStream {
                 &mut self.body,
                 &request,
                 call.patience(&request),
-                self.runs,
+                &self.runs,
                 lost,
                 &mut exemption,
             )
             .await
         {
-            Ok(mut response) => {
+            Ok(Routed { mut response, .. }) => {
                 call.models
                     .continued
                     .add(&self.source, &source(response.headers()));

@@ -1,7 +1,8 @@
-//! The one attempt that a request gets beyond the limits of its [`FailedRuns`]. A fallback provider is another kind of server, and is
-//! configured for this case.
+//! The one attempt that a request can get after its [`FailedRuns`] have reached a limit.
 //!
-//! The node that the client has called makes this attempt, because only it can choose among the fallbacks of all nodes.
+//! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
+//! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, any server gets the attempt if one of
+//! the crashes was only a pause.
 
 use crate::call::ModelCall;
 use crate::fit::ServerFit;
@@ -22,35 +23,44 @@ const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
 
 impl ModelCall {
     /// Whether only the number of its failed `runs` has ended the request, and no fallback has had it.
-    pub(super) fn may_use_fallback(&self, before: FailedRuns, runs: FailedRuns) -> bool {
+    fn may_use_fallback(&self, runs: &FailedRuns) -> bool {
         matches!(runs.end(), Some(RunFailure::Error | RunFailure::Crash))
-            && runs != before
             && !runs.has_used_fallback
             && !self.sender.origin.is_node()
     }
 
-    /// Returns the result of a fallback provider, or the `failure` if none runs the request.
-    pub(super) async fn try_fallback(&self, request: &ModelRequest, mut failure: Routed) -> Routed {
-        let Some(provider) = self.best_fallback(request).await else {
-            return failure;
-        };
-        let runs = failure.failed_runs;
-        let earlier_attempts = attempts(&failure.response);
-        // The body holds a slot of its node, which the next attempt may need.
-        let body = replace(failure.response.body_mut(), empty());
-        match read_bounded(body, MAX_FAILURE_BYTES).await {
-            Ok(body) => *failure.response.body_mut() = full(body),
-            Err(error) => {
-                let message = format!(
-                    "several model servers have failed, and the last error is lost: {error}"
-                );
-                failure.response =
-                    ApiFormat::of(request.api).error(StatusCode::BAD_GATEWAY, &message);
-                if runs.end() == Some(RunFailure::Crash) {
-                    forbid_retry(&mut failure.response);
-                }
+    /// Returns the result of the last attempt, or the `failure` if there is none.
+    pub(super) async fn try_last_attempt(
+        &self,
+        request: &ModelRequest,
+        mut failure: Routed,
+    ) -> Routed {
+        let runs = failure.failed_runs.clone();
+        if self.may_use_fallback(&runs)
+            && let Some(provider) = self.best_fallback(request).await
+        {
+            release_slot(&mut failure, request).await;
+            let mut request = request.clone();
+            request.provider = Some(provider);
+            return self.route_again(&request, &runs, failure).await;
+        }
+        if runs.end() == Some(RunFailure::Crash) && runs.silent_node().is_some() {
+            release_slot(&mut failure, request).await;
+            if let Some(runs) = self.models.router.retries.without_pause(&runs).await {
+                return self.route_again(request, &runs, failure).await;
             }
         }
+        failure
+    }
+
+    /// Returns the earlier `failure` if no server runs the request.
+    async fn route_again(
+        &self,
+        request: &ModelRequest,
+        runs: &FailedRuns,
+        failure: Routed,
+    ) -> Routed {
+        let earlier_attempts = attempts(&failure.response);
         let (target, cause) = (
             format!("model {:?}", excerpt(&request.model)),
             "several model servers have failed",
@@ -61,9 +71,7 @@ impl ModelCall {
             .log()
             .log_retry(&self.head.headers, &target, cause, false);
 
-        let mut request = request.clone();
-        request.provider = Some(provider);
-        let mut routed = self.route_once(&request, runs).await;
+        let mut routed = self.route_once(request, runs).await;
         let all_attempts = attempts(&routed.response).saturating_add(earlier_attempts);
         let has_failed = routed.failed_runs.has_ended_since(runs);
         if !routed.response.status().is_success() && !has_failed {
@@ -99,6 +107,27 @@ impl ModelCall {
             .filter(|(fit, _)| fit.name <= target.worst_name && fit.pause != PauseState::Excluded);
         let (_, best) = usable.min_by_key(|(fit, _)| *fit)?;
         Some(best.name.clone())
+    }
+}
+
+/// Reads the body of a `failure` into memory. It holds a slot of its node, which the next attempt may need.
+async fn release_slot(failure: &mut Routed, request: &ModelRequest) {
+    let body = replace(failure.response.body_mut(), empty());
+    match read_bounded(body, MAX_FAILURE_BYTES).await {
+        Ok(body) => *failure.response.body_mut() = full(body),
+        Err(error) => {
+            let message =
+                format!("several model servers have failed, and the last error is lost: {error}");
+            let earlier_attempts = attempts(&failure.response);
+            failure.response = ApiFormat::of(request.api).error(StatusCode::BAD_GATEWAY, &message);
+            failure
+                .response
+                .headers_mut()
+                .insert(ATTEMPTS_HEADER, earlier_attempts.into());
+            if failure.failed_runs.end() == Some(RunFailure::Crash) {
+                forbid_retry(&mut failure.response);
+            }
+        }
     }
 }
 

@@ -118,7 +118,7 @@ impl ModelTarget<'_> {
         let models = self.models;
         let may_decline = matches!(admission, Admission::IfFree);
         let start = Instant::now();
-        let runs_before = *runs;
+        let runs_before = runs.clone();
         let mut queued = Duration::ZERO;
         loop {
             let providers = self.providers();

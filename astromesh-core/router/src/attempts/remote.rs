@@ -196,8 +196,8 @@ impl<T: Target> Attempts<'_, T> {
                 self.judge_no_response(node, record, status, detail).await
             }
             Forwarded::Moved(detail) => {
-                if let Some(runs) = self.runs_after_loss(&id) {
-                    self.failed_runs = runs;
+                if self.runs_after_loss(&id).is_some() {
+                    self.failed_runs = self.failed_runs.plus_silence(&id);
                 }
                 self.end(&mut record, node.name(), Outcome::Silent);
                 let response = self.target.error(StatusCode::BAD_GATEWAY, detail);
@@ -304,7 +304,7 @@ impl<T: Target> Attempts<'_, T> {
         if let (Some(slot), Some(active)) = (&record.window_slot, report.active) {
             slot.report_others(active.saturating_sub(node.load.sent_from_here()));
         }
-        let (runs_before, may_run_twice) = (self.failed_runs, self.may_run_twice());
+        let (runs_before, may_run_twice) = (self.failed_runs.clone(), self.may_run_twice());
         self.failed_runs.take_report(&mut response, may_run_twice);
         if ran_nothing(&response) {
             let rejection = Box::new(Box::pin(Rejection::read(response)).await);
@@ -322,7 +322,7 @@ impl<T: Target> Attempts<'_, T> {
             response: record.end_with(response, self.job),
             node: Some(node.id().clone()),
             lost: None,
-            failed_runs: self.failed_runs,
+            failed_runs: self.failed_runs.clone(),
             // A node that forwards requests itself names the one that ran this one.
             ran_by: Some(report.ran_by.unwrap_or_else(name)),
             waited,

@@ -7,6 +7,7 @@ use crate::attempts::open_connection::PATIENCE;
 use crate::health::health_check::HealthChecks;
 use crate::health::overload::LagMonitor;
 use crate::network::Network;
+use crate::request::failed_runs::FailedRuns;
 use crate::request::retry_log::RetryLog;
 use crate::request::routed::LostNode;
 use astromesh_core::http::{ConnectError, HttpError};
@@ -97,6 +98,22 @@ impl Retries {
             return true;
         }
         self.retry_budget.try_retry()
+    }
+
+    /// For a request whose failed `runs` have reached their limit: returns those with which it may go on, because one of its crashes
+    /// was only a pause. That can take until the silent node is dead. A plain proxy would still be waiting for that node.
+    pub async fn without_pause(&self, runs: &FailedRuns) -> Option<FailedRuns> {
+        let node = runs.silent_node()?;
+        let proven = runs.without_silence();
+        if proven.end().is_none() && self.has_only_paused(node).await {
+            return Some(proven);
+        }
+        None
+    }
+
+    /// Whether a node that fell silent answers again. Waits until that is known.
+    pub async fn has_only_paused(&self, node: &NodeId) -> bool {
+        self.health.recovers(node).await
     }
 
     /// Whether the node is dead or refuses connections.

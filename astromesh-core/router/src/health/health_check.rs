@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -194,6 +194,19 @@ impl HealthChecks {
             || since.is_some_and(|since| since.elapsed() >= DEAD_AFTER)
     }
 
+    /// Waits until a node that fell silent answers again, or is dead. Returns whether it answers.
+    pub(crate) async fn recovers(&self, id: &NodeId) -> bool {
+        // The checks of an overloaded node may never have a result.
+        let deadline = Instant::now() + DEAD_AFTER;
+        while !self.is_dead(id) && Instant::now() < deadline {
+            if self.context.loads.member(id).health() != Health::Unreachable {
+                return true;
+            }
+            sleep(INTERVAL).await;
+        }
+        false
+    }
+
     /// Whether a node is alive at `url`. `None` if this node itself is too late, or too short of sockets, to tell.
     pub(crate) async fn responds(&self, url: &Url) -> Option<bool> {
         let pool = self.network.connections(url);
@@ -224,7 +237,7 @@ mod tests {
             let pause = Arc::clone(&pause);
             async move { pause.wait().await }
         });
-        tokio::time::sleep(PAUSE / 4).await;
+        sleep(PAUSE / 4).await;
         let requested = Instant::now();
         pause.end();
         assert!(waiting.await.expect("no panic"));

@@ -3,11 +3,15 @@
 //! A request can crash its server, or the whole machine, and would do that wherever it is sent. So
 //! it ends at the second crash. An error that the server survives often depends on the sampled
 //! text, such as a tool call that cannot be parsed. It has a higher limit, which only saves work.
+//!
+//! A frozen machine looks like a link that pauses. So a silent node counts as crashed at first. That
+//! is only a guess, and [`Retries::without_pause`](crate::Retries::without_pause) checks it before it ends a request.
 
 use astromesh_core::api::{BROKEN_HEADER, FAILED_RUNS_HEADER, FALLBACK_HEADER};
 use astromesh_core::http::response::Response;
 use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue};
+use maia::NodeId;
 
 /// One crash is most often the fault of the server, and two are most often the fault of the request.
 const MAX_CRASHES: u8 = 2;
@@ -29,10 +33,12 @@ pub enum RunFailure {
 }
 
 /// The failures of one request at model servers, on all nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailedRuns {
     count: u8,
     crashes: u8,
+    /// The node whose silence is one of the `crashes`. Other nodes do not learn it.
+    silent_node: Option<NodeId>,
     /// A failure that allows no retry at all.
     final_failure: Option<RunFailure>,
     /// Whether a fallback provider has had the request. Otherwise one gets an attempt beyond the limits.
@@ -42,29 +48,57 @@ pub struct FailedRuns {
 impl FailedRuns {
     /// The value after one more failure.
     #[must_use]
-    pub fn plus(mut self, failure: RunFailure) -> Self {
-        self.count = self.count.saturating_add(1);
+    pub fn plus(&self, failure: RunFailure) -> Self {
+        let mut runs = self.clone();
+        runs.count = runs.count.saturating_add(1);
         match failure {
             RunFailure::Error => {}
-            RunFailure::Crash => self.crashes = self.crashes.saturating_add(1),
-            RunFailure::Timeout | RunFailure::Acted => self.final_failure = Some(failure),
+            RunFailure::Crash => runs.crashes = runs.crashes.saturating_add(1),
+            RunFailure::Timeout | RunFailure::Acted => runs.final_failure = Some(failure),
         }
-        self
+        runs
+    }
+
+    /// The value after the request has left a `node` that fell silent.
+    #[must_use]
+    pub fn plus_silence(&self, node: &NodeId) -> Self {
+        Self {
+            silent_node: Some(node.clone()),
+            ..self.plus(RunFailure::Crash)
+        }
+    }
+
+    /// The node that counts as crashed only because it fell silent.
+    pub fn silent_node(&self) -> Option<&NodeId> {
+        self.silent_node.as_ref()
+    }
+
+    /// The same failures, with the silence as an error.
+    pub(crate) fn without_silence(&self) -> Self {
+        let mut runs = self.clone();
+        if runs.silent_node.take().is_some() {
+            runs.crashes = runs.crashes.saturating_sub(1);
+        }
+        runs
     }
 
     /// The same failures, all as errors.
     #[must_use]
-    pub fn without_crashes(self) -> Self {
-        Self { crashes: 0, ..self }
+    pub fn without_crashes(&self) -> Self {
+        Self {
+            crashes: 0,
+            silent_node: None,
+            ..*self
+        }
     }
 
     /// How many of the failures were crashes.
-    pub fn crashes(self) -> u8 {
+    pub fn crashes(&self) -> u8 {
         self.crashes
     }
 
     /// The kind of failure that has reached its limit. `None` if another server may get the request.
-    pub fn end(self) -> Option<RunFailure> {
+    pub fn end(&self) -> Option<RunFailure> {
         if self.final_failure.is_some() {
             self.final_failure
         } else if self.crashes >= MAX_CRASHES {
@@ -78,7 +112,7 @@ impl FailedRuns {
 
     /// Whether a failure since the value `before` ends the request. The attempt at a fallback
     /// provider begins at a limit, and still has to find its server.
-    pub fn has_ended_since(self, before: Self) -> bool {
+    pub fn has_ended_since(&self, before: &Self) -> bool {
         self != before && self.end().is_some()
     }
 
@@ -89,13 +123,14 @@ impl FailedRuns {
         Self {
             count: number(FAILED_RUNS_HEADER).unwrap_or(0).max(crashes),
             crashes,
+            silent_node: None,
             final_failure: None,
             has_used_fallback: headers.contains_key(FALLBACK_HEADER),
         }
     }
 
     /// Writes the headers for another node.
-    pub fn write(self, headers: &mut HeaderMap) {
+    pub fn write(&self, headers: &mut HeaderMap) {
         if self.count > 0 {
             headers.insert(FAILED_RUNS_HEADER, u16::from(self.count).into());
         }

@@ -202,8 +202,8 @@ impl<'a> Dispatch<'a> {
         } = self.choices;
         let mut may_await_lists = true;
         let mut is_first_choice = true;
-        let runs_before = *self.options.runs;
-        while !self.options.runs.has_ended_since(runs_before) {
+        let runs_before = self.options.runs.clone();
+        while !self.options.runs.has_ended_since(&runs_before) {
             let available = self.choices.available();
             let Some(server) = self.selector.select(&request.info(), &available, &mut rng) else {
                 // Just after a start or a reload, a server may have the model without having said so.
