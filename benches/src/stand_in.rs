@@ -270,3 +270,32 @@ impl hyper::body::Body for EventStream {
         Poll::Ready(Some(Ok(Frame::data(event.into()))))
     }
 }
+
+/// Returns the Unix times at which a stand-in has sent these `events`.
+pub fn send_times(events: &[u8]) -> Vec<f64> {
+    String::from_utf8_lossy(events)
+        .split("\"at\":")
+        .skip(1)
+        .filter_map(|rest| rest.split_once(',')?.0.parse().ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_time_of_each_event_can_be_read() {
+        let stream = EventStream {
+            left: 3,
+            has_begun: false,
+            clock: interval_at(Instant::now(), Duration::from_millis(1)),
+            _open: OpenResponse::new(&Arc::default()),
+        };
+        let before = lab::wall().floor();
+        let times = send_times(&stream.collect().await.expect("it ends").to_bytes());
+        let span = before..=lab::wall().ceil();
+        assert_eq!(times.len(), 3);
+        assert!(times.iter().all(|at| span.contains(at)), "{times:?}");
+    }
+}

@@ -3,7 +3,7 @@
 use crate::case_run::{CaseResult, CaseRun};
 use crate::findings::{Findings, Limit};
 use benches::quantile;
-use benches::stand_in::{Behaviour, StandIn};
+use benches::stand_in::{Behaviour, StandIn, send_times};
 use lab::{DaemonProcess, NotRun, free_port, memory_bytes, wall, within};
 use maia::Rng;
 use std::io;
@@ -135,13 +135,8 @@ async fn read_stream(
         {
             break;
         }
-        let received = String::from_utf8_lossy(&text);
-        let sent = received
-            .split("\"at\":")
-            .skip(1)
-            .filter_map(|part| part.split('}').next());
         let now = wall();
-        late.extend(sent.filter_map(|at| Some((now - at.parse::<f64>().ok()?) * 1_000.0)));
+        late.extend(send_times(&text).iter().map(|at| (now - at) * 1_000.0));
         if !late.is_empty() && opening.take().is_some() {
             open.fetch_add(1, Ordering::Relaxed);
         }
