@@ -567,6 +567,7 @@ impl ContinuedAnswer {
                 return false;
             };
             self.sent.read();
+            // Leaving the node would end the request, although the node may only have paused.
             let is_last_run =
                 self.sent.tokens == 0 && self.runs.plus(RunFailure::Crash).end().is_some();
             !is_last_run
@@ -731,7 +732,7 @@ impl ContinuedAnswer {
         if self.has_overflowed() {
             self.failovers.overflows += 1;
         } else {
-            // If the runs no longer name the node, a crash has taken the place of its pause.
+            // A pause allows one more attempt. If the request has used that attempt, its runs no longer name the node.
             let silent_node = match self.watch.lost_node() {
                 Some(LostNode::Silent(_)) => routed.failed_runs.silent_node().cloned(),
                 Some(LostNode::Closed(_)) | None => None,

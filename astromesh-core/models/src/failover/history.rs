@@ -24,7 +24,7 @@ pub(super) struct Failovers {
 }
 
 impl Failovers {
-    /// Why there is no further one if `source` breaks off after so many `tokens`.
+    /// Why no further failover is allowed if `source` breaks off now. `tokens` is the number that the client has received.
     pub(super) fn obstacle(&self, source: &str, tokens: usize) -> Option<&'static str> {
         if tokens < self.breaks.last()?.tokens.saturating_add(MIN_PROGRESS) {
             return Some("the next server broke off as well");
@@ -36,7 +36,7 @@ impl Failovers {
         None
     }
 
-    /// The same without the breaks that were only pauses. If there is an obstacle, it waits until those are known.
+    /// Like `obstacle`, but removes the breaks that were only pauses. It may wait until a silent node answers or is dead.
     pub(super) async fn proven_obstacle(
         &mut self,
         source: &str,

@@ -100,8 +100,8 @@ impl Retries {
         self.retry_budget.try_retry()
     }
 
-    /// For a request whose failed `runs` have reached their limit: returns those with which it may go on, because one of its crashes
-    /// was only a pause. That can take until the silent node is dead. A plain proxy would still be waiting for that node.
+    /// Returns `runs` with one crash less, if that crash was only a pause and the request may then go on.
+    /// Waits until the silent node answers or is dead. A plain proxy would still be waiting for that node.
     pub async fn without_pause(&self, runs: &FailedRuns) -> Option<FailedRuns> {
         let node = runs.silent_node()?;
         let proven = runs.without_silence();

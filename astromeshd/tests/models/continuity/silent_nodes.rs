@@ -25,7 +25,7 @@ const STAGES: [Stage; 3] = [Stage::Request, Stage::Head, Stage::Text];
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// The link of the machine pauses for so many seconds.
+    /// The link of the machine pauses for this number of seconds.
     Pause(u64),
     ServerCrash,
     NodeCrash,
